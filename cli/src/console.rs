@@ -161,7 +161,7 @@ impl Shared {
         match changed.await.unwrap_or_else(|_| Err(Failure::Refused("the broker aborted the request".to_owned()))) {
             Ok(location) => Page { location: Some(location), ..page(StatusCode::SEE_OTHER, "text/plain", "") },
             Err(Failure::Form(refusal)) => {
-                // The address of a form is one part longer than that of its page.
+                // A form's path is the path of its page plus one segment.
                 if path.len() > 1 {
                     path.pop();
                 }

@@ -41,7 +41,7 @@ use turn::CompactionTurn;
 /// A planned round of compaction. It can run on any thread while the log is read and written.
 #[derive(Debug)]
 pub struct CompactionPlan {
-    /// The sealed segments below the Raft start, oldest first.
+    /// The sealed segments that Raft no longer reads (below `raft_start`), oldest first.
     segments: Vec<Arc<Segment>>,
     /// First dirty offset: all records below it have been compacted.
     compacted_to: Offset,
@@ -72,7 +72,7 @@ impl Compaction {
 impl LogWriter {
     /// Plans a round of compaction if one is due.
     ///
-    /// Only sealed segments below the Raft start and the committed end whose last entry is older than
+    /// Only sealed segments below the Raft start index and the committed end whose last entry is older than
     /// `min_compaction_lag_ms` are compacted. A round is due when the uncompacted share of their bytes reaches
     /// `min_cleanable_dirty_ratio`, or when an uncompacted record is `segment_ms` old. Only one round can exist at a
     /// time: the next one is planned after the previous plan or its result was installed or dropped. The caller must

@@ -269,7 +269,7 @@ impl Opening {
         if let Some(summary) = sealed.filter(|summary| summary.log_bytes <= log_bytes && connects(summary)) {
             return Ok(summary);
         }
-        // Compaction rewrites only segments that end at or below the Raft start.
+        // Compaction rewrites only segments that end at or below the Raft start index.
         let may_be_compacted = next.base_index <= checkpoint.raft_start;
         let density = if may_be_compacted { Density::Rising } else { Density::Dense };
         let indexes = SegmentIndexes::in_memory();

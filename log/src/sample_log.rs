@@ -81,7 +81,7 @@ pub(crate) fn commit(log: &mut Log) -> Result<(), WriteError> {
     Ok(())
 }
 
-/// Commits everything, advances the Raft start to the end, and runs one round of compaction.
+/// Commits everything, advances the Raft start index to the end, and runs one round of compaction.
 pub(crate) fn compact(log: &mut Log, machine: &SimulatedEnvironment) -> Result<Option<CompactionStats>, WriteError> {
     commit(log)?;
     log.writer.advance_start(log.reader.log_start_offset(), log.writer.end_index())?;

@@ -149,8 +149,8 @@ pub(crate) struct Segment {
     pub(crate) name: SegmentName,
     /// Totals of a sealed segment. `None` for the active one, whose end is in the [`LogView`](crate::view::LogView).
     pub(crate) summary: Option<SegmentSummary>,
-    /// Set for the active segment, and for a sealed segment that must stay readable when another file takes its name.
-    /// Most sealed segments need no open file, because the mapping keeps the content.
+    /// The open file of the active segment. A sealed segment is read through its mapping, and keeps its file open only
+    /// if it must stay readable after another file is renamed over it.
     file: OnceLock<Arc<dyn StorageFile>>,
     /// Created by the first read, and replaced when the active segment has outgrown it.
     mapping: RwLock<Option<Arc<dyn Mapping>>>,

@@ -331,7 +331,7 @@ async fn brokers_join_and_metadata_survive_the_loss_of_the_founder() {
     let refused = timeout(PATIENCE, group.propose(&register(&older))).await.expect("it is answered");
     let message = refused.expect_err("the directory is an older copy").to_string();
     assert!(message.contains("older copy") && message.contains("cluster replace 1"), "{message}");
-    // Repeated starts never count higher than those of the newer copy.
+    // Repeated starts never raise the boot counter above the newer copy's.
     let counted = older.host.me().boot_counter;
     older.host.note_refused().expect("it is written");
     drop((group, older));

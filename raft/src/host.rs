@@ -141,13 +141,13 @@ impl Host {
         self.dir.path()
     }
 
-    /// Returns the identity of the data directory and the number of this start. Both are durable.
+    /// Returns the identity of the data directory and the boot counter. Both are durable.
     #[must_use]
     pub fn me(&self) -> BrokerStart {
         self.me
     }
 
-    /// Takes back the count of this start, because the cluster rejected it. Blocks on the disk.
+    /// Rolls the boot counter back, because the cluster rejected the broker. Blocks on the disk.
     ///
     /// # Errors
     /// Fails if the file cannot be written.

@@ -60,8 +60,8 @@ pub(crate) struct Consume {
     /// Where to start in each partition: start, end, an offset N, +N (after the start), -N (before the end) or @TIME;
     /// or a range FROM:TO, such as 5:10, -100:end or @-2h:-1h.
     ///
-    /// With a range, the command ends before TO, or after the last record that exists when it starts. A range between
-    /// two times selects records by timestamp. With --group, only a new group starts there, at start, end or @TIME.
+    /// A range excludes TO, and records that are produced after the command starts. A range between two times selects
+    /// records by timestamp. With --group, the value must be start, end or @TIME, and applies only to a new group.
     ///
     /// TIME is -90s, yesterday, 06:38, 2026-03-01, '2026-03-01 06:38' (local time), RFC 3339, or seconds or
     /// milliseconds since 1970.

@@ -19,8 +19,8 @@ const INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 #[derive(Debug, Args)]
 pub(crate) struct Demo {
-    /// Files and directories to read. By default the current directory, and the sources of Rust crates on this machine
-    /// if it has little text.
+    /// Files and directories to read. By default the current directory; if that has little text, the demo also reads
+    /// the crate sources that Cargo has downloaded.
     #[arg(value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Maximum number of bytes to read.

@@ -48,7 +48,7 @@ pub(crate) struct Produce {
     /// default without --value.
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Topic to produce to, in the form of Kafka's tools and kcat.
+    /// The same as TOPIC, for users of Kafka's tools and kcat.
     #[arg(id = "topic_flag", short = 't', long = "topic", hide = true, value_name = "TOPIC")]
     topic_flag: Option<String>,
     /// Value of a record to send, instead of files. Can be repeated.
@@ -63,15 +63,15 @@ pub(crate) struct Produce {
     /// Store empty values as null. In a compacted topic such a record is a tombstone: it deletes its key.
     #[arg(long)]
     null: bool,
-    /// Format of the input: %k key (none if empty), %v value, %p partition, %T timestamp, %h{name} header. A field ends
-    /// at the characters that follow it in the format, and the last field at a line break if none follow. {hex},
-    /// {base64} and {json} after %k and %v decode them. `json` reads the output of `consume --output json` and `replay
-    /// --output json`.
+    /// Format of the input: %k key (none if empty), %v value, %p partition, %T timestamp, %h{name} header. The text
+    /// after a field is its delimiter. Without a delimiter, the last field ends at the line break. Add {hex}, {base64}
+    /// or {json} to %k or %v to decode it. `json` reads the output of `consume --output json` and
+    /// `replay --output json`.
     #[arg(short, long)]
     format: Option<RecordFormat>,
     /// Read CSV, with commas, semicolons or tabs. The first row names the columns: key, value, partition, timestamp and
-    /// header.NAME. Without a column `value`, each row becomes a JSON object with the columns as members. With
-    /// --format, such as '%k,%v', the columns have the order of the fields, and the first row is a record.
+    /// header.NAME. Without a column `value`, each row becomes a JSON object with the columns as members. If there is
+    /// no header row, name the columns with --format, such as '%k,%v'.
     #[arg(long)]
     csv: bool,
     /// CSV column whose value is also used as the record key.

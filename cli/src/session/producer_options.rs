@@ -38,7 +38,7 @@ enum Codec {
 enum AcksName {
     /// A majority of the replicas has synced the record.
     All,
-    /// The same as all, but a retry may store a record twice.
+    /// Waits for a majority like `all`, but a retry may store a record twice.
     Leader,
     /// The record is sent. It may be lost.
     None,

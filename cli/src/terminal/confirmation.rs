@@ -11,8 +11,8 @@ use crate::session::Cluster;
 /// The flag that skips the question.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Confirmation {
-    /// Delete without confirmation. The command asks for it only at a terminal, and only if a context or a variable
-    /// selects another cluster while the local one of `tidelog dev` runs.
+    /// Delete without confirmation. The command asks only at a terminal, when the cluster of `tidelog dev` is running
+    /// but a context or an environment variable selects another one.
     #[arg(short, long)]
     yes: bool,
 }

@@ -224,7 +224,7 @@ fn planned(log: &mut Log, machine: &SimulatedEnvironment) -> Option<CompactionPl
     log.writer.plan_compaction(machine.now_ms(), DecodeLimits::DEFAULT)
 }
 
-/// Commits everything and advances the Raft start to the end.
+/// Commits everything and advances the Raft start index to the end.
 fn commit_and_advance(log: &mut Log) -> RaftIndex {
     commit(log).unwrap();
     log.writer.advance_start(Offset::new(0), log.writer.end_index()).unwrap();

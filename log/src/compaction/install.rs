@@ -108,8 +108,8 @@ impl LogWriter {
         self.checkpoint.compacted_to
     }
 
-    /// Returns the sealed segments below the Raft start and the committed end whose last entry is `lag_ms` old at
-    /// `now_ms`.
+    /// Returns the sealed, committed segments below the Raft start index that are old enough: at `now_ms`, their last
+    /// entry is at least `lag_ms` old.
     pub(super) fn segments_below_start(&self, now_ms: i64, lag_ms: i64) -> Vec<Arc<Segment>> {
         let limit: RaftIndex = self.checkpoint.raft_start.min(self.shared.stable.load().index);
         let newest_ms = now_ms.saturating_sub(lag_ms);

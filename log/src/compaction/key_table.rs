@@ -1,4 +1,4 @@
-//! A hash table with the last offset of every key and a fixed size.
+//! A fixed-size hash table that maps each key to its last offset.
 
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::hash::Hasher;

@@ -18,7 +18,7 @@ pub(crate) struct SegmentWalk {
     seed: FrameSeed,
     window: FileWindow,
     density: Density,
-    /// The state of the segment before this position. Its checksum is that of the file as long as nothing was damaged.
+    /// The state of the segment before this position. Its checksum matches the file's bytes unless damage was found.
     tail: SegmentTail,
     /// Entries were lost just before this position, so the next frame may leave a gap.
     is_after_damage: bool,

@@ -35,10 +35,10 @@ pub struct StorageConfig {
     ///
     /// A failed `syncfs` poisons every log, because the affected files are unknown.
     pub syncfs_files_min: Option<usize>,
-    /// Minimum time between a change of a log and its checkpoint, and the time that appends with
-    /// [`Durability::Written`](super::Durability::Written) may stay volatile. Checked only after a group commit and by
-    /// [`Storage::tick`](super::Storage::tick). A log that is ahead of the disk by more than eight times
-    /// `write_out_bytes` is checked again after the same time.
+    /// Minimum delay between a change to a log and its checkpoint. Appends with
+    /// [`Durability::Written`](super::Durability::Written) are synced after the same delay. If a log has more than
+    /// eight times `write_out_bytes` left to write out, its sync waits for another interval. The delay is checked only
+    /// after a group commit and by [`Storage::tick`](super::Storage::tick).
     pub checkpoint_interval_ms: u64,
 }
 

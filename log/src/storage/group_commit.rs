@@ -196,16 +196,16 @@ impl GroupCommit {
             match &mut ready.sync {
                 None => ready.sync = self.begin_round(),
                 Some(SyncJob::Round(round)) => self.add_to(round),
-                // These jobs are short, and the group commit runs next.
+                // The group commit waits for a checkpoint or a write-out, since both are short.
                 Some(SyncJob::Checkpoint { .. } | SyncJob::WriteOut { .. }) => {}
             }
         }
         self.prepare_write_out(&mut ready.write_out);
     }
 
-    /// Returns whether the group commit is synced immediately, even if more could be added.
+    /// Returns whether the group commit is large enough to be synced without waiting for more appends.
     fn is_round_large(&self) -> bool {
-        // Constant appends that need no sync must not delay the appends that need one.
+        // Appends that need no sync count too. Otherwise a steady stream of them would keep the group commit waiting.
         let written_bytes = self.round_bytes.max(self.written_bytes - self.written_before_round);
         written_bytes >= SYNC_BYTES_MIN || !self.has_room()
     }

@@ -125,7 +125,7 @@ impl StorageTask {
         if state.has_ended {
             return Part::Done;
         }
-        // Checked before this log's turn ends, so that a log with constant appends does not delay its own sync.
+        // Checked before this log's turn ends, so that a steady stream of appends does not delay the log's sync.
         let more_to_write = state.queues.has_ready() || commit.has_unparked();
         state.queues.note(commit.take_effects());
         if state.queues.is_stopping() {
@@ -197,7 +197,7 @@ impl State {
         if self.syncing.is_some() { None } else { self.ready.take() }
     }
 
-    /// Returns whether there is work for the task that holds the logs.
+    /// Returns whether new logs, finished sync jobs or requests are waiting to be processed.
     fn has_input(&self) -> bool {
         !self.arriving.is_empty() || !self.finished.is_empty() || self.queues.has_ready()
     }

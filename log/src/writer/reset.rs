@@ -37,7 +37,7 @@ impl LogWriter {
         }
         let empty = Checkpoint::new(self.context.identity, start);
         let takeover = Takeover::read(&self.context);
-        // An import for another start is outdated.
+        // Imported segments are used only if they were prepared for a reset to this offset and index.
         let takeover = self.poison_on_error(takeover)?.filter(|takeover| takeover.start == start);
         let checkpoint = takeover.as_ref().map_or(empty, |takeover| empty.with_import(takeover.log_start_offset));
         self.replace_checkpoint(Checkpoint { starts_anew: true, ..checkpoint })?;

@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(direct_part(0, &bytes[to_page..][..DIRECT_BYTES_MIN]), (0, DIRECT_BYTES_MIN));
         assert_eq!(direct_part(0, &bytes[to_page..][..DIRECT_BYTES_MIN - 1]), (0, 0));
         assert_eq!(direct_part(4000, &bytes[to_page + 4000..][..200_000]), (96, 196_608));
-        // One byte before a page boundary in memory, written to a page boundary of the file.
+        // Misaligned: the buffer starts one byte before a page boundary, but the file position is on a boundary.
         assert_eq!(direct_part(0, &bytes[to_page + PAGE_BYTES - 1..][..200_000]), (0, 0));
         assert_eq!(direct_part(0, &bytes[to_page + 1..][..200_000]), (0, 196_608));
     }

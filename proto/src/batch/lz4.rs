@@ -38,7 +38,7 @@ const WINDOW_BYTES: usize = 64 * 1024;
 /// The maximum ratio of decompressed to compressed bytes in a block.
 const BLOCK_RATIO_MAX: usize = 255;
 
-/// The usual ratio of logs and JSON, for the first allocation of the output. It is rarely too small.
+/// Typical compression ratio of log lines and JSON. It sizes the output buffer, which then rarely has to grow.
 const USUAL_RATIO: usize = 4;
 
 /// The size of written blocks. Java clients can read it, and so can Go clients that reject block checksums.

@@ -66,7 +66,7 @@ enum Body {
 pub(crate) struct Place {
     /// The log end offset before the entry.
     pub(crate) next_offset: Offset,
-    /// The append time of the previous entry, a lower bound for that of the new entry.
+    /// The append time of the previous entry. The new entry's append time is never earlier.
     pub(crate) last_append_time_ms: i64,
     pub(crate) now_ms: i64,
     /// Every entry below is committed, and durable on this disk.

@@ -66,7 +66,7 @@ macro_rules! broker_configs {
         }
 
         impl BrokerConfig {
-            /// Parses the text of each config, without those of topics.
+            /// Parses the text of each config, except topic configs.
             pub(super) fn parse<'a>(text: impl Fn(BrokerConfigKey) -> Option<&'a str>) -> Result<Self, Unparsed> {
                 let topic = TopicConfigs::default();
                 Ok(Self { $($field: parsed(BrokerConfigKey::$name, text(BrokerConfigKey::$name))?,)* topic })

@@ -20,7 +20,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::traced_batch::text;
 use crate::metrics::Metrics;
 
-/// Queued spans: those of some hundred batches, about 2 MiB.
+/// Maximum number of queued spans: enough for several hundred batches, about 2 MiB.
 const SPANS_WAITING_MAX: usize = 4096;
 
 /// Spans per request.

@@ -163,7 +163,7 @@ impl TracedBatch {
         }
     }
 
-    /// Creates a span within that of the whole request.
+    /// Creates a child of the request's span.
     fn span(&self, id: u64, name: String, began_at: Instant, ended_at: Instant) -> Span {
         let time = |at: Instant| {
             let since_1970 = self.arrived + at.saturating_duration_since(self.arrived_at);

@@ -229,7 +229,8 @@ fn is_newer_format(damage: &Damage, image: &[u8]) -> bool {
         && image.get(position..).is_some_and(|rest| IDENTITY.seed().vouches_for(rest))
 }
 
-/// Continues to use a log with unknown contents. Everything that was read in full at opening is durable by then.
+/// Continues to use a log with unknown contents. If recovery has read the whole log (`is_read_whole`), first checks
+/// that the contents survive a crash.
 fn use_forged(
     sample: &SampleLog,
     machine: &SimulatedEnvironment,

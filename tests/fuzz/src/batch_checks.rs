@@ -207,7 +207,7 @@ fn check_stamped(batch: &RecordBatch, choices: [u8; 8], records: &[Record]) {
     let stamped = RecordBatch::parse(bytes.into()).expect("a valid header stays valid");
     assert_eq!(stamped.verify_crc().is_ok(), batch.verify_crc().is_ok());
     let (found, _) = read(&stamped, LIMITS);
-    // With the broker's timestamp, those of the records are ignored, including invalid ones.
+    // With log append time, the records' own timestamps are ignored, even invalid ones.
     assert!(found.len() >= records.len());
     for (found, record) in found.iter().zip(records) {
         assert_eq!(found, &Record { timestamp: 5, ..record.clone() });

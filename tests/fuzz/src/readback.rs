@@ -29,7 +29,7 @@ pub enum Trust {
     /// The damage does not matter: all data is there.
     Exact,
     /// Bytes changed, but their checksums are invalid: reads return the original data, or an error. This many entries
-    /// from the Raft start on precede the damage, and are readable.
+    /// from the Raft start index on precede the damage, and are readable.
     Damaged(usize),
     /// Forged bytes have valid checksums: reads have to end, and return whole batches.
     Forged,
@@ -109,7 +109,7 @@ impl Content {
 /// All entries and batches that a reader returns.
 pub type Found = (Vec<Frame>, Vec<RecordBatch>);
 
-/// Reads all entries from the Raft start on, and all batches.
+/// Reads all entries from the Raft start index on, and all batches.
 ///
 /// # Errors
 /// The first error of a read.

@@ -39,7 +39,7 @@ fn run_randomly(tracked: &mut TrackedLog, rng: &mut Rng, ending: Ending) -> Resu
     tracked.open(ending)?;
     for _ in 0..60 {
         match Step::random(rng) {
-            // These steps would replace the machine.
+            // Skipped: a restart replaces the simulated machine, on which the crash is scheduled.
             Step::Kill | Step::PowerCut => {}
             step => tracked.take(step)?,
         }

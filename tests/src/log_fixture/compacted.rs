@@ -8,7 +8,7 @@ use tidelog_proto::ids::Offset;
 
 use super::model::{LogModel, records_of};
 
-/// Checks the records that remain below the Raft start after a compaction, and copies them to the model.
+/// Checks the records that remain below the Raft start index after a compaction, and copies them to the model.
 ///
 /// # Panics
 /// If a removed record is neither superseded nor an expired tombstone, or anything else has changed.

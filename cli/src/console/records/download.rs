@@ -21,7 +21,7 @@ pub(super) const FORMATS: [(&str, &str); 2] = [("jsonl", "JSON"), ("csv", "CSV")
 /// The limits of a file, which the broker builds in memory.
 const LIMITS: Limits = Limits { records: 10_000, bytes: 16 * 1024 * 1024, time: Duration::from_secs(20) };
 
-/// Returns the file at a path; `None` if the path is not that of a file.
+/// Returns the file at a path; `None` if the path names no file.
 pub(crate) async fn download(client: &Client, path: &[String], parameters: &Parameters) -> Option<Page> {
     let parts: Vec<&str> = path.iter().map(String::as_str).collect();
     let (content_type, text) = match parts[..] {

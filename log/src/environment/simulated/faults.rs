@@ -51,7 +51,7 @@ pub(super) struct Faults {
     crash_at: Option<(u64, CrashPoint)>,
     /// Number of requests of each kind.
     seen: BTreeMap<FaultTarget, u64>,
-    /// Failing requests, by their number among those of the same kind.
+    /// The requests that fail, by number. Each kind of request is numbered separately.
     failing: Vec<(FaultTarget, Range<u64>)>,
 }
 

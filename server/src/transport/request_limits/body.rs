@@ -36,7 +36,7 @@ struct ScannedBody {
     permit: Option<OwnedSemaphorePermit>,
     /// The start of a message that waits for memory. Until then, nothing more is read.
     held: Option<Held>,
-    /// Received bytes after the end of a message, returned once the message has been processed.
+    /// Bytes that arrived after the end of the current message. They are held back until that message is processed.
     rest: Bytes,
     /// Memory kept alive by `rest`.
     rest_holds_bytes: usize,

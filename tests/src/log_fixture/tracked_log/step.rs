@@ -26,7 +26,7 @@ pub(crate) enum Step {
     Truncate,
     /// Advances the start to a random committed position.
     AdvanceStart,
-    /// Advances the Raft start to the committed mark, and keeps the offsets: all earlier entries may be compacted.
+    /// Advances the Raft start index to the committed mark, and keeps the offsets: earlier entries may be compacted.
     AdvanceRaftStart,
     /// Resets the log to an empty one that starts a little later.
     Reset,
