@@ -18,7 +18,7 @@ use tidelog_proto::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequenc
 
 const NOW: i64 = 1_700_000_000_000;
 
-/// The largest producer numbers in a batch.
+/// The largest producer id, epoch and sequence that a batch can store.
 const LAST_PRODUCER: ProducerStamp = ProducerStamp {
     id: ProducerId::new(i64::MAX.unsigned_abs()),
     epoch: ProducerEpoch::new(i16::MAX.unsigned_abs()),
@@ -129,8 +129,8 @@ fn compaction_cases() -> Result<Vec<Case>, Box<dyn Error>> {
     Ok(cases)
 }
 
-/// Returns records with null, empty and other keys, values and headers, and repeated header keys. The last one
-/// compresses.
+/// Returns records with null, empty and other keys, values and headers, and repeated header keys. The last record is
+/// compressible.
 fn shapes(builder: BatchBuilder) -> Result<RecordBatch, Box<dyn Error>> {
     let every_byte: Vec<u8> = (0..=u8::MAX).collect();
     let headers = [
@@ -203,7 +203,7 @@ fn describe_record(record: &Record) -> Value {
 fn hex(bytes: Option<&[u8]>) -> Value {
     match bytes {
         None => Value::Null,
-        // Shortens the one long pattern in these batches.
+        // Abbreviates the only long value in these batches, a repeated pattern, to keep the manifest small.
         Some(bytes) if bytes.len() > 1000 => json!({ "hex": hex(Some(&bytes[..7])), "times": bytes.len() / 7 }),
         Some(bytes) => bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into(),
     }

@@ -41,7 +41,7 @@ const BYTES_MAX: usize = 4096;
 /// The maximum nesting of parentheses and negations.
 const DEPTH_MAX: usize = 32;
 
-/// The maximum number of JSON parts in a filter. Each one parses the whole value.
+/// The maximum number of JSON paths, such as `value.user.id`, in a filter. Evaluating each one parses the whole value.
 const PARTS_MAX: usize = 16;
 
 /// The maximum size of a compiled regular expression.
@@ -87,7 +87,8 @@ enum Comparison {
 enum Literal {
     Text(String),
     Number(Number),
-    /// For order comparisons: a quoted number, which is compared with numbers as a number.
+    /// A quoted number after `<`, `<=`, `>` or `>=`. It is compared numerically if the field is a number, otherwise as
+    /// text.
     QuotedNumber(String, Number),
 }
 
@@ -259,10 +260,11 @@ impl FromStr for Filter {
 struct Reader<'a> {
     text: &'a str,
     at: usize,
-    /// The number of JSON parts so far.
+    /// The number of JSON paths, such as `value.user.id`, parsed so far.
     parts: usize,
     clock: &'a Clock,
-    /// Times in other formats: their byte ranges in the text, and their values in milliseconds since 1970.
+    /// Times that were not written as milliseconds: their byte ranges in the text, and their values in milliseconds
+    /// since 1970.
     times: Vec<(Range<usize>, i64)>,
 }
 
@@ -412,7 +414,7 @@ impl Reader<'_> {
         }
         let ms = match parse_time(&text, self.clock) {
             Ok(time) => time.ms,
-            // Records may have timestamps in the first days of 1970.
+            // Accept small numbers, which `parse_time` rejects: records may have timestamps in the first days of 1970.
             Err(TimeError::Early { ms }) => ms,
             Err(error) => return Err(FilterError::Time { at: start, error }),
         };
@@ -436,7 +438,7 @@ impl Reader<'_> {
         for (place, character) in self.rest().char_indices() {
             match character {
                 _ if is_escaped => {
-                    // Regular expressions use backslashes too.
+                    // Only `\"` and `\\` are escapes. Keep any other backslash, because regular expressions need it.
                     if !matches!(character, '"' | '\\') {
                         text.push('\\');
                     }

@@ -62,7 +62,7 @@ macro_rules! place {
                 }
             }
 
-            /// Returns the distance from `earlier` to this position; `None` if `earlier` is not earlier.
+            /// Returns the distance from `earlier` to this position; `None` if `earlier` is after this position.
             #[must_use]
             pub const fn distance_from(self, earlier: Self) -> Option<u64> {
                 self.0.checked_sub(earlier.0)
@@ -99,7 +99,7 @@ number! {
 place!(RaftIndex);
 
 impl RaftIndex {
-    /// The largest index in a frame or a segment. Small sums with it do not overflow.
+    /// The largest index in a frame or a segment. Leaves room to add to it without overflow.
     pub const MAX: Self = Self(i64::MAX.unsigned_abs());
 }
 

@@ -142,7 +142,8 @@ async fn leader_with_a_stalled_disk_transfers_leadership() {
     drop(taken);
 }
 
-/// Readers that want the leader are redirected to it. All others stay until the replica can get no new records.
+/// Readers that want the leader are redirected to it. Readers that accept a follower stay until the replica can get no
+/// new records.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_are_redirected_to_where_new_records_arrive() {
     let (_machines, brokers, groups) = three_replicas().await;
@@ -251,7 +252,8 @@ async fn last_replica_continues_alone_as_a_new_incarnation() {
     fill(&groups, 0..20).await;
     let [first, second, third] = groups;
     reaches(&third, 20).await;
-    // The vote of the old incarnation for itself must not count as a leadership of the new one.
+    // Make broker 3 the leader first, so that its old incarnation has voted for itself. The new incarnation must not
+    // mistake that vote for its own leadership.
     let led = timeout(PATIENCE, first.transfer_leadership(Some(BrokerId::new(3)))).await.expect("it ends");
     assert_eq!(led, Ok(BrokerId::new(3)));
     append_somewhere([&third], 20, "last together").await;
@@ -307,8 +309,8 @@ async fn brokers_join_and_metadata_survive_the_loss_of_the_founder() {
         assert!(matches!(allocated, Ok(MetadataOutcome::ProducerIdsAllocated(_))), "{allocated:?}");
         let unknown = metadata[1].propose(&MetadataCommand::DeleteTopic { topic_id: TopicId::new([9; 16]) }).await;
         assert!(matches!(unknown, Err(ProposeError::RefusedElsewhere { .. })), "{unknown:?}");
-        // During the change of voters, the first one alone is a quorum. One more entry shows that the others know the
-        // new voters.
+        // Until the change of voters completes, the group depends on the first broker. So wait for the change, then
+        // commit one more entry to be sure that the other brokers know the new voters.
         let is_done = async || metadata[0].follow_brokers().await == Ok(Reconfiguration::Done);
         until("the members change", is_done).await;
         assert_eq!(metadata[0].voters().len(), 3);
@@ -331,7 +333,7 @@ async fn brokers_join_and_metadata_survive_the_loss_of_the_founder() {
     let refused = timeout(PATIENCE, group.propose(&register(&older))).await.expect("it is answered");
     let message = refused.expect_err("the directory is an older copy").to_string();
     assert!(message.contains("older copy") && message.contains("cluster replace 1"), "{message}");
-    // Repeated starts never raise the boot counter above the newer copy's.
+    // A rejected start is not counted, so restarting the old copy never makes its boot counter catch up.
     let counted = older.host.me().boot_counter;
     older.host.note_refused().expect("it is written");
     drop((group, older));

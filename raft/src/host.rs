@@ -284,7 +284,7 @@ impl Host {
         let (from, to) = (dir.clone(), aside.clone());
         let moved = blocking(move || {
             let files = match environment.list_files(&from) {
-                // An earlier call completed.
+                // The directory is gone, so an earlier call has already quarantined the replica.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                 files => files?,
             };

@@ -162,8 +162,8 @@ impl Journal {
         JournalHandle { shared: Arc::clone(&self.shared) }
     }
 
-    /// Writes pending committed indexes; syncs only if the file is full. To be called about every second: this is also
-    /// how the journal distinguishes damage to its last records from a torn tail.
+    /// Writes pending committed indexes; syncs only if the file is full. Call it about every second. It also writes
+    /// down which records are durable, so that recovery can distinguish damage to the last records from a torn tail.
     pub fn tick(&self) {
         self.shared.tick();
     }

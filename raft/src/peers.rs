@@ -121,7 +121,7 @@ impl Peers {
             metadata: Mutex::default(),
             ending: watch::Sender::new(false),
             turn: AtomicUsize::new(0),
-            // Above all versions of earlier starts.
+            // The boot counter in the high bits makes the version higher than any that was sent before this restart.
             led: watch::Sender::new(LedGroups { version: me.boot_counter << 32, groups: Vec::new() }),
             failure_detector: OnceLock::new(),
             metrics: ReplicationMetrics::new(),
@@ -171,7 +171,7 @@ impl Peers {
     pub(crate) fn ended(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut ending = self.0.ending.subscribe();
         async move {
-            // Without the sender there is nothing to serve either.
+            // An error means that `Peers` was dropped, in which case the streams must end too.
             drop(ending.wait_for(|is_ending| *is_ending).await);
         }
     }
@@ -239,8 +239,8 @@ impl Peers {
         self.0.liveness.heard().clocks()
     }
 
-    /// Returns the replicas of partitions led here that lost acknowledged entries and must be replaced, each only once.
-    /// Replicas of the metadata group are left out, since only `cluster replace` can replace them.
+    /// Removes and returns the followers that have lost acknowledged entries and must be replaced, for partitions that
+    /// this broker leads. Replicas of the metadata group are left out, since only `cluster replace` can replace them.
     #[must_use]
     pub fn take_lost(&self) -> Vec<(LogIdentity, ReplicaId)> {
         self.groups().lost().extract_if(.., |(group, _)| *group != METADATA_LOG).collect()
@@ -258,7 +258,7 @@ impl Peers {
         self.0.links.lock().clear();
     }
 
-    /// Connects to a broker for requests that any client may send.
+    /// Connects to another broker's client API.
     ///
     /// # Errors
     /// The broker is unreachable.
@@ -266,7 +266,7 @@ impl Peers {
         self.0.connector.channel(&self.0.addresses.get(to).await).await
     }
 
-    /// Connects to a broker for requests between brokers.
+    /// Connects to another broker's peer API.
     pub(crate) async fn client(&self, to: BrokerId) -> Result<PeerClient<Channel>, Status> {
         let address = self.0.addresses.get(to).await;
         self.0.connector.connect(&address).await
@@ -280,8 +280,8 @@ impl Peers {
     /// Checks the handshake of another broker against the metadata known here, and returns that broker.
     ///
     /// # Errors
-    /// `NOT_FOUND` if the request is for another broker, whose address this one has now; `FAILED_PRECONDITION` if the
-    /// cluster rejects the caller.
+    /// `NOT_FOUND` if the request is for another broker that used to have this broker's address; `FAILED_PRECONDITION`
+    /// if the cluster rejects the caller.
     pub(crate) fn judge(&self, introduction: Option<&peer::Introduction>) -> Result<BrokerId, Status> {
         let judged = self.0.me.judge(introduction, self.known_metadata().as_ref());
         judged.map_err(|reason| match introduction {

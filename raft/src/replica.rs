@@ -157,7 +157,7 @@ pub(crate) enum Release {
 }
 
 impl Replica {
-    /// Opens a replica. It serves once [`Replica::leadership`] reports it.
+    /// Opens a replica. It accepts proposals once [`Replica::leadership`] reports `is_serving`.
     ///
     /// `machine` creates the state machine from the content of the newest persisted snapshot, if there is one.
     ///
@@ -175,8 +175,8 @@ impl Replica {
         if let Some(stored) = &stored {
             let applied_end = RaftIndex::new(stored.applied.index() + 1);
             log.note_restart(applied_end, stored.content.next_offset());
-            // An idle group would not report its commit index again, and entries above it are neither scrubbed nor
-            // copied to other replicas.
+            // Mark the snapshot's entries as committed now, since an idle group would never do so. The log scrubs, and
+            // copies to other replicas, only entries that it knows to be committed.
             log.reader.advance_committed(applied_end).map_err(|error| OpenGroupError::Io(io::Error::other(error)))?;
         }
         let (applied, content) = stored.map(|stored| ((stored.applied, stored.membership), stored.content)).unzip();
@@ -266,8 +266,8 @@ impl Replica {
         let needed = self.needed_by_others().filter(|_| release == Release::Applied);
         let (files, purged) = (self.files.clone(), raft_start.get().checked_sub(1).map(RaftIndex::new));
         let written = blocking(move || {
-            // Remove only the snapshots below the current purge mark. The snapshot at that mark is needed until the
-            // next purge mark is durable.
+            // Remove only the snapshots before the last purged entry. The snapshot at that entry is needed until the
+            // next purge is durable in the journal.
             purged.map_or(Ok(()), |purged| files.remove_below(purged))?;
             files.list()
         });
@@ -346,13 +346,13 @@ impl Replica {
             .min()
     }
 
-    /// Returns the leadership if this replica serves.
+    /// Returns the leadership if this replica is the leader and ready for requests.
     pub(crate) fn serving(&self) -> Result<Leadership, ProduceError> {
         let leadership = *self.leadership.borrow();
         if leadership.is_serving { Ok(leadership) } else { Err(ProduceError::NotLeader(leadership)) }
     }
 
-    /// Returns the leadership if this replica serves and the disk has space for proposals.
+    /// Returns the leadership if this replica is the leader, is ready for requests, and has disk space for proposals.
     pub(crate) fn accepting(&self) -> Result<Leadership, ProduceError> {
         let leadership = self.serving()?;
         if self.log.stalls.is_stalled() { Err(ProduceError::DiskFull) } else { Ok(leadership) }
@@ -397,7 +397,7 @@ pub(crate) fn applied(
     }
 }
 
-/// Reads the newest persisted snapshot within the log, or the one that covers the purged entries.
+/// Reads the newest usable snapshot: its last entry must be in the log, or be the last purged entry.
 async fn newest_state(
     files: StateFiles,
     end_index: RaftIndex,
@@ -416,11 +416,11 @@ async fn newest_state(
             });
             match state {
                 Ok(state) => return Ok(Some(state)),
-                // An older snapshot would lose what only the later release can read.
+                // Do not fall back to an older snapshot: that would lose state written by the later release.
                 Err(OpenGroupError::State(error)) if error.is_of_later_release() => {
                     return Err(OpenGroupError::State(error));
                 }
-                // An older snapshot works too: more entries are applied again.
+                // Fall back to an older snapshot, which only means replaying more entries.
                 Err(error) => damaged = damaged.or(Some(error)),
             }
         }
@@ -452,7 +452,7 @@ const ELECTION_TIMEOUT_MS: (u64, u64) = (1000, 1300);
 fn group_config() -> Result<Config, OpenGroupError> {
     let config = Config {
         cluster_name: "tidelog".to_owned(),
-        // Enabled only while the group has no leader. Heartbeats between brokers replace those of each group.
+        // Ticks run only while the group has no leader. Broker heartbeats replace the heartbeats of each group.
         enable_tick: false,
         heartbeat_interval: 300,
         election_timeout_min: ELECTION_TIMEOUT_MS.0,
@@ -462,7 +462,7 @@ fn group_config() -> Result<Config, OpenGroupError> {
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(true),
-        // A restarted leader may have lost entries that were never synced, and would reuse their indexes.
+        // Require a new election: a restarted leader may have lost unsynced entries, and would reuse their indexes.
         enable_leader_restore: Some(false),
         log_stage_capacity: Some(1),
         ..Config::default()

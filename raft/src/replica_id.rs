@@ -6,8 +6,8 @@ use tidelog_proto::ids::BrokerId;
 
 /// One replica of a Raft group: a broker and an incarnation.
 ///
-/// A replica that lost its disk rejoins under the next incarnation, so its lost vote cannot be cast twice. The numeric
-/// form is `broker_id << 32 | incarnation`.
+/// A replica that lost its disk rejoins under the next incarnation as a new member: having forgotten its votes, it
+/// could otherwise vote twice in a term. The numeric form is `broker_id << 32 | incarnation`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplicaId(u64);
 

@@ -40,9 +40,9 @@ pub trait ReplicatedLog: fmt::Debug + Send + Sync {
     /// Watches the partition's leader.
     fn leadership(&self) -> watch::Receiver<Leadership>;
 
-    /// Resolves once readers should move to another replica, and returns the known leadership. That is the case if
-    /// another broker leads, unless `from_follower` is set, or if this replica has been without a leader for a while
-    /// and may miss new records.
+    /// Resolves once readers should move to another replica, and returns the known leadership. All readers should move
+    /// when this replica has had no leader for a while, because it may miss new records. Without `from_follower`, they
+    /// should also move as soon as another broker leads.
     fn read_elsewhere(&self, from_follower: bool) -> BoxFuture<'static, Leadership>;
 
     /// Enqueues a batch after all earlier ones, and waits for room in the queue.
@@ -90,7 +90,8 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// Checks whether broker `me` has no election to wait for: this replica serves, or another broker leads.
+    /// Checks whether the election is over from the view of broker `me`: its replica is ready as the leader, or another
+    /// broker leads.
     #[must_use]
     pub fn is_settled(&self, me: BrokerId) -> bool {
         self.is_serving || self.leader.is_some_and(|leader| leader != me)

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 /// The source tree.
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
-/// The folder of the API's `.proto` files. A package is in the folder of its name. Imports are relative to this folder.
+/// The folder of the API's `.proto` files. Each package has a subfolder, such as `tidelog/v1` for `tidelog.v1`. Imports
+/// are relative to this folder.
 const API: &str = "proto";
 
 /// The folder of the generated code for the API.

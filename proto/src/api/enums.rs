@@ -45,7 +45,8 @@ enums! {
     Acks("acks") {
         /// Never: there is no acknowledgement.
         None,
-        /// When the batch is committed, as with `All`, but without idempotence in this client.
+        /// When the batch is committed, as with `All`. The difference is that Tidelog's client does not use
+        /// idempotence.
         Leader,
         /// When the batch is committed: a majority of the replicas has synced it.
         #[default]

@@ -102,7 +102,7 @@ impl FieldError {
     }
 }
 
-/// Returns the details of a limit that no config sets.
+/// Returns the error details for an exceeded limit that is fixed, not configurable.
 fn limit(name: &str, value: u64, allowed: u64) -> v1::ExceededLimit {
     v1::ExceededLimit { name: name.to_owned(), allowed, actual: Some(value), config_key: None }
 }

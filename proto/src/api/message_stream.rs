@@ -1,8 +1,8 @@
 //! The message streams with record batches: the bodies of `Produce` and `Fetch`.
 //!
-//! The codec of the stubs copies every message before sending it, and receives a stream in one buffer that grows and
-//! moves. This module sends and receives large batches without a copy. Each is sent as an HTTP/2 frame of its own if
-//! the receiver accepts that size.
+//! The generated gRPC stubs copy every message before sending it, and receive a stream into one buffer that is
+//! reallocated as it grows. This module sends and receives large batches without a copy. Each large batch is sent as an
+//! HTTP/2 frame of its own if the receiver accepts frames of that size.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -90,7 +90,7 @@ impl<M: InPieces, S: Stream<Item = Result<M, Status>>> http_body::Body for SentM
 pub struct Messages<M> {
     body: Body,
     message_bytes_max: usize,
-    /// The unread rest of a frame of `frame_bytes`.
+    /// The unread rest of the current HTTP/2 frame, whose full size is `frame_bytes`.
     input: Bytes,
     frame_bytes: usize,
     /// The prefix of the next message, as far as received. The message follows in `received`.
@@ -106,14 +106,16 @@ pub struct Messages<M> {
 }
 
 impl<M: Message + Default> Messages<M> {
-    /// Reads responses of at most `message_bytes_max` bytes each. A batch may keep its whole frame in memory.
+    /// Reads responses of at most `message_bytes_max` bytes each. A decoded batch may keep the whole HTTP/2 frame that
+    /// it arrived in allocated.
     #[must_use]
     pub fn responses(body: Body, message_bytes_max: usize) -> Self {
         let received = Received::new(Fields::Read);
         Self { received, ends_with_status: true, ..Self::requests(body, message_bytes_max) }
     }
 
-    /// Reads requests of at most `message_bytes_max` bytes each. A batch keeps little more than itself in memory.
+    /// Reads requests of at most `message_bytes_max` bytes each. A decoded batch is copied if it would otherwise keep a
+    /// much larger buffer allocated.
     #[must_use]
     pub fn requests(body: Body, message_bytes_max: usize) -> Self {
         Self {

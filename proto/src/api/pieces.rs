@@ -10,8 +10,8 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use super::v1;
 use super::v1::fetch_item::Item;
 
-/// The size from which a batch is a piece of its own. Each piece costs an HTTP/2 frame and a system call, which is more
-/// than copying a smaller batch.
+/// Batches of at least this size are sent as separate pieces, without a copy. Smaller batches are copied, which is
+/// cheaper than the HTTP/2 frame and the system call that each piece costs.
 pub(super) const PIECE_BYTES_MIN: usize = 64 * 1024;
 
 /// Encoded bytes that are not sent yet.
@@ -66,8 +66,8 @@ impl Pieces {
     }
 }
 
-// The order of fields is free, so each message first encodes the fields with batches, then all others. The numbers must
-// match the `.proto` files, which the tests check by decoding.
+// Protobuf allows fields in any order, so each message first encodes the fields with batches, then all others. The
+// field numbers must match the `.proto` files, which the tests check by decoding.
 
 impl InPieces for v1::ProduceRequest {
     fn put_into(mut self, pieces: &mut Pieces) {

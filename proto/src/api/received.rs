@@ -18,11 +18,11 @@ pub(super) struct Received {
     len: usize,
 }
 
-/// The use of byte fields after decoding.
+/// How long the caller uses the byte fields of a decoded message, which decides whether they are copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fields {
-    /// The fields are kept, and count towards memory limits by their size, so a field must not keep a much larger
-    /// allocation.
+    /// The caller keeps the fields and charges only their length to its memory limits. So a field is copied if it would
+    /// keep a much larger buffer allocated.
     Kept,
     /// The fields are used briefly, so a field that arrived in one piece is not copied.
     Read,
@@ -31,11 +31,12 @@ pub(super) enum Fields {
 #[derive(Debug)]
 struct Piece {
     bytes: Bytes,
-    /// The memory that is kept while any part of this piece exists.
+    /// The size of the buffer that stays allocated while any slice of this piece exists.
     held_bytes: usize,
 }
 
-/// Checks whether a field may stay within a larger allocation of `held_bytes` and still be accounted by its own size.
+/// Checks whether a field of `bytes` fills at least 7/8 of its buffer of `held_bytes`. If so, the field need not be
+/// copied out: its length is close enough to the memory that it really holds.
 #[must_use]
 pub const fn may_hold(bytes: usize, held_bytes: usize) -> bool {
     held_bytes - held_bytes / 8 <= bytes
@@ -58,8 +59,8 @@ impl Received {
             self.complete.push_back(Piece { held_bytes: frame_bytes, bytes: piece });
             return;
         }
-        // The first small piece is often a single one before a batch. The next piece may be large and leave the
-        // reserved memory unused.
+        // Reserve extra room only from the second small piece in a row. A single small piece is often followed by a
+        // large batch, which is stored separately and would leave the room unused.
         let more = if self.last.is_empty() { 0 } else { missing.min(PIECE_BYTES_MIN) };
         self.last.reserve(piece.len() + more);
         self.last.put(piece);

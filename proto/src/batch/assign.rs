@@ -8,7 +8,7 @@ use crate::ids::{LeaderEpoch, Offset};
 /// Sets the base offset and the leader epoch of the batch `bytes`. The CRC covers neither and stays valid.
 ///
 /// # Errors
-/// If the header is invalid or the numbers do not fit the batch. Nothing is written then.
+/// If the header is invalid or the base offset or the leader epoch is out of range. Nothing is written then.
 pub fn assign(bytes: &mut [u8], base_offset: Offset, leader_epoch: LeaderEpoch) -> Result<(), AssignError> {
     let header = BatchHeader::parse(bytes)?;
     let last_offset_delta = header.last_offset_delta();
@@ -46,7 +46,7 @@ impl RecordBatch {
     /// Copies the bytes only if they are shared.
     ///
     /// # Errors
-    /// If the numbers do not fit the batch.
+    /// If the last offset or the leader epoch would exceed what a batch can store.
     pub fn assigned(self, base_offset: Offset, leader_epoch: LeaderEpoch) -> Result<Self, AssignError> {
         self.with_header(|bytes| assign(bytes, base_offset, leader_epoch))
     }
@@ -57,7 +57,7 @@ impl RecordBatch {
     /// Copies the bytes only if they are shared.
     ///
     /// # Errors
-    /// Never for a parsed batch.
+    /// Never fails: the header was validated when the batch was parsed.
     pub fn with_log_append_time(self, append_time_ms: i64) -> Result<Self, BatchError> {
         self.with_header(|bytes| stamp_log_append_time(bytes, append_time_ms))
     }
@@ -67,7 +67,7 @@ impl RecordBatch {
     /// Copies the bytes only if they are shared.
     ///
     /// # Errors
-    /// If the producer's numbers are out of range.
+    /// If the producer id, epoch or sequence is out of range.
     pub fn with_producer(self, producer: ProducerStamp) -> Result<Self, BuildError> {
         let (id, epoch, base_sequence) = producer_fields(producer).ok_or(BuildError::Producer(producer))?;
         self.with_header(|bytes| {

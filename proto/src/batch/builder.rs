@@ -11,7 +11,7 @@ use super::{
 
 /// Encodes records as one batch with base offset 0 and no leader epoch.
 ///
-/// The offset deltas are 0, 1, 2, ..., and the base timestamp is that of the first record.
+/// The offset deltas are 0, 1, 2, ..., and the base timestamp is the timestamp of the first record.
 #[derive(Clone, Debug)]
 pub struct BatchBuilder {
     compression: Compression,
@@ -148,7 +148,7 @@ impl BatchBuilder {
     /// Compresses the records and writes the header.
     ///
     /// # Errors
-    /// If there are no records, the codec is not supported, or the producer's numbers are out of range.
+    /// If there are no records, the codec is not supported, or the producer id, epoch or sequence is out of range.
     pub fn finish(self) -> Result<RecordBatch, BuildError> {
         let Some(last_offset_delta) = self.record_count.checked_sub(1) else {
             return Err(BuildError::Empty);
@@ -177,7 +177,7 @@ impl BatchBuilder {
     }
 }
 
-/// Converts the producer's numbers to the types of the batch format, if they are in range.
+/// Converts the producer id, epoch and sequence to the types of the batch format, if they are in range.
 pub(super) fn producer_fields(producer: ProducerStamp) -> Option<(i64, i16, i32)> {
     let id = i64::try_from(producer.id.get()).ok()?;
     let epoch = i16::try_from(producer.epoch.get()).ok()?;
@@ -229,7 +229,7 @@ pub(super) fn put_nullable(buffer: &mut Vec<u8>, field: Option<&[u8]>) {
 /// A record was not added. The batch is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PushError {
-    /// The batch has no room for the record. An empty batch has.
+    /// The record does not fit into this batch, but would fit into an empty one.
     #[error("batch would have {batch_bytes} bytes, above its limit of {batch_bytes_max}")]
     Full {
         /// The size of the batch with the record.
@@ -245,7 +245,7 @@ pub enum PushError {
         /// The maximum size.
         batch_bytes_max: u32,
     },
-    /// The timestamp is too far from that of the first record to be encoded. In an empty batch it fits.
+    /// The difference to the first record's timestamp is too large to encode. The record would fit into an empty batch.
     #[error("timestamp {timestamp} is too far from the batch's first, {base_timestamp}")]
     TimestampDelta {
         /// The timestamp of the first record.
@@ -264,10 +264,10 @@ pub enum BuildError {
     /// The codec is not supported.
     #[error("codec {0} is not supported")]
     UnsupportedCodec(Compression),
-    /// The producer's numbers are out of range.
+    /// The producer id, epoch or sequence is out of range.
     #[error("producer id {} or epoch {} is out of range", .0.id, .0.epoch)]
     Producer(ProducerStamp),
-    /// The batch exceeds the maximum size of all decoders.
+    /// The batch exceeds the maximum size that decoders accept.
     #[error("{0}")]
     Batch(BatchError),
 }

@@ -14,13 +14,13 @@ pub(super) fn compute_crc(bytes: &[u8]) -> u32 {
     crc32c::crc32c(&bytes[BATCH_PREFIX_BYTES..])
 }
 
-/// Computes the CRC of the header's covered part.
+/// Computes the CRC of only the header fields that the batch CRC covers, without the records.
 pub(super) fn header_crc(bytes: &[u8]) -> u32 {
     crc32c::crc32c(&bytes[BATCH_PREFIX_BYTES..BATCH_HEADER_BYTES])
 }
 
-/// Returns the bits that change in a CRC if the CRC of a prefix changes by `difference` and is followed by `bytes`
-/// unchanged bytes.
+/// Returns the bits that flip in the CRC of a message when only a prefix of the message changes. `difference` is the
+/// XOR of the prefix's old and new CRC, and `bytes` is the number of unchanged bytes after the prefix.
 ///
 /// A CRC is the remainder of a polynomial division, so each following bit multiplies the difference by x.
 pub(super) fn carried(difference: u32, bytes: usize) -> u32 {
@@ -28,7 +28,7 @@ pub(super) fn carried(difference: u32, bytes: usize) -> u32 {
     powers.fold(difference, |difference, (_, power)| multiplied(*power, difference))
 }
 
-/// The divisor without its highest power. The highest bit is the lowest power, as in the CRC.
+/// The CRC-32C polynomial without its x^32 term, in reflected bit order: the highest bit stands for x^0.
 const DIVISOR: u32 = 0x82f6_3b78;
 
 /// The powers of x for 1, 2, 4, ... following bytes: enough for any batch.

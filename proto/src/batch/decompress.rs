@@ -49,14 +49,14 @@ pub(super) fn decompress(codec: Compression, stored: Bytes, limits: DecodeLimits
     }
 }
 
-/// Decompresses one gzip member. No Kafka client writes more, so others are refused as trailing bytes.
+/// Decompresses one gzip member. Kafka clients write only one, so further members are refused as trailing bytes.
 fn gunzip(stored: &[u8], output_bytes_max: usize) -> Result<Vec<u8>, DecompressError> {
     let mut output = Vec::new();
     let mut decoder = GzDecoder::new(stored);
     // Reads one byte more than allowed, to detect a stream that is too long.
     let capped = output_bytes_max as u64 + 1;
     let read = decoder.by_ref().take(capped).read_to_end(&mut output);
-    // The only other error is a failed allocation, which looks the same.
+    // Apart from a malformed stream, only an allocation can fail here. Both are reported as a gzip error.
     read.map_err(|_: io::Error| DecompressError::Gzip)?;
     if output.len() > output_bytes_max {
         return Err(DecompressError::OutputLimit { output_bytes_max: output_bytes_max as u64 });

@@ -9,7 +9,7 @@ pub const BATCH_HEADER_BYTES: usize = 61;
 /// The size of the part before the attributes, which the CRC does not cover.
 pub const BATCH_PREFIX_BYTES: usize = 21;
 
-/// The maximum size of a batch in all decoders, including the header.
+/// The maximum size of a batch that decoders accept, including the header.
 ///
 /// Far above the `batch_bytes_max` of any topic. It only limits what a corrupt length field can claim.
 pub const BATCH_BYTES_MAX: u32 = 64 * 1024 * 1024;

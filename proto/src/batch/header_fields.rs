@@ -13,7 +13,7 @@ pub(super) struct HeaderFields<'a> {
 
 impl<'a> HeaderFields<'a> {
     /// # Panics
-    /// If there are fewer bytes than a header has.
+    /// If `bytes` is shorter than a batch header.
     pub(super) fn new(bytes: &'a mut [u8]) -> Self {
         assert!(bytes.len() >= BATCH_HEADER_BYTES, "the bytes contain a header");
         let header_crc = header_crc(bytes);

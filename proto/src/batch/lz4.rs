@@ -77,7 +77,7 @@ pub(super) fn has_linked_blocks(frame: &[u8]) -> bool {
 
 /// Decompresses a single frame to at most `output_bytes_max` bytes.
 ///
-/// Allocates by the size of the blocks, not by the declared sizes.
+/// Allocates memory according to the actual size of the blocks, because the sizes in the frame header are untrusted.
 pub(super) fn decode(input: &[u8], output_bytes_max: usize) -> Result<Vec<u8>, DecompressError> {
     let mut input = Input { rest: input };
     let header = FrameHeader::read(&mut input)?;
@@ -138,7 +138,7 @@ struct FrameHeader {
     has_independent_blocks: bool,
     has_block_checksums: bool,
     has_content_checksum: bool,
-    /// Compared with the content at the end, and not used for allocations.
+    /// The declared decompressed size. It is checked after decompression, and never used to allocate memory.
     content_bytes: Option<u64>,
 }
 

@@ -18,7 +18,7 @@ pub struct ProduceLimits {
     pub keys_required: bool,
     /// Whether the records of compressed batches are validated. Uncompressed ones always are.
     pub walk_compressed: bool,
-    /// Whether the max timestamp of a compressed batch is compared with its records, if they are not validated.
+    /// Whether the max timestamp of a compressed batch is checked against its records even if `walk_compressed` is off.
     /// Unnecessary for encoders that are known to be correct.
     pub compare_compressed_times: bool,
     /// The limits for decompression.
@@ -63,7 +63,7 @@ pub fn validate_produced(batch: RecordBatch, limits: &ProduceLimits) -> Result<R
         check_records(&batch, limits)?
     } else {
         check_linked_blocks(&batch)?;
-        // Records that cannot be decoded are accepted here, with the stored max timestamp.
+        // On this path, a batch whose records cannot be decoded is accepted, and keeps the max timestamp in its header.
         let computed = limits.compare_compressed_times.then(|| largest_timestamp(&batch, limits.decode)).flatten();
         let max_timestamp = computed.unwrap_or(stored);
         check_timestamp(max_timestamp, limits)?;
@@ -87,11 +87,11 @@ fn check_header(header: BatchHeader<'_>) -> Result<(), ProduceError> {
         return Err(ProduceError::BaseOffset(header.base_offset()));
     }
     let (record_count, last_offset_delta) = (header.record_count(), header.last_offset_delta());
-    // The sum is at most 2^31, so it neither overflows nor equals a count of 0.
+    // `last_offset_delta + 1` is between 1 and 2^31: it cannot overflow, and a batch without records is rejected.
     if record_count != last_offset_delta + 1 {
         return Err(ProduceError::RecordCount { record_count, last_offset_delta });
     }
-    // No marker would ever complete the transaction, and its records could never be compacted.
+    // Transactions are not supported: no marker would ever end this one, so its records could never be compacted.
     if attributes.is_transactional() {
         return Err(ProduceError::Transactional);
     }

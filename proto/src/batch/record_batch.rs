@@ -7,8 +7,8 @@ use super::{BATCH_HEADER_BYTES, BatchError, BatchHeader};
 
 /// A record batch: a valid header and exactly the declared number of bytes.
 ///
-/// The CRC is verified only on demand, because that reads every byte. [`RecordBatch::is_verified`] remembers it, so
-/// that it is done once. Cloning shares the bytes.
+/// The CRC is verified only on demand, because that reads every byte. [`RecordBatch::is_verified`] remembers a
+/// successful check, so that it is not repeated. Cloning shares the bytes.
 #[derive(Clone, Debug)]
 pub struct RecordBatch {
     bytes: Bytes,

@@ -98,7 +98,7 @@ impl RecordLayout {
     }
 }
 
-/// An iteration over encoded records. The bytes are passed to each step.
+/// The state of an iteration over encoded records. It does not hold the bytes: the caller passes them to each step.
 #[derive(Clone, Debug)]
 pub(super) struct RecordWalk {
     /// The position of the next record.

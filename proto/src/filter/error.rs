@@ -17,7 +17,7 @@ pub enum FilterError {
     /// Parentheses or negations are nested too deeply.
     #[error("the filter has more than {} nested parentheses or negations", DEPTH_MAX)]
     TooDeep,
-    /// The expression has too many JSON parts.
+    /// The expression has too many JSON paths, such as `value.user.id`.
     #[error("the filter has more than {} parts of a JSON value", PARTS_MAX)]
     TooManyParts,
     /// The expression has a syntax error.
@@ -56,7 +56,7 @@ fn fmt_expected(what: &str, at: &usize, rest: &str, f: &mut fmt::Formatter<'_>) 
     advice(rest, *at).map_or(Ok(()), |advice| write!(f, "; {advice}"))
 }
 
-/// Returns the correct form for common syntax of other languages at the position `at`.
+/// Returns a hint if the text at the error uses the syntax of another language, such as SQL's `LIKE`.
 fn advice(rest: &str, at: usize) -> Option<&'static str> {
     const FORMS: [(&[&str], &str); 10] = [
         (&["'", "‘", "’", "“", "”", "„"], "write texts in straight double quotes: \"eu\""),

@@ -70,7 +70,8 @@ pub enum FrameError {
 }
 
 impl FrameError {
-    /// Checks whether a later release may have written the frame, whose checksum is then valid.
+    /// Checks whether the error is an unknown type, version or flag. If the checksum is valid, a later release wrote
+    /// the frame.
     #[must_use]
     pub fn is_unknown(&self) -> bool {
         matches!(self, Self::UnknownType(_) | Self::UnknownVersion(_) | Self::UnknownFlags(_))

@@ -96,8 +96,9 @@ pub struct FrameStamp {
     pub term: RaftTerm,
     /// The index of the entry in the Raft log.
     pub index: RaftIndex,
-    /// `index` minus the last index that was known to be committed, and durable in this copy of the log, when the frame
-    /// was written. `u32::MAX` if there was none, or the difference is larger.
+    /// How far the commit index trailed this entry when the frame was written: `index` minus the last index known to be
+    /// both committed and durable on this replica. `u32::MAX` if there was no such index, or the difference does not
+    /// fit.
     pub commit_lag: u32,
     /// The time at which the leader appended the entry, in milliseconds since 1970. Never decreases.
     pub append_time_ms: i64,

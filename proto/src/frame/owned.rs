@@ -39,7 +39,7 @@ impl Frame {
         Self { is_verified, ..Self::seal(seed, FrameType::TransactionMarker, stamp, batch.into_bytes()) }
     }
 
-    /// Creates a frame that takes no offset. `base_offset` is the log end offset at its position.
+    /// Creates a frame without records, which uses up no offset. `base_offset` is the log end offset at its position.
     ///
     /// # Errors
     /// [`FrameError::BodyTooLarge`] or [`FrameError::BodyTooShort`] if the payload does not fit the type,
@@ -115,7 +115,7 @@ impl Frame {
         Ok(Self { header: view.header, body, is_verified: true })
     }
 
-    /// Returns the entry with the commit lag of another copy of the log.
+    /// Returns the frame with another commit lag. Each replica stores its own commit lag for the same entry.
     ///
     /// # Panics
     /// If the frame belongs to another partition than `seed`.
@@ -164,13 +164,14 @@ impl Frame {
         self.header.stamp
     }
 
-    /// Returns the first offset of the frame, or the log end offset if it takes none.
+    /// Returns the offset of the frame's first record. For a frame without a batch, returns the log end offset at its
+    /// position.
     #[must_use]
     pub fn base_offset(&self) -> Offset {
         self.view().base_offset()
     }
 
-    /// Returns the offset after the frame, which is the base offset if it takes none.
+    /// Returns the offset after the frame's last record. For a frame without a batch, that is its base offset.
     #[must_use]
     pub fn next_offset(&self) -> Offset {
         self.view().next_offset()

@@ -66,8 +66,8 @@ impl<'a> FrameView<'a> {
     /// Parses the frame at the start of `bytes`. Ignores the bytes after it.
     ///
     /// For a frame with a batch, this computes a checksum of only 57 bytes. The checksum is verified before the
-    /// declared size is used. So if `needed` in `Truncated` exceeds the covered part, the frame is valid, but its end
-    /// is missing.
+    /// declared size is used. So a `Truncated` error whose `needed` reaches beyond the checksummed bytes means that the
+    /// header is valid and only the end of the frame is missing.
     ///
     /// # Errors
     /// If the bytes do not start with a complete frame of this partition with a valid body.
@@ -146,7 +146,8 @@ impl<'a> FrameView<'a> {
         FRAME_HEADER_BYTES + self.body.len()
     }
 
-    /// Returns the first offset of the frame, or the log end offset if it takes none.
+    /// Returns the offset of the frame's first record. For a frame without a batch, returns the log end offset at its
+    /// position.
     #[must_use]
     pub fn base_offset(&self) -> Offset {
         match self.batch() {
@@ -155,7 +156,7 @@ impl<'a> FrameView<'a> {
         }
     }
 
-    /// Returns the offset after the frame, which is the base offset if it takes none.
+    /// Returns the offset after the frame's last record. For a frame without a batch, that is its base offset.
     #[must_use]
     pub fn next_offset(&self) -> Offset {
         match self.batch() {

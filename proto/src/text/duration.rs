@@ -77,7 +77,7 @@ pub fn parse_duration(text: &str, plain_unit: Option<Duration>) -> Result<Durati
     loop {
         let (number, unit, after) = quantity::split(rest).ok_or_else(|| DurationError::Form { text: owned() })?;
         let unit_ms = match (unit, plain_unit) {
-            // A single number without a unit, but not the last one of `1h30`.
+            // The default unit applies only if the number is the whole text, so not to the 30 in `1h30`.
             ("", Some(plain)) if is_first(rest) && after.is_empty() => {
                 u64::try_from(plain.as_millis()).map_err(|_| too_long())?
             }
@@ -95,7 +95,7 @@ pub fn parse_duration(text: &str, plain_unit: Option<Duration>) -> Result<Durati
 }
 
 fn unit_ms(unit: &str) -> Option<u64> {
-    // In other tools, `M` means a month.
+    // Reject `M` instead of reading it as minutes: in other tools it means months.
     if unit == "M" {
         return None;
     }

@@ -22,7 +22,8 @@ impl Clock {
 
     /// Converts a local time to UTC. `local_ms` is in milliseconds since 1970 in local time.
     fn to_utc(self, local_ms: i64) -> i64 {
-        // Within a day of a clock change, the offset at `local_ms` may be wrong. The offset at `near` is correct.
+        // The zone offset must be looked up by UTC time, which is not known yet. So estimate that time first (`near`),
+        // then look the offset up again. The two lookups differ only around a daylight saving change.
         let near = local_ms - (self.offset_ms_at)(local_ms);
         local_ms - (self.offset_ms_at)(near)
     }
@@ -40,7 +41,7 @@ pub struct ParsedTime {
 /// The information that is missing in a text and was taken from the [`Clock`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Basis {
-    /// None. A date without a time is midnight UTC.
+    /// Nothing: the text alone determines the time. A date without a time is midnight UTC.
     Text,
     /// The time zone.
     LocalZone,
@@ -82,7 +83,7 @@ pub enum TimeError {
         /// The error in the duration.
         error: DurationError,
     },
-    /// A number would mean milliseconds in the first days of 1970.
+    /// The number is implausibly small: as milliseconds, it would be a time in the first days of 1970.
     #[error(
         "{ms} is not a time: as milliseconds since 1970 it is {}; write for example -{ms}d, 2026-03-01, or 1772347080 \
          (seconds since 1970)",
@@ -102,7 +103,7 @@ pub enum TimeError {
     },
 }
 
-/// Returns the time that a number in another unit may mean, as the end of a message.
+/// Returns the end of the error message: the time that the number would mean in microseconds or nanoseconds.
 fn meant_time(ms: &Option<i64>) -> String {
     ms.map_or_else(String::new, |ms| format!("; for {}, write {ms}", Timestamp(ms)))
 }
@@ -121,7 +122,8 @@ fn meant_time(ms: &Option<i64>) -> String {
 ///
 /// # Errors
 ///
-/// [`TimeError`] if the text is invalid. For other numbers, it contains the time that they may mean.
+/// [`TimeError`] if the text is invalid. For a number outside these forms, the error contains the time that may have
+/// been meant.
 pub fn parse_time(text: &str, clock: &Clock) -> Result<ParsedTime, TimeError> {
     let trimmed = text.trim();
     let form = || TimeError::Form { text: text.to_owned() };

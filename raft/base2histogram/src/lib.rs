@@ -1,5 +1,6 @@
-//! Replaces the dependency of this name in `openraft`, which records its internal metrics with it: sixteen histograms
-//! per group, and shared tables of 26 MiB. Tidelog does not use these metrics, so these histograms record nothing.
+//! A stub for the `base2histogram` crate. `openraft` uses the real crate for internal metrics, at the cost of sixteen
+//! histograms per group, and shared tables of 26 MiB. Tidelog does not use these metrics, so these histograms record
+//! nothing.
 
 #![forbid(unsafe_code)]
 

@@ -11,8 +11,8 @@ use crate::consensus::state_machine::kind::MachineKind;
 use crate::partition::group_tests::values;
 use crate::replica_id::ReplicaId;
 
-/// The no-op that proves that a new replica has caught up used to be a change of the log start offset. Coordinators
-/// cannot apply that, so every replica of the group stopped, also after a restart.
+/// Regression: to confirm that a new replica had caught up, the leader proposed a log start entry as a no-op.
+/// Coordinators could not apply that entry, so every replica of the group stopped, even after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumer_groups_stay_available_while_a_replica_joins() {
     let machines = Machines::new(4).await;
@@ -44,8 +44,8 @@ async fn consumer_groups_stay_available_while_a_replica_joins() {
     }
 }
 
-/// The last handle of a replica may be dropped after the broker has opened the next replica of the same group. That
-/// removed the new replica from the open ones, and it got no messages from its leader until a restart.
+/// Regression: the last handle of a replica may be dropped after the broker has opened the next replica of the same
+/// group. The drop unregistered the new replica, which then got no messages from its leader until a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reopened_replica_stays_reachable_when_the_closed_one_is_dropped_late() {
     let machines = Machines::new(3).await;

@@ -44,7 +44,7 @@ async fn brokers_measure_how_far_their_clocks_differ() {
     for (broker, other, hours) in [(&first, 2, -1), (&second, 1, 1)] {
         let compared = async || broker.host.peers().clocks_ahead_ms().remove(&BrokerId::new(other));
         let ahead_ms = poll("they exchange heartbeats", compared).await;
-        // The simulated clock stands still while the real one advances.
+        // Allow two minutes of error, because the simulated clock stands still while the real one advances.
         assert!((ahead_ms - hours * 3_600_000).abs() < 120_000, "{ahead_ms}");
     }
 }

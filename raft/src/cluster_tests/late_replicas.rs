@@ -68,7 +68,7 @@ async fn replica_that_missed_deleted_records_resumes_after_them() {
     assert_eq!(values(&late), values(leading));
     append_somewhere(&groups, 100, "after").await;
     reaches(&late, 101).await;
-    // It keeps all that after a crash.
+    // The late replica still has the same state after a crash.
     drop(late);
     drop(brokers.remove(2));
     let broker = machines.start(3, Some(cluster));
@@ -77,8 +77,8 @@ async fn replica_that_missed_deleted_records_resumes_after_them() {
     assert_eq!(values(&late), values(leading));
 }
 
-/// The snapshot at the purge mark was deleted before the next mark was durable. After a crash in between, the replica
-/// could not be opened.
+/// Regression: the snapshot at the purge mark (the last purged entry) was deleted before the next purge mark was
+/// durable. After a crash in between, the replica could not be opened.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_opens_without_the_snapshot_of_its_purge_mark() {
     let machines = Machines::new(1).await;
@@ -99,7 +99,7 @@ async fn replica_opens_without_the_snapshot_of_its_purge_mark() {
     assert_eq!(values(&group).len(), 51);
 }
 
-/// What the leader knows about the other replica's progress dates from before that replica lost its disk.
+/// The leader must not trust the progress that it recorded for the other replica before that replica lost its disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rebuilt_replica_of_two_counts_only_after_it_has_caught_up() {
     let machines = Machines::new(2).await;
@@ -119,7 +119,7 @@ async fn rebuilt_replica_of_two_counts_only_after_it_has_caught_up() {
     assert!(std::ptr::eq(leader([&leading]).await, &leading));
     reaches(&other, 20).await;
     drop((other, second));
-    // Threads that still run may keep their files.
+    // Rename the directory instead of deleting it: threads of the stopped broker may still be using its files.
     std::fs::rename(machines.dir.path().join("2"), machines.dir.path().join("lost")).expect("it was there");
     assert_ne!(leading.move_to(&members, &joining).await, Ok(Reconfiguration::Done), "the replica is offline");
 
@@ -143,7 +143,7 @@ async fn late_replica_of_a_compacted_topic_gets_every_remaining_record() {
     let groups = [brokers[0].open(&initial_voters).await, brokers[1].open(&initial_voters).await];
     fill(&groups, 0..100).await;
     for group in &groups {
-        // No live replica needs the entries.
+        // The entries can be compacted, because only the offline replica still lacks them.
         compact(group).await;
     }
     let late = brokers[2].open(&initial_voters).await;
@@ -157,15 +157,16 @@ async fn late_replica_of_a_compacted_topic_gets_every_remaining_record() {
     assert_eq!(values(&late)[..100], expected[..]);
 }
 
-/// The former leader had more entries than the snapshot that it received, so it did not import the compacted records.
-/// Raft truncated its entries nevertheless, and the log restarted after the snapshot, without any earlier record.
+/// Regression: the former leader had more entries than the snapshot that it received, so it did not import the
+/// compacted records. Raft truncated its entries nevertheless, and the log restarted after the snapshot, without any
+/// earlier record.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn former_leader_of_a_compacted_topic_keeps_every_record() {
     let (_machines, brokers, groups) = three_replicas().await;
     append_somewhere(&groups, 0, "before").await;
     assert!(groups[0].leadership().borrow().is_serving);
     isolate_first(&brokers);
-    // Never committed.
+    // The isolated leader appends these batches, but can never commit them.
     let lost: Vec<_> = (1..=125).map(|sequence| groups[0].append(sequenced(sequence, "lost"))).collect();
     let refused = join_all(lost).await.into_iter().find_map(Result::err);
     let written = async {
@@ -176,7 +177,7 @@ async fn former_leader_of_a_compacted_topic_keeps_every_record() {
     let written = timeout(PATIENCE, written).await;
     assert!(written.is_ok(), "{} entries, {refused:?}", groups[0].reader().end_index());
     fill(&groups[1..], 1..100).await;
-    // A leader keeps entries that are in flight to others. Its follower does not.
+    // Compact on the follower, because the leader keeps entries that are still in flight to other replicas.
     let follower = (1..3).find(|place| !groups[*place].leadership().borrow().is_serving).expect("one of two leads");
     compact(&groups[follower]).await;
 
@@ -206,7 +207,7 @@ fn damage(machines: &Machines, broker: u32) {
     let mut bytes = std::fs::read(&path).expect("it is there");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
-    // In place, because the broker has mapped this very file.
+    // Modify the file in place instead of replacing it, because the broker has it memory-mapped.
     let file = std::fs::OpenOptions::new().write(true).open(&path).expect("it is there");
     std::os::unix::fs::FileExt::write_all_at(&file, &bytes, 0).expect("it is written");
 }
@@ -219,8 +220,8 @@ async fn damaged_segment_is_repaired_from_other_replicas() {
     for group in &groups {
         reaches(group, 60).await;
     }
-    // Copied, because frames are slices of the files that get damaged here. Only batches, because other entries may be
-    // added later.
+    // Copy the bytes, because frames are slices of the files that this test damages. Compare only batches, because Raft
+    // may append internal entries later.
     let bytes = |group: &Group| -> Option<Vec<Vec<u8>>> {
         let reader = group.reader();
         let frames = reader.read_entries(reader.raft_start(), reader.end_index(), u64::MAX).ok()?;
@@ -253,7 +254,7 @@ async fn late_replica_of_a_coordinator_gets_all_committed_offsets() {
         commit_somewhere(&groups, partition, &"x".repeat(300)).await;
     }
     for group in &groups {
-        // No live replica needs the commands.
+        // The commands can be deleted, because only the offline replica still lacks them.
         release_up_to(group, &LogConfig::default(), 50).await;
     }
     knows(&open(2).await, 100).await;

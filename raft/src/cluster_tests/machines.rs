@@ -283,7 +283,8 @@ fn readers() -> GroupId {
     GroupId::new("readers").expect("a name")
 }
 
-/// Returns the frames of a log with equal commit lags, which are specific to each disk.
+/// Returns the frames of a log for comparison between replicas. Sets a fixed commit lag, since each replica has its
+/// own.
 pub(crate) fn frames(group: &Group) -> Vec<tidelog_proto::frame::Frame> {
     let reader = group.reader();
     let frames = reader.read_entries(reader.raft_start(), reader.end_index(), u64::MAX).expect("it can be read");

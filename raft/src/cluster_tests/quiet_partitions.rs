@@ -8,7 +8,7 @@ use crate::partition::group::Group;
 use crate::partition::group_tests::clean_up;
 use crate::replicated_log::ReplicatedLog;
 
-/// Segments were sealed only by appends, so deleted records kept their space on every replica.
+/// Regression: segments were sealed only by appends, so deleted records kept their space on every replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_records_free_their_space_on_every_replica() {
     let (_machines, _brokers, groups) = three_replicas().await;

@@ -21,7 +21,8 @@ pub(super) const RETRY: Duration = Duration::from_millis(500);
 /// The appends of one group that wait for space.
 pub(crate) struct DiskFullGate {
     pub(super) waiting: Mutex<Waiting>,
-    /// The number of reasons to reject new proposals: waiting appends, and each waiting change of the log start.
+    /// New proposals are rejected while this count is above zero. Appends that wait for space raise it, and so does
+    /// each waiting change of the log start offset.
     reasons: watch::Sender<usize>,
     /// Set to `true` once, when the group closes: nothing waits for space after that.
     closing: watch::Sender<bool>,
@@ -29,7 +30,7 @@ pub(crate) struct DiskFullGate {
 
 #[derive(Default)]
 pub(super) struct Waiting {
-    /// In log order.
+    /// The appends that wait for space, in log order.
     pub(super) appends: Vec<Stalled>,
     /// A task is retrying the appends.
     pub(super) is_stalled: bool,
@@ -110,7 +111,7 @@ impl DiskFullGate {
         self.closing.send_replace(true);
     }
 
-    /// Adds an append to those that wait for space, or returns it if none is waiting.
+    /// Queues an append behind the appends that wait for space. If none is waiting, returns the append to the caller.
     pub(crate) fn join(&self, append: Stalled) -> Option<Stalled> {
         let mut waiting = self.waiting.lock();
         if !waiting.is_stalled {

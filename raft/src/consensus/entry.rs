@@ -18,8 +18,9 @@ use crate::replica_id::ReplicaId;
 /// A proposal to a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Proposal {
-    /// A producer's validated batch. The leader assigns its offsets when it appends the batch. If the ticket is no
-    /// longer valid by then, the entry stays empty. The observer gets the stages of the batch.
+    /// A producer's validated batch. The leader assigns its offsets when it appends the batch. The ticket records when
+    /// its sequence number was checked: if that check is outdated by the time of the append, an empty entry is appended
+    /// instead. The observer receives the batch's timings.
     Batch(RecordBatch, Option<Ticket>, Option<BatchObserver>),
     LogStart(Offset),
     /// An empty entry that rolls the segment, so that retention and compaction can process the sealed one.
@@ -69,7 +70,7 @@ pub(crate) struct Place {
     /// The append time of the previous entry. The new entry's append time is never earlier.
     pub(crate) last_append_time_ms: i64,
     pub(crate) now_ms: i64,
-    /// Every entry below is committed, and durable on this disk.
+    /// Every entry below this index is committed, and durable on this disk.
     pub(crate) safe_end: RaftIndex,
 }
 
@@ -109,7 +110,8 @@ impl LogEntry {
         self.watcher.as_ref()
     }
 
-    /// Empties a new entry whose batch or queue change may no longer be appended.
+    /// Replaces a new entry with an empty one if the fence no longer admits its batch, or if its queue change was
+    /// decided in another term.
     pub(crate) fn unless_fenced(mut self, fence: &Fence) -> Self {
         let term = RaftTerm::new(*self.leader_id);
         let is_fenced = match &self.body {
@@ -123,11 +125,11 @@ impl LogEntry {
         self
     }
 
-    /// Encodes the entry for the end of the log of `seed`. An entry from another leader keeps its offsets and its
-    /// append time, but gets the commit lag of this disk.
+    /// Encodes the entry as the next frame of the log, with checksums seeded by `seed`. An entry received from a leader
+    /// keeps its offsets and its append time, but gets this replica's own commit lag.
     ///
     /// # Errors
-    /// The term exceeds the leader epoch, the offsets overflow, or the payload is too large.
+    /// The term is too large for a leader epoch, the offsets overflow, or the payload is too large.
     pub(crate) fn placed(self, seed: FrameSeed, place: Place) -> Result<Self, PlaceError> {
         let index = RaftIndex::new(self.index);
         let safe_index = place.safe_end.get().checked_sub(1);
@@ -173,7 +175,8 @@ fn frame_new(
             let epoch = u32::try_from(stamp.term.get()).map_err(|_| PlaceError::Term(stamp.term))?;
             let mut batch = batch.assigned(next_offset, LeaderEpoch::new(epoch)).map_err(PlaceError::Batch)?;
             if batch.header().attributes().timestamp_type() == TimestampType::LogAppendTime {
-                // Its records get the time of the entry, not the time of validation.
+                // Stamp the records with the entry's append time, which replaces the time set when the batch was
+                // validated.
                 let timed = batch.with_log_append_time(stamp.append_time_ms);
                 batch = timed.map_err(|error| PlaceError::Batch(AssignError::Batch(error)))?;
             }
@@ -276,7 +279,7 @@ pub(crate) enum PlaceError {
     /// The term exceeds the range of leader epochs.
     #[error("term {0} exceeds the range of leader epochs")]
     Term(RaftTerm),
-    /// The batch does not fit after the log end offset.
+    /// The offsets or the leader epoch cannot be assigned to the batch.
     #[error("{0}")]
     Batch(AssignError),
     /// The payload does not fit a frame.

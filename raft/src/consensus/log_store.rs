@@ -1,7 +1,8 @@
 //! openraft's log store for one group: the partition's log, a cache of its newest entries, and the vote in the journal.
 //!
 //! `append` does not wait for the disk. It encodes the entries, caches them and hands them to the storage thread.
-//! openraft reads and replicates them at once, and counts them once the storage thread reports them durable.
+//! openraft reads and replicates them at once, and counts this replica towards their quorum once the storage thread
+//! reports them durable.
 
 mod bootstrap;
 mod retry;
@@ -62,9 +63,9 @@ struct SharedStore {
     vote: Mutex<Option<Vote>>,
     /// The last purged entry. The log starts after it.
     purged: Mutex<Option<LogId>>,
-    /// Every entry below is durable on this disk. Decreases only when a suffix is truncated.
+    /// Every entry below this index is durable on this disk. Decreases only when a suffix is truncated.
     durable_end: AtomicU64,
-    /// Every entry below is committed. Never decreases.
+    /// Every entry below this index is committed. Never decreases.
     committed_end: AtomicU64,
 }
 
@@ -120,7 +121,7 @@ impl LogStore {
         Ok(Self { shared: Arc::new(shared), end, committed })
     }
 
-    /// Restarts the log after the purge mark, if a crash interrupted the purge.
+    /// Completes a purge that a crash interrupted: resets the log to start after the last purged entry in the journal.
     pub(crate) async fn catch_up_with_purge(&mut self) -> io::Result<()> {
         let purged = *self.shared.purged.lock();
         match purged {
@@ -145,7 +146,7 @@ impl LogStore {
         Ok(entry)
     }
 
-    /// Restarts the log after `last`, when a snapshot covers everything up to there.
+    /// Resets the log to start after `last`, when a snapshot covers everything up to there.
     async fn reset_to(&mut self, last: Option<LogId>, next_index: u64) -> io::Result<()> {
         self.shared.log.stalls.ended().await;
         let next_offset = self.shared.log.restart_offset(next_index).unwrap_or(self.end.next_offset);
@@ -295,7 +296,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let committed = reader.advance_committed(start);
             committed.map_err(io::Error::other)?;
             match writer.advance_start(Offset::new(0), start) {
-                // The journal has the mark already. The next purge deletes the segments.
+                // A full disk is harmless here: the journal has already recorded the purge, and the next purge deletes
+                // the segments.
                 Err(WriteError::DiskFull { .. }) => Ok(()),
                 advanced => advanced.map_err(io::Error::other),
             }

@@ -1,11 +1,11 @@
-//! The health of a log, for which readers of damaged entries wait.
+//! Tracks whether a log is damaged or under repair, so that a read of damaged entries can wait for the repair.
 
 use tokio::sync::watch;
 
 /// The state of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Health {
-    /// The log does not report damage yet.
+    /// Damage to the log is not monitored yet.
     Unmonitored,
     /// The group is being opened, so other replicas cannot help yet.
     Opening,

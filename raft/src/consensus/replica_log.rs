@@ -24,29 +24,31 @@ pub(crate) struct ReplicaLog {
     pub(crate) identity: LogIdentity,
     pub(crate) reader: LogReader,
     pub(crate) handle: LogHandle,
-    /// How durable an entry must be before its group counts it. A change applies to later entries.
+    /// How durable an entry must be before this replica counts towards its quorum. A change applies to later entries.
     pub(crate) durability: Mutex<Durability>,
     pub(crate) stalls: DiskFullGate,
     /// Filled by the log store, trimmed by the state machine.
     pub(crate) tail: Mutex<TailCache>,
     pub(crate) fence: Fence,
-    /// The first index after the newest snapshot, and the offset there. Both are needed to restart the log, which
-    /// cannot know the offset.
+    /// The first index after the newest snapshot, and the record offset at that index. Resetting the log to start after
+    /// the snapshot needs both, and only the snapshot has the offset.
     restart: Mutex<Option<(RaftIndex, Offset)>>,
     pub(crate) repair: SegmentRepair,
-    /// Keeps imported segments until the log restarts after them.
+    /// Protects the segments copied from the leader along with a snapshot, until the log is reset to continue after
+    /// them.
     beginning: Mutex<Option<ImportGuard>>,
     /// Held while a snapshot from a leader is installed, including the import of segments before it.
     pub(crate) installing: Arc<tokio::sync::Mutex<()>>,
-    /// The high watermark of an installed snapshot, until the log has dropped the entries that the snapshot replaces.
+    /// The high watermark of an installed snapshot. It is held back here until the log has dropped the entries that the
+    /// snapshot replaces.
     installed: Mutex<Option<(Offset, Arc<Partition>)>>,
-    /// The progress of entries to the disk. Updated by the log store.
+    /// How far the log is appended and flushed. Updated by the log store.
     flushing: watch::Sender<Flushing>,
     /// The newest term whose first entry is applied. Sent by the state machine.
     pub(crate) begun_term: watch::Sender<Option<RaftTerm>>,
 }
 
-/// The progress of a log's entries to the disk.
+/// How far a log is appended, and how far it is flushed to disk.
 #[derive(Clone, Copy, Debug)]
 struct Flushing {
     /// The index after the last appended entry.
@@ -99,20 +101,21 @@ impl ReplicaLog {
         *self.restart.lock() = Some((index, offset));
     }
 
-    /// Returns the offset at which the log restarts at `index`, if a snapshot has set it.
+    /// Returns the record offset for a log that is reset to start at `index`; `None` unless a snapshot ends just before
+    /// it.
     pub(crate) fn restart_offset(&self, index: u64) -> Option<Offset> {
         let noted = *self.restart.lock();
         noted.filter(|(noted, _)| noted.get() == index).map(|(_, offset)| offset)
     }
 
-    /// Raises the high watermark to that of an installed snapshot, but only after [`ReplicaLog::note_replaced`]. Until
-    /// then the log may end with entries that were never committed, and a higher watermark would expose them to
-    /// readers.
+    /// Publishes the high watermark of an installed snapshot, but only after [`ReplicaLog::note_replaced`]. Until then
+    /// the log may end with entries that were never committed, and a higher watermark would expose them to readers.
     pub(crate) fn publish_when_replaced(&self, high_watermark: Offset, partition: Arc<Partition>) {
         *self.installed.lock() = Some((high_watermark, partition));
     }
 
-    /// Records that the log restarted after the installed snapshot, or has the same entries.
+    /// Records that the log now agrees with the installed snapshot: it was reset to start after the snapshot, or
+    /// already had the entries that the snapshot covers.
     pub(crate) fn note_replaced(&self) {
         let installed = self.installed.lock().take();
         if let Some((installed, partition)) = installed {
@@ -120,7 +123,7 @@ impl ReplicaLog {
         }
     }
 
-    /// Protects imported segments from compaction; `None` ends that.
+    /// Protects segments copied from the leader against compaction. `None` releases the protection.
     pub(crate) fn hold_beginning(&self, held: Option<ImportGuard>) {
         *self.beginning.lock() = held;
     }
@@ -146,7 +149,7 @@ impl ReplicaLog {
         });
     }
 
-    /// Records that the log ends at `end_index` after a truncation or restart, with nothing in flight.
+    /// Records that the log ends at `end_index` after a truncation or reset, with nothing in flight.
     pub(crate) fn note_end(&self, end_index: u64) {
         self.flushing.send_modify(|flushing| {
             (flushing.appended_end, flushing.flushed_end) = (end_index, end_index);
@@ -159,7 +162,8 @@ impl ReplicaLog {
         self.flushing.send_modify(|flushing| flushing.has_failed = true);
     }
 
-    /// Returns for how long the disk has made no progress; `None` if nothing is in flight, or waits only for space.
+    /// Returns for how long the disk has made no progress; `None` if nothing is in flight, or if writes are only
+    /// waiting for free space.
     pub(crate) fn stalled_for(&self) -> Option<Duration> {
         let flushing = *self.flushing.borrow();
         let is_waiting = flushing.flushed_end < flushing.appended_end && !self.stalls.is_stalled();
@@ -221,8 +225,8 @@ impl ReplicaLog {
 
     /// Waits for progress since the last call, or since the subscription. Returns `false` if there will be none.
     async fn advances(&self, flushing: &mut watch::Receiver<Flushing>) -> bool {
-        // Only `changed` marks the value as seen: the caller has checked its condition before, so progress since then
-        // must end the wait.
+        // Use `borrow`, which does not mark the value as seen. Progress made since the caller checked its condition
+        // must still wake `changed` below.
         if flushing.borrow().has_failed {
             return false;
         }

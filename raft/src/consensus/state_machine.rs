@@ -49,7 +49,7 @@ pub(crate) struct GroupState {
     next_segment: Option<RaftIndex>,
 }
 
-/// The persisted snapshot that openraft gets: the one that covers the entries deleted from the log.
+/// The index of the snapshot file that is handed to openraft: the one that covers the entries deleted from the log.
 pub(crate) type ChosenSnapshot = Arc<Mutex<Option<RaftIndex>>>;
 
 /// A snapshot for another replica: an encoded [`StoredState`].
@@ -94,8 +94,9 @@ impl GroupState {
             let log_id = entry.log_id();
             let index = RaftIndex::new(log_id.index());
             if entry.begins_segment() {
-                // In an idle log, no later snapshot covers these entries. So this snapshot must not be skipped, even if
-                // an earlier one is still being written or this replica has not written its log up to here.
+                // This entry seals a segment, which can be deleted only once a snapshot covers it. If the log stays
+                // idle, no later snapshot will. So never skip this snapshot, even if an earlier one is still being
+                // written or this replica has not written its log up to here.
                 self.wait_until_written().await;
                 self.write_in_background();
                 self.next_segment = None;
@@ -123,8 +124,8 @@ impl GroupState {
                 self.membership = StoredMembership::new(Some(entry.log_id()), membership);
             }
             FrameType::LogStart => {
-                // Only committed records may be deleted. A majority may have committed this entry before this disk has
-                // written it.
+                // Wait until this entry is in the local log, because a majority may have committed it before this
+                // replica wrote it. The log deletes only records that it knows to be committed.
                 if !self.log.written(index).await {
                     return Ok(Outcome::None);
                 }
@@ -196,7 +197,7 @@ impl GroupState {
     /// # Errors
     /// The snapshot could not be written. Nothing is lost: the log has all its entries.
     pub(crate) async fn write(&mut self) -> io::Result<()> {
-        // Only one at a time.
+        // Only one snapshot is written at a time.
         self.wait_until_written().await;
         self.write_in_background();
         match self.writing.take() {
@@ -261,7 +262,8 @@ impl RaftStateMachine<TypeConfig> for GroupState {
                 "the last entry of the snapshot differs from the one in its metadata",
             ));
         }
-        // Check this before the snapshot is written to a file, which the next start would use.
+        // Reject a snapshot of the wrong kind before it is written to a file, because the next start would load that
+        // file.
         self.machine.check_kind(&state.content)?;
         let index = RaftIndex::new(state.applied.index());
         let files = self.files.clone();

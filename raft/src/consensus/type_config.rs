@@ -43,7 +43,7 @@ pub(crate) type CommittedLeaderId =
 /// An entry's term and index.
 pub(crate) type LogId = openraft::LogId<CommittedLeaderId>;
 
-/// A vote: the replica followed in a term.
+/// A Raft vote: a term, and the candidate or leader that this replica supports in it.
 pub(crate) type Vote = openraft::impls::Vote<leader_id_std::LeaderId<u64, ReplicaId>>;
 
 /// The members of a group, and the entry that set them.

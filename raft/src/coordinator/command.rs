@@ -38,9 +38,10 @@ pub enum GroupChange {
     Assign {
         /// At most one transfer per partition.
         transfers: Vec<Transfer>,
-        /// Current number of partitions of each topic. The group keeps the first count of each topic, and treats
-        /// partitions from that number on as new. For topics added after the group's first assignment,
-        /// [`Coordinator::change`](crate::Coordinator::change) proposes 0.
+        /// Current number of partitions of each topic. The group remembers the first count that it sees for a topic.
+        /// Partitions beyond that count were added later, and are read from their first record. For topics added after
+        /// the group's first assignment, [`Coordinator::change`](crate::Coordinator::change) proposes 0, so that this
+        /// applies to all their partitions.
         partition_counts: BTreeMap<TopicId, u32>,
     },
     /// Commits offsets.
@@ -79,7 +80,7 @@ pub struct Transfer {
 pub struct Committer {
     /// Member ID.
     pub member_id: MemberId,
-    /// Latest group epoch that the member had received when it read the records.
+    /// Latest group epoch that the member had received when it read the records whose offsets it commits.
     pub epoch: GroupEpoch,
 }
 
@@ -92,7 +93,8 @@ pub enum GroupOutcome {
     Changed(GroupEpoch),
     /// Offsets were committed or deleted.
     Committed {
-        /// Partitions that were rejected, because the member does not own them or did not in its epoch.
+        /// Partitions that were rejected, because the member does not own them now, or did not own them yet in the
+        /// epoch that it sent.
         refused: Vec<LogIdentity>,
     },
 }

@@ -14,7 +14,7 @@ pub enum GroupError {
         /// Group ID.
         group_id: GroupId,
     },
-    /// The member does not exist, or no longer.
+    /// The member never joined the group, or has left it.
     #[error("{member_id} is not a member of the group")]
     UnknownMember {
         /// Member ID.
@@ -76,7 +76,8 @@ impl GroupLimit {
     #[must_use]
     pub const fn max(self) -> usize {
         match self {
-            // Fits into a snapshot file with everything around it. Enough for about 400,000 offsets.
+            // Small enough to fit into a snapshot file together with the file's other fields, and enough for about
+            // 400,000 offsets.
             Self::StateBytes => 32 * 1024 * 1024,
             Self::OffsetMetadataBytes => 4096,
             Self::MemberBytes => 64 * 1024,

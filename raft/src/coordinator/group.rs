@@ -293,8 +293,8 @@ impl ConsumerGroup {
         self.partition_counts.get(&partition.topic_id).is_some_and(|count| partition.partition.get() >= *count)
     }
 
-    /// Checks whether the group ever had partitions, even if nothing else remains of them, for example after a topic
-    /// was deleted.
+    /// Checks whether partitions were ever assigned in this group. Stays true after their owners and offsets are gone,
+    /// for example because the topic was deleted.
     pub(super) fn was_assigned(&self) -> bool {
         !self.partition_counts.is_empty() || self.last_active_ms > i64::MIN
     }

@@ -23,12 +23,12 @@ const WAITING_MAX: usize = 4096;
 /// Maximum size of an entry in bytes, unless a single command is larger.
 const ENTRY_BYTES: usize = 256 * 1024;
 
-/// Maximum number of entries in flight. Later commands share the next entry, so the cost per command falls with the
-/// load.
+/// Maximum number of entries in flight. Commands that arrive meanwhile are batched into the next entry, so the cost per
+/// command falls as the load rises.
 const ENTRIES_MAX: usize = 2;
 
-/// The consumer groups of one coordinator, as applied by this replica. Changes require that it is the leader. Clones
-/// share the same groups.
+/// The consumer groups of one coordinator, as applied by this replica. Changes require that this replica is the leader.
+/// Clones share the same groups.
 #[derive(Clone)]
 pub struct Coordinator {
     groups: SharedGroups,

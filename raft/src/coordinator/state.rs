@@ -25,17 +25,18 @@ impl CoordinatorState {
         self.groups.get(group_id).map(AsRef::as_ref)
     }
 
-    /// Returns a group that does not reflect later changes. Unlike [`CoordinatorState::group`], it can be kept.
+    /// Returns an immutable snapshot of a group. Unlike the result of [`CoordinatorState::group`], it does not borrow
+    /// the state.
     #[must_use]
     pub fn snapshot(&self, group_id: &GroupId) -> Option<Arc<ConsumerGroup>> {
         self.groups.get(group_id).cloned()
     }
 
-    /// Prepares a command to be proposed. In an assignment, topics that are new to a group after its first assignment
-    /// get a partition count of 0, so that all their partitions are new to the group.
+    /// Prepares a command to be proposed. If an assignment adds topics to a group that was assigned before, sets their
+    /// partition counts to 0, so that the group reads all their partitions from the first record.
     ///
-    /// This is part of the command and not of the state machine, because brokers of different releases must apply it in
-    /// the same way.
+    /// The leader does this before proposing. If the state machine did it, brokers of different releases would apply
+    /// the same command differently.
     pub(crate) fn with_new_topics(&self, mut command: CoordinatorCommand) -> CoordinatorCommand {
         if let GroupChange::Assign { partition_counts, .. } = &mut command.change
             && let Some(group) = self.group(&command.group_id).filter(|group| group.was_assigned())

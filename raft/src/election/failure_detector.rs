@@ -23,7 +23,7 @@ use crate::replica_id::ReplicaId;
 /// The interval between checks of all groups if no heartbeat reports a change.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// The delay per candidate that precedes this replica in the order of succession.
+/// Replicas take turns to replace a failed leader. Each waits this long for every replica whose turn comes earlier.
 const TURN: Duration = Duration::from_millis(150);
 
 /// The timeout for pre-votes.
@@ -43,7 +43,7 @@ struct Unled {
 enum Action {
     /// Send heartbeats of the group, since the leader or its followers may have missed a change.
     Heartbeat(Open),
-    /// Ask the replica that claims to lead to confirm it.
+    /// Ask the replica that claims to lead to confirm its leadership with a Raft heartbeat.
     Ask(LogIdentity, Open, LeaderClaim),
     /// Start an election: the leader's broker is down, and this replica is next in order.
     TakeOver(LogIdentity, Open),
@@ -89,15 +89,16 @@ fn look(peers: &Peers, unled: &mut BTreeMap<LogIdentity, Unled>) -> Vec<Action> 
         };
         if has_leader_role {
             settle(unled, *group, open);
-            // Followers may accept a leader that does not receive their messages. That leader would lead forever and
-            // commit nothing.
+            // Claim leadership only while a majority is heard from. After a one-way network failure, followers would
+            // otherwise keep accepting a leader that cannot receive their replies, and so can never commit.
             let is_heard = all_up || is_heard_by_majority(open, &heard);
             open.set_cut_off(!is_heard);
             if open.is_leading() && is_heard {
                 led.push((*group, LeaderClaim { term, leader: open.replica }));
             }
             let successor = heard.leader(*group).filter(|claim| claim.term > term);
-            // Send heartbeats only once per successor, because a group with a stalled disk does not respond.
+            // A successor is a replica that claims to lead in a later term. Trigger heartbeats only once per successor,
+            // because the local Raft group does not respond while its disk is stalled.
             if successor.is_some_and(|claim| open.set_successor(claim)) || has_new_links {
                 actions.push(Action::Heartbeat(open.clone()));
             }
@@ -154,8 +155,8 @@ fn stand(
     Some(Action::TakeOver(group, open.clone()))
 }
 
-/// Returns how many replicas precede this one in the order of succession; `None` if it is not a voter. The order
-/// differs by partition, to spread the groups of a failed broker over the others.
+/// Returns how many replicas get to start an election before this one after broker `gone` failed; `None` if this one is
+/// not a voter. The order differs by partition, to spread the failed broker's leaderships over the other brokers.
 fn turn(group: LogIdentity, open: &Open, gone: BrokerId) -> Option<u32> {
     let others: Vec<ReplicaId> = voters(open).into_iter().filter(|voter| voter.broker() != gone).collect();
     let place = others.iter().position(|voter| *voter == open.replica)?;
@@ -185,7 +186,8 @@ async fn ask(peers: Peers, group: LogIdentity, open: Open, claim: LeaderClaim) {
 
 /// Starts an election right after the leader's broker went down, if a majority agrees. That saves the election timeout.
 async fn take_over(peers: Peers, group: LogIdentity, open: Open) {
-    // The pre-votes hold only for this vote: once it changes, another replica may lead.
+    // Remember the current vote. If it changes while pre-votes are collected, another replica may lead, and they are
+    // stale.
     let vote = open.raft.server_metrics().borrow_watched().vote;
     let (me, ballot) = (open.replica, ballot(&open, true));
     let voters = voters(&open);
@@ -213,7 +215,8 @@ async fn would_vote(peers: &Peers, group: LogIdentity, voter: ReplicaId, ballot:
     matches!(answer, Ok(Some(Reply::Ballot(answer))) if answer.granted)
 }
 
-/// Answers a pre-vote request. Denies it while the group has a live leader, even if that leader was silent for long.
+/// Answers a pre-vote request. Denies it while the group has a live leader according to the broker heartbeats, even if
+/// the group itself has long been idle.
 pub(crate) async fn pre_vote(
     peers: &Peers,
     caller: BrokerId,

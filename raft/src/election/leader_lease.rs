@@ -24,7 +24,8 @@ impl Lease {
         Self { raft, asked: None }
     }
 
-    /// Asks the other replicas to confirm this leader if the lease is old. The following write reports the result.
+    /// Asks the other replicas to confirm this leader if the lease is old. Returns no error: if the renewal fails, the
+    /// next write is rejected.
     pub(crate) async fn renew(&mut self) {
         let acked = self.raft.data_metrics().borrow_watched().last_quorum_acked;
         let is_fresh = acked.is_some_and(|acked| acked.elapsed() < FRESH);

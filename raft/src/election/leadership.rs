@@ -13,8 +13,8 @@ use crate::replicated_log::Leadership;
 /// Publishes the leadership until the group stops, and then reports no leader. Calls `won` when this replica starts to
 /// serve.
 ///
-/// openraft does not know `begun_term`, the newest term whose first entry is applied, nor
-/// [`successor`](crate::peers::Open::successor).
+/// Two inputs do not come from openraft: `begun_term`, the newest term whose first entry is applied, and
+/// [`successor`](crate::peers::Open::successor), a replica whose broker claims to lead in a later term.
 pub(crate) async fn follow_leadership(
     raft: RaftHandle,
     replica: ReplicaId,
@@ -29,12 +29,12 @@ pub(crate) async fn follow_leadership(
             let metrics = metrics.borrow_watched();
             let term = metrics.vote.leader_id.term;
             let begun = begun_term.borrow_and_update().map(RaftTerm::get);
-            // Ignore claims of replicas that are not voters: they date from before the group was forced to continue
-            // without these replicas.
+            // Ignore leadership claims of replicas that are not voters. Such claims date from before a forced recovery
+            // that removed these replicas from the group.
             let is_member = |id: ReplicaId| metrics.membership_config.voter_ids().any(|voter| voter == id);
             let successor = successor.borrow_and_update().filter(|claim| claim.term.get() > term);
             let successor = successor.filter(|claim| is_member(claim.leader));
-            // An earlier incarnation of this replica no longer leads.
+            // A leader on this broker with another replica ID is an earlier incarnation, which no longer exists.
             let is_there = |leader: &ReplicaId| *leader == replica || leader.broker() != replica.broker();
             let term = successor.map_or(term, |claim| claim.term.get());
             Leadership {

@@ -48,7 +48,7 @@ async fn idle_partition_deletes_expired_records_once() {
         clean_up(&group, &hourly(), now_ms + hours * HOUR_MS).await;
     }
     assert_eq!((group.reader().end_index(), group.reader().segments()), (end_index, segments));
-    // Cleanup used no offset.
+    // The cleanup did not use up an offset.
     assert_eq!(append(&group, batch(&["c"], None)).await.map(|at| at.base_offset), Ok(Offset::new(2)));
 }
 

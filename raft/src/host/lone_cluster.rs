@@ -1,5 +1,5 @@
-//! A broker that was started without its peers and created a cluster of its own can leave that cluster while it is
-//! empty.
+//! A broker that is started without its peers creates a cluster of its own. This module lets it discard that cluster,
+//! as long as the cluster is empty.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -50,7 +50,7 @@ impl Host {
             if !is_empty {
                 return Ok(false);
             }
-            // Remove the identity last: if this is interrupted before, the directory restarts with the same cluster ID
+            // Remove the identity last. After a crash before that step, the broker restarts with the same cluster ID
             // and no metadata.
             self.remove_group(METADATA_LOG).await?;
             let (environment, dir) = (Arc::clone(&self.environment), self.dir.path().to_owned());

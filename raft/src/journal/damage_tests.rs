@@ -63,7 +63,8 @@ fn sample(name: &'static str, rounds: u64, end: End) -> Sample {
         }
         End::Abrupt => {}
     }
-    // A group commit is known to be durable only after the next one, a tick or a shutdown.
+    // The file proves that a group commit was durable only once the next group commit, a tick or a shutdown has
+    // followed.
     match end {
         End::ShutDown | End::Reopened => possible.truncate(1),
         End::Ticked => possible.truncate(2),

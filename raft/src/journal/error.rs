@@ -47,7 +47,7 @@ impl OpenError {
 /// Reason why a journal is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JournalFault {
-    /// Neither file is live: the live one has lost its header or is missing.
+    /// Neither of the two journal files is marked as live (current): the live file is missing or has lost its header.
     #[error("no live journal file: it is damaged or missing")]
     NotLive,
     /// A file exceeds the maximum length.

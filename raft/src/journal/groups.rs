@@ -20,7 +20,8 @@ impl Groups {
         self.0.len()
     }
 
-    /// Counts the vote and purge entries of unknown groups. A new group with two entries counts twice.
+    /// Returns an upper bound for the number of groups that these entries add: a new group counts once per vote or
+    /// purge entry.
     pub(super) fn count_new(&self, entries: &[Entry]) -> usize {
         let is_new = |entry: &&Entry| match entry {
             Entry::Vote(group, _) | Entry::Purged(group, _) => !self.0.contains_key(group),

@@ -179,7 +179,8 @@ fn journal_alternates_between_two_files_of_bounded_size() {
 
 #[test]
 fn every_switch_between_files_uses_a_new_salt() {
-    // Otherwise records of a failed switch would be valid in the next one, which has the same generation.
+    // A retried switch has the same generation as the failed one. With the same salt too, records left by the failed
+    // switch would pass their checksums.
     let header_after = |seed| {
         let machine = machine_with_journal(1).crash(seed);
         open(&machine, LIMITS).unwrap();

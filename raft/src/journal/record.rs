@@ -40,14 +40,14 @@ pub(super) enum Entry {
     Committed(LogIdentity, RaftIndex),
     Purged(LogIdentity, PurgeMark),
     Removed(LogIdentity),
-    /// Only carries `durable_end`, like every record.
+    /// A record without a payload, written only to store the `durable_end` in its header.
     Durable,
 }
 
 /// Sequence number and durability mark of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
-    /// One more than that of the previous record.
+    /// The previous record's sequence number plus one.
     pub(super) sequence: u64,
     /// Every record below this number was durable when this one was written. Never above `sequence`.
     pub(super) durable_end: u64,

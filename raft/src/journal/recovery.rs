@@ -37,9 +37,9 @@ pub(super) struct Recovered {
 
 /// Reads the journal in `dir`. Creates a missing second file and makes both names durable; changes nothing else.
 ///
-/// If both files are live, the older one is used: the switch to the newer one did not complete, so nothing was
-/// acknowledged from it alone. The newer one may not even be durable: after a failed sync, the page cache shows data
-/// that is not on disk.
+/// If both files are marked as live, the older one is used: the switch to the newer one did not complete, so the older
+/// one still has every acknowledged request. The newer one may not even be durable: after a failed sync, the page cache
+/// shows data that is not on disk.
 ///
 /// # Errors
 /// See [`OpenError`].

@@ -41,7 +41,7 @@ pub(super) struct State {
     /// Pending requests, in order of submission.
     waiting: Vec<Request>,
     noted: Noted,
-    /// Pending committed indexes must be written now.
+    /// Set by a tick: pending committed indexes must be written even if no request is waiting.
     is_ticked: bool,
     /// Reason why new requests are rejected.
     refusal: Option<SubmitError>,

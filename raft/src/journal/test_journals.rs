@@ -45,8 +45,8 @@ pub(super) fn open(machine: &SimulatedEnvironment, limits: Limits) -> Result<(Jo
     Journal::open_with(Arc::new(machine.clone()), Path::new(DIR), limits)
 }
 
-/// Checks whether a directory sync failed. Only a restart of the machine repairs that, so no process may use the
-/// directory before.
+/// Checks whether a directory sync failed. Only a restart of the machine repairs that, so until then no process may use
+/// the directory.
 pub(super) fn has_lost_names(trace: &[String]) -> bool {
     trace.iter().any(|line| line.contains(" sync directory ") && line.ends_with("Fail"))
 }
@@ -218,8 +218,8 @@ impl TrackedJournal {
         index == at_start || index.is_some_and(|index| notes.into_iter().any(|noted| noted == index))
     }
 
-    /// Returns the committed index that must be recovered: for a known group, it is durable once a later request is.
-    /// `None` for removed groups, whose index may be removed with them.
+    /// Returns the lowest committed index that recovery may find if the first `least` requests are durable. A committed
+    /// index is durable once a later request is. `None` if the group was removed, since its index may be gone too.
     fn committed_at_least(&self, group: LogIdentity, least: usize) -> Option<RaftIndex> {
         if self.last_removal(group, self.asked.len()).is_some() {
             return None;

@@ -34,7 +34,8 @@ pub(super) struct JournalWriter {
     next_sequence: u64,
     /// All records below this sequence number are durable.
     durable_end: u64,
-    /// Value of `durable_end` in the last record. Damage between the two cannot be distinguished from a torn tail.
+    /// The `durable_end` stored in the last written record. The file has no proof yet that records from this number on
+    /// are durable, so recovery would mistake damage to them for a torn tail.
     witnessed_end: u64,
     /// First failure. Never reset.
     failed: Option<SaveError>,
@@ -78,7 +79,8 @@ impl JournalWriter {
     /// See [`SaveError`].
     pub(super) fn save(&mut self, mut entries: Vec<Entry>, mut noted: Noted) -> Result<(), SaveError> {
         for entry in &entries {
-            // Do not carry the committed index over to a new group with the same identity.
+            // Drop the pending committed index of a removed group, so that a new group with the same identity does not
+            // inherit it.
             if let Entry::Removed(group) = entry {
                 noted.remove(group);
             }
@@ -189,8 +191,8 @@ impl JournalWriter {
         Ok(())
     }
 
-    /// Allocates disk space in both files for the state of `groups` groups, and more if the files have to grow. On a
-    /// full disk, this fails before a new group is accepted, and known groups can still vote.
+    /// Preallocates both files to hold the state of `groups` groups, with headroom if they have to grow. A full disk
+    /// therefore rejects only new groups, while known groups can still save their votes.
     fn reserve(&mut self, groups: usize) -> Result<(), SaveError> {
         let needed_bytes = FILE_HEADER_BYTES as u64 + groups as u64 * GROUP_STATE_BYTES_MAX;
         if needed_bytes <= self.live.len_bytes.min(self.spare.len_bytes) {

@@ -44,7 +44,7 @@ impl MetadataState {
     /// Fails if the command is rejected. The state is then unchanged. Every broker returns the same error.
     ///
     /// # Panics
-    /// If `index` is not above that of the last change: entries are applied once and in order.
+    /// If `index` is not above the index of the last change: entries are applied once and in order.
     pub fn apply(&mut self, index: RaftIndex, command: &MetadataCommand) -> Result<MetadataOutcome, MetadataError> {
         assert!(index > self.metadata_version, "entry {index} is applied after entry {}", self.metadata_version);
         let outcome = self.change(command)?;

@@ -22,7 +22,7 @@ pub struct Broker {
     pub address: Address,
     /// Rack; `None` if not configured.
     pub rack: Option<Rack>,
-    /// Data directory. With another directory, the broker's votes are lost.
+    /// ID of the registered data directory. A broker that starts with a different directory has lost its votes.
     pub directory_id: DirectoryId,
     /// Start counter of the directory at its last registration. A lower counter means that the directory was restored
     /// from an old copy.

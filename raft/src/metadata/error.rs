@@ -168,7 +168,8 @@ pub enum MetadataError {
         /// Partition.
         partition: PartitionId,
     },
-    /// The partition has no other replica, or none on that broker.
+    /// There is no replica to rebuild from: the damaged replica is the only one, or the broker chosen for recovery has
+    /// none.
     #[error("partition {name}/{partition} has no other replica, or none on that broker")]
     NoReplica {
         /// Name of the topic.

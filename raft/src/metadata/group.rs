@@ -191,7 +191,7 @@ impl MetadataGroup {
         let mut applied = self.local.view.applied.subscribe();
         let is_applied = timeout_at(deadline, applied.wait_for(|applied| *applied >= index)).await;
         let outcome = if matches!(is_applied, Ok(Ok(_))) { self.local.view.outcome(index) } else { None };
-        // The entry was applied through a snapshot from another broker, or is not applied yet.
+        // There is no outcome if this broker received the entry as part of a snapshot, or has not applied it yet.
         outcome.ok_or(ProposeError::Group(ProduceError::Stopped))
     }
 
@@ -271,7 +271,7 @@ impl MetadataGroup {
 enum Asked {
     /// The command was applied in this entry.
     Applied(RaftIndex),
-    /// Another broker is the leader, if known.
+    /// The asked broker is not the leader. Contains the leader, if that broker knows it.
     Elsewhere(Option<BrokerId>),
 }
 

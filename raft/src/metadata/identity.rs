@@ -57,8 +57,8 @@ impl ClusterVersion {
     /// The first version.
     pub const FIRST: Self = Self(1);
 
-    /// Adds a replication factor to topics that applies once enough brokers are registered, and all other features
-    /// since the first release.
+    /// Enables all features added since the first release, such as topics that gain replicas once enough brokers are
+    /// registered.
     pub const SECOND: Self = Self(2);
 
     /// Newest version that this release supports. New clusters start with it.

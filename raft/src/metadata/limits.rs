@@ -72,11 +72,11 @@ impl MetadataLimit {
             // Bounds the metadata while a broker is offline for a long time.
             Self::DeletedTopics => ("deleted_topics_max", 10_000),
             Self::ProducerIdsPerBlock => ("producer_ids_per_block_max", 1_000_000),
-            // Many times the size of all keys with their longest values.
+            // Far more than is needed to set every config to its longest value.
             Self::ConfigsBytes => ("configs_bytes", 16 * 1024),
             // The leaders of a topic keep the state of all its queues in memory.
             Self::Queues => ("queues_max", 1_000),
-            // The metadata contain the first offset of each.
+            // The metadata stores a start offset for each partition of each queue.
             Self::QueuePartitions => ("queue_partitions_max", 1_000_000),
         }
     }

@@ -49,8 +49,9 @@ impl MetadataState {
 ///
 /// The replicas of a partition are on different brokers, and on as many racks as possible. The leader is the broker
 /// with the fewest leaders, then the fewest replicas. Each follower is on the rack with the fewest replicas of the
-/// partition, on the broker with the fewest replicas. Ties are resolved round-robin: leaders from partition to
-/// partition, followers after their leader. Deterministic for the same loads.
+/// partition, on the broker with the fewest replicas. Ties are resolved round-robin: the search for a leader starts
+/// after the previous partition's leader, and the search for followers starts after their own leader. Deterministic for
+/// the same loads.
 ///
 /// # Errors
 /// Fails if there are fewer brokers than replicas, or if the replication factor is 0.
@@ -84,7 +85,7 @@ pub fn place(
             turn = (best + 1) % round;
             chosen.push(best);
         }
-        // The next leader follows this leader, independently of the followers.
+        // The next partition's round-robin starts after this partition's leader, wherever the followers were placed.
         turn = chosen.first().map_or(turn, |leader| (leader + 1) % round);
         let brokers: Vec<_> = chosen.iter().map(|&at| loads[at].broker_id).collect();
         debug_assert_eq!(brokers.iter().collect::<BTreeSet<_>>().len(), replicas, "each broker is used once");

@@ -13,8 +13,8 @@ use crate::consensus::apply_result::{Outcome, foreign_entry};
 use crate::metadata::{MetadataCommand, MetadataError, MetadataOutcome, MetadataState};
 use crate::snapshot::format::StateContent;
 
-/// Number of outcomes kept for commands that were proposed to another broker, which returns only the index of the
-/// entry.
+/// Number of recent outcomes to keep. When this broker forwards a command, the leader returns only the index of the
+/// entry, and the outcome is looked up here.
 const OUTCOMES_MAX: usize = 1024;
 
 /// Metadata as seen by the rest of the broker.

@@ -88,8 +88,8 @@ macro_rules! stored_entries {
 }
 pub(crate) use stored_entries;
 
-/// Implements [`Stored`] for an enum by converting each field of its variants, as for structs. Other variants follow,
-/// each with a match arm for both directions.
+/// Implements [`Stored`] for an enum by converting each field of its variants, as for structs. Variants that need a
+/// custom conversion are listed after the braces, with one match arm for each direction.
 macro_rules! stored_variants {
     (
         $name:ident = $oneof:ident { $($variant:ident { $([$own:ident = $other:ident])* $($field:ident),* })* }

@@ -42,8 +42,8 @@ pub struct Topic {
 pub struct Partition {
     /// Assigned replicas, preferred leader first; at least one, all on different brokers.
     pub replicas: Vec<ReplicaId>,
-    /// Initial voters of the group. Only they may create it, each with the full list. Empty once the group is known to
-    /// exist: an empty log then means data loss.
+    /// Initial voters of the group. Only these replicas may bootstrap the group, each with this list as its first
+    /// membership. Empty once the group is known to exist: an empty log then means data loss.
     pub initial_voters: Vec<ReplicaId>,
     /// Whether a reassignment to `replicas` is in progress.
     pub is_moving: bool,

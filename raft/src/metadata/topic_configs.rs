@@ -89,7 +89,8 @@ impl TopicConfigs {
         let mut altered = self.clone();
         for (position, change) in changes.iter().enumerate() {
             let key = find(&change.key)?;
-            // Fast: all previous keys are known and distinct, so there are at most as many as configs.
+            // This linear search is short: the earlier keys are all valid and distinct, so the number of configs bounds
+            // it.
             if changes[..position].iter().any(|before| before.key == change.key) {
                 return Err(TopicConfigError::Twice { key });
             }

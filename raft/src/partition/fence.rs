@@ -1,9 +1,9 @@
 //! Prevents the append of a batch after a rejected one.
 //!
-//! The sequencer checks a batch of an idempotent producer on the assumption that everything before it is appended. But
-//! Raft may reject one proposal and accept the next, for example when the lease expires and is renewed in between, or
-//! when leadership is lost and regained. So a check is valid only in its term and until the next rejection. A batch
-//! whose check is no longer valid becomes an empty entry.
+//! The sequencer checks the sequence number of an idempotent batch on the assumption that all batches proposed before
+//! it will be appended. But Raft may reject one proposal and accept the next, for example when the lease expires and is
+//! renewed in between, or when leadership is lost and regained. So a check is valid only in its term and until the next
+//! rejection. A batch whose check is no longer valid becomes an empty entry.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,12 +12,13 @@ use tidelog_proto::ids::RaftTerm;
 /// The fence of one partition. Shared by the sequencer, which issues tickets, and the log store, which checks them.
 #[derive(Debug, Default)]
 pub(crate) struct Fence {
-    /// The number of rejections. Incremented under the sequencer's lock, by openraft's task that reports the rejection,
-    /// before it accepts the next proposal.
+    /// The number of proposals that Raft has rejected. openraft's task increments it, under the sequencer's lock,
+    /// before that task accepts the next proposal.
     refusals: AtomicU64,
 }
 
-/// The conditions under which a batch was checked.
+/// The term and the number of rejected proposals when a batch's sequence number was checked. The batch may be appended
+/// only if both are unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ticket {
     term: RaftTerm,

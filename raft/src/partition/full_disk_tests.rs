@@ -126,7 +126,7 @@ async fn group_on_a_full_disk_can_be_closed() {
     let (machine, host, group) = start(SimulatedEnvironment::new(3)).await;
     machine.fill();
     let (pending, _) = append_until_refused(&group, 0).await;
-    // The snapshot may fail for lack of space. Then more entries are applied again.
+    // Ignore the result: the snapshot may fail for lack of space, which only makes the next start replay more entries.
     let _ = tokio::time::timeout(PATIENCE, group.close()).await.expect("it ends");
     drop(group);
     let mut acked = 0;

@@ -44,8 +44,8 @@ use crate::snapshot::format::{DataContent, StateContent};
 
 mod delivery_state;
 
-/// Maximum number of batches that are checked but not yet proposed: enough to append them together, few enough to fail
-/// them together. The callers limit their total size.
+/// Maximum number of batches queued between the sequence check and Raft: enough to append many at once, yet few enough
+/// that one rejection does not fail too many. The callers limit their total size.
 const PROPOSALS_MAX: usize = 1024;
 
 /// How long readers stay with a replica that has no leader. Most elections end sooner.
@@ -174,7 +174,7 @@ impl Group {
         self.replica.log.repair.is(Health::Lost)
     }
 
-    /// Returns for how long the disk has made no progress; `None` if nothing is in flight, or waits only for space.
+    /// Returns for how long the disk has made no progress; `None` if it is idle, or writes only wait for free space.
     #[must_use]
     pub fn stalled_for(&self) -> Option<Duration> {
         self.replica.log.stalled_for()
@@ -312,7 +312,7 @@ impl Group {
         WriteResponder::new(move |outcome| {
             let outcome = applied(outcome, &leadership).and_then(|applied| match applied.outcome {
                 Outcome::Batch(base_offset) => Ok(AppendedBatch { base_offset, is_duplicate: false }),
-                // The fence has replaced the batch with an empty entry.
+                // The term changed or an earlier proposal was rejected, so an empty entry was appended.
                 Outcome::None => Err(ProduceError::Behind),
                 Outcome::QueueChanged | Outcome::LogStart(_) | Outcome::Metadata(_) | Outcome::Groups(_) => {
                     Err(ProduceError::Stopped)
@@ -358,7 +358,7 @@ impl ReplicatedLog for Group {
             let mut latest = leadership.clone();
             let is_elsewhere = |now: &Leadership| !from_follower && now.leader.is_some_and(|leader| leader != me);
             let cut_off = async {
-                // The sender is dropped with the replica.
+                // `wait_for` fails, which ends the loop, once the replica is dropped.
                 while is_cut_off.wait_for(|is_cut_off| *is_cut_off).await.is_ok() {
                     if timeout(CUT_OFF_FOR, is_cut_off.wait_for(|is_cut_off| !*is_cut_off)).await.is_err() {
                         break;
@@ -388,7 +388,7 @@ impl ReplicatedLog for Group {
                 permit.send(Proposed { proposal, answer: self.answer(None, waiter) });
                 return Ok(Pending(pending));
             };
-            // Held until the batch is queued, so that batches are queued in the order of the checks.
+            // Hold the lock until the batch is queued, so that batches are queued in the order of their checks.
             let mut sequencer = self.partition.sequencer();
             match sequencer.judge(sequenced, waiter) {
                 Decision::Propose(waiter) => {

@@ -11,11 +11,11 @@ use tidelog_proto::batch::ProducerStamp;
 use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence};
 
 /// The number of recent batches to keep per producer, which is also the number that a producer may have in flight. A
-/// retry of an older batch no longer gets its offset.
+/// retry of an older batch gets an error instead of its original offset.
 pub const BATCHES_MAX: usize = 16;
 
-/// The largest distance at which a sequence number counts as old rather than ahead: half of the range, because sequence
-/// numbers wrap around.
+/// A sequence number at most this far behind the expected one is a duplicate; any other mismatch is a gap. It is half
+/// of the range, because sequence numbers wrap around.
 const OLD_MAX: u32 = Sequence::MAX.get() / 2;
 
 /// Limits of the producer state.
@@ -72,7 +72,7 @@ pub struct ProducedBatch {
 pub enum Verdict {
     /// Append it: it has the next sequence number.
     Next,
-    /// Return this earlier append: the batch is a retry.
+    /// The batch is a retry: answer with the offset of this earlier append.
     Repeat(ProducedBatch),
 }
 

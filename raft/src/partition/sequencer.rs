@@ -23,11 +23,12 @@ pub(crate) struct Sequencer {
     in_flight: HashMap<ProducerId, InFlight>,
     /// A batch was rejected while others were in flight.
     is_draining: bool,
-    /// The first rejected batch of producers without a committed one. A later batch must not count as their first.
+    /// The first rejected batch of each producer that has no committed batch. An unknown producer may start at any
+    /// sequence number, so without this record its next batch would be accepted and leave a gap.
     refused: HashMap<ProducerId, (ProducerEpoch, Sequence)>,
 }
 
-/// The maximum size of `refused`. When it is reached, its producers have long stopped retrying.
+/// The size at which `refused` is cleared. By then, most producers in it have long stopped retrying.
 const REFUSED_MAX: usize = 1024;
 
 #[derive(Debug)]
@@ -113,7 +114,7 @@ impl Sequencer {
                         waited_for.repeats.push(waiter);
                         Decision::Wait
                     }
-                    // Only the offset of a committed batch is known.
+                    // The retried batch is not in flight, so look up its offset among the committed batches.
                     None => match self.committed.check(&stamp, offset_count) {
                         Ok(Verdict::Repeat(known)) => Decision::Repeat(known),
                         _ => Decision::Refuse(ProduceError::Behind),
@@ -126,7 +127,7 @@ impl Sequencer {
                     expected: committed.cloned().unwrap_or_else(|| Producer::new(stamp.epoch)),
                     batches: VecDeque::new(),
                 });
-                // The offset is not known yet, and not needed.
+                // `Offset::ZERO` is a placeholder: the offset is not assigned yet, and sequence checks do not need it.
                 in_flight
                     .expected
                     .note(stamp.epoch, ProducedBatch { base_sequence, offset_count, base_offset: Offset::ZERO });

@@ -1,4 +1,4 @@
-//! A replica shows readers and acknowledges to its leader only what its own log has.
+//! A replica exposes entries to readers, and acknowledges them to its leader, only once they are in its own log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +32,8 @@ fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(term), index)
 }
 
-/// The high watermark of a snapshot was published while the log still ended with entries of a former leader. Waiting
-/// readers got records that were never committed.
+/// Regression: the high watermark of a snapshot was published while the log still ended with entries of a former
+/// leader. Waiting readers got records that were never committed.
 #[tokio::test]
 async fn snapshot_is_visible_only_after_the_log_restarts() {
     let (fixture, log, mut store) = open_store(GROUP, 0);
@@ -64,8 +64,8 @@ async fn snapshot_is_visible_only_after_the_log_restarts() {
     assert_eq!((*high_watermark.borrow(), log.reader.log_start_offset()), (Offset::new(10), Offset::new(10)));
 }
 
-/// openraft takes a saved vote as proof that all earlier appends are flushed. A follower with a full disk acknowledged
-/// entries that existed only in memory, as soon as it had voted.
+/// Regression: openraft takes a saved vote as proof that all earlier appends are flushed. A follower with a full disk
+/// acknowledged entries that existed only in memory, as soon as it had voted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vote_does_not_acknowledge_unsynced_entries() {
     let machines = Machines::new(2).await;

@@ -24,8 +24,8 @@ pub(crate) struct AddressBook {
     path: PathBuf,
     /// The current address of each broker: its registered one, or a newer one where it was found.
     known: watch::Sender<BTreeMap<BrokerId, Address>>,
-    /// The registered address of each broker in the last metadata seen. Only a changed registration replaces an address
-    /// where a broker was found.
+    /// The registered address of each broker in the last metadata seen. The metadata overrides a discovered address
+    /// only when the registered address changes.
     registered: Mutex<BTreeMap<BrokerId, Address>>,
 }
 
@@ -58,7 +58,7 @@ impl AddressBook {
         let stored = match small_file::read(environment.as_ref(), &path, SmallFileKind::AddressBook) {
             Ok(stored) => stored.unwrap_or_default(),
             Err(error @ SmallFileError::Io { .. }) => return Err(error),
-            // The metadata hold the addresses too.
+            // An unreadable file is not fatal, because the metadata holds the addresses too.
             Err(error) => {
                 tracing::error!(%error, "address book damaged, fetching addresses from peers");
                 Vec::new()
@@ -73,7 +73,8 @@ impl AddressBook {
         let mut known = registered.clone();
         known.extend(seeds);
         if has_seeds {
-            // A broker that the cluster rejects now must find the others again at its next start.
+            // Persist the seeds now: even if the cluster rejects this broker, it must find the others at its next
+            // start.
             write(environment.as_ref(), &path, &known)
                 .map_err(|error| SmallFileError::Io { path: path.clone(), error })?;
         }
@@ -126,7 +127,7 @@ impl AddressBook {
         self.known.send_if_modified(|known| known.insert(broker, address.clone()).as_ref() != Some(address))
     }
 
-    /// Takes over the registered addresses, durably. Blocks on the disk if something changed.
+    /// Copies the registered addresses from the metadata, and persists them. Blocks on the disk if something changed.
     ///
     /// # Errors
     /// The file could not be written. The new addresses are used nevertheless.
@@ -140,8 +141,8 @@ impl AddressBook {
                 (broker, found.cloned().unwrap_or(registered))
             };
             brokers = now.into_iter().map(current).collect();
-            // A removed broker may be needed until the metadata group has dropped it. It is forgotten at the next
-            // start.
+            // Keep the address of a removed broker until the next start: it may still be a member of the metadata
+            // group.
             let removed = known.iter().filter(|(broker, _)| metadata.was_removed(**broker));
             brokers.extend(removed.map(|(broker, address)| (*broker, address.clone())));
             std::mem::replace(known, brokers.clone()) != brokers

@@ -16,7 +16,8 @@ use tonic::transport::{Channel, Endpoint, Error};
 
 use crate::metadata::{Address, ClusterId};
 
-/// The largest message between brokers: the largest batch with its frame, after others already in the same message.
+/// The maximum size of a message between brokers. Leaves room for the largest batch on top of the requests that are
+/// already in the message.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 80 * 1024 * 1024;
 
 /// The timeout for opening a connection.
@@ -55,7 +56,7 @@ pub struct KnownBroker {
     pub broker_id: BrokerId,
     /// The address at which the other broker reaches it.
     pub address: Address,
-    /// Whether it is registered with a data directory still in use: its broker id is taken.
+    /// Whether the broker is registered and its data directory is not retired, so that no new broker may use its id.
     pub is_registered: bool,
 }
 

@@ -1,8 +1,8 @@
 //! Finds the brokers of this cluster at their current addresses, and announces the address of this one.
 //!
 //! Normally the metadata hold every address. But when a majority of brokers moves, none can register its new address
-//! until enough of them have found each other. So each broker asks the configured addresses, the known ones, and those
-//! that it learns there.
+//! until enough of them have found each other. So each broker asks the configured addresses, the known ones, and any
+//! further addresses in the replies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,7 +73,7 @@ impl Peers {
         }
         let introduction = Some(self.introduction(found.broker_id));
         let request = peer::DescribeRequest { introduction, address: me.to_string() };
-        // If it rejects the handshake, the registration reports the reason.
+        // Ignore a rejected handshake here: this broker learns the reason when it tries to register.
         Some(self.0.connector.describe(address, request).await.unwrap_or(found))
     }
 

@@ -20,7 +20,7 @@ use crate::replicated_log::Leadership;
 /// All open replicas.
 pub(crate) struct Groups {
     open: watch::Sender<BTreeMap<LogIdentity, Open>>,
-    /// Replicas that lost acknowledged entries, of groups led here.
+    /// Followers that lost acknowledged entries, in groups that this broker leads.
     lost: Mutex<BTreeSet<(LogIdentity, ReplicaId)>>,
 }
 

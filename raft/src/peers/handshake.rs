@@ -80,7 +80,8 @@ impl BrokerStart {
         let Some(known) = metadata.broker(caller) else { return Ok(caller) };
         let boot_id = BootId::new(id(&introduction.boot_id)?);
         match known.check_start(caller, directory_id, introduction.boot_counter, boot_id) {
-            // The caller was replaced while this broker was offline. This broker may have no other way to find out.
+            // The caller registered a new data directory in metadata that this broker has not seen yet. Accept the
+            // caller, because it may be the only broker that can deliver that metadata.
             Err(MetadataError::OtherDirectory { .. })
                 if introduction.registered_version > metadata.metadata_version().get()
                     && !known.is_replaced
@@ -115,8 +116,8 @@ mod tests {
         }
     }
 
-    /// A broker inherited the address of a removed one and got requests for it. It then shut down as if the cluster had
-    /// rejected it.
+    /// Regression: a broker inherited the address of a removed one and got requests for it. It then shut down as if the
+    /// cluster had rejected it.
     #[test]
     fn request_for_another_broker_is_not_a_rejection() {
         let (first, second) = (start(1, 1, 1), start(2, 2, 1));

@@ -36,7 +36,7 @@ pub(crate) struct Heartbeats {
     /// This broker's clock, with which the clocks of other brokers are compared.
     environment: Arc<dyn Environment>,
     heard: Mutex<PeerHeartbeats>,
-    /// Counts changes: a broker leads other groups than before, or stopped listening.
+    /// Incremented to wake watchers when the set of groups that a broker leads changes, or a broker stops listening.
     news: watch::Sender<u64>,
 }
 
@@ -44,7 +44,8 @@ pub(crate) struct Heartbeats {
 #[derive(Debug, Default)]
 pub(crate) struct PeerHeartbeats {
     brokers: BTreeMap<BrokerId, Broker>,
-    /// A connection opened since the last check. Messages in flight before it may be lost.
+    /// Whether a connection was opened since the last check. If so, messages sent on the previous connection may be
+    /// lost.
     has_new_links: bool,
 }
 
@@ -80,7 +81,7 @@ impl Broker {
 }
 
 impl Heartbeats {
-    /// Creates an empty state. Clocks of other brokers are compared with that of `environment`.
+    /// Creates an empty state. Clocks of other brokers are compared with the clock of `environment`.
     pub(crate) fn new(environment: Arc<dyn Environment>) -> Self {
         Self { environment, heard: Mutex::default(), news: watch::Sender::new(0) }
     }
@@ -99,7 +100,7 @@ impl Heartbeats {
         let (version, is_news) = {
             let mut heard = self.heard();
             let broker = heard.brokers.entry(from).or_default();
-            // A broker that was down leads its groups again.
+            // A broker that comes back up is a change too, because its leadership claims count again.
             let is_news = heartbeat.leaderships.is_some() || !broker.is_up();
             (broker.last, broker.gone) = (Some(Instant::now()), None);
             if let Some(time_ms) = heartbeat.time_ms {
@@ -117,7 +118,8 @@ impl Heartbeats {
         Reply::Heartbeat(peer::HeartbeatAnswer { version })
     }
 
-    /// Creates the heartbeat to a broker that knows version `known` of the groups led here.
+    /// Creates a heartbeat. `known` is the version of `led`, the groups that this broker leads, that the receiver
+    /// already has.
     pub(super) fn message(&self, led: &LedGroups, known: u64) -> peer::Heartbeat {
         let leaderships = (led.version != known).then(|| led.message());
         peer::Heartbeat { version: led.version, leaderships, time_ms: Some(self.environment.now_ms()) }
@@ -136,7 +138,7 @@ impl Heartbeats {
     }
 
     /// Increments the change count. The caller must not hold the lock on `heard`: watchers take that lock while they
-    /// hold the count.
+    /// borrow the count, so that could deadlock.
     fn tell(&self) {
         self.news.send_modify(|news| *news += 1);
     }
@@ -214,8 +216,8 @@ mod tests {
 
     use super::*;
 
-    /// A deadlock: one task held the count of changes and waited for the lock on the heartbeats, another held the lock
-    /// and waited to increment the count.
+    /// Regression test for a deadlock: one task borrowed the change count and waited for the lock on the heartbeats,
+    /// another held the lock and waited to increment the count.
     #[test]
     fn watchers_read_heartbeats_while_they_hold_the_change_count() {
         let liveness = Heartbeats::new(Arc::new(SimulatedEnvironment::new(1)));

@@ -29,8 +29,7 @@ impl Cuts {
         drop(self.0.subscribe().wait_for(|cut| !cut.contains(&to)).await);
     }
 
-    /// Waits until messages to a broker were dropped and are delivered again: everything in flight meanwhile must be
-    /// resent.
+    /// Waits until the link to a broker has been cut and then restored. Everything sent in between must be resent.
     pub(crate) async fn reset(&self, to: BrokerId) {
         drop(self.0.subscribe().wait_for(|cut| cut.contains(&to)).await);
         self.healed(to).await;

@@ -59,7 +59,7 @@ pub(crate) struct PeerNetwork {
     group: LogIdentity,
     to: ReplicaId,
     link: Arc<Link>,
-    /// Uses the stream for votes and heartbeats, where requests do not wait for entries.
+    /// Whether to use the stream for votes and heartbeats, where requests do not queue behind log entries.
     is_urgent: bool,
 }
 
@@ -124,7 +124,8 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         Box::pin(async move {
-            // If the stream fails before it takes the first request, openraft retries at once, in an endless loop.
+            // Read the first request before anything can fail. After an earlier failure, openraft would retry at once,
+            // in a busy loop.
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
             let lane: &Lane = if self.is_urgent { &self.link.urgent } else { &self.link.bulk };
             let lane = lane.open(OPEN_WITHIN).await.ok_or_else(|| unreachable(self.to))?;
@@ -252,7 +253,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin> Appends<
     }
 }
 
-/// Checks whether a follower may simply receive entry `index` again.
+/// Checks whether it is safe to resend entry `index` to a follower that reports it missing.
 ///
 /// A follower that lacks an entry it had acknowledged may have broken a quorum: it must be replaced by a new
 /// incarnation. That is not needed in a group of two voters, or for a learner, because no election can succeed without

@@ -26,8 +26,8 @@ const REQUESTS_MAX: usize = 64;
 /// A message is sent once it has this many bytes, or earlier if no more requests are waiting.
 const MESSAGE_BYTES: usize = 1024 * 1024;
 
-/// From this number of pending requests on, abandoned requests are removed from time to time. Otherwise they could
-/// accumulate while a peer is slow.
+/// Once this many requests await a response, those whose callers have given up are removed from time to time. Otherwise
+/// they could accumulate while a peer is slow.
 const WAITING_MIN: usize = 1024;
 
 /// The timeout for opening the stream.
@@ -199,7 +199,8 @@ async fn open(peers: &Peers, to: BrokerId) -> Result<(Arc<OpenLane>, Streaming<p
     let (requests, queue) = mpsc::channel(REQUESTS_MAX);
     let outgoing = outgoing(peers.clone(), to, queue);
     let mut answers = peers.client(to).await?.link(outgoing).await?.into_inner();
-    // A broker restored from an old copy of its directory could vote twice in a term.
+    // Check the responder's handshake too: a broker restored from an old copy of its directory could vote twice in a
+    // term.
     let introduction = answers.message().await?.and_then(|first| first.introduction);
     peers.judge(introduction.as_ref())?;
     let waiting = Mutex::new(Some(HashMap::new()));

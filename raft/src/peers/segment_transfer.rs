@@ -41,7 +41,7 @@ impl Peers {
     }
 
     /// Copies the compacted records that a leader's snapshot refers to, before the snapshot is installed. The log then
-    /// restarts after the copied segments, with the first entry that the snapshot does not cover.
+    /// continues after the copied segments, with the first entry that the snapshot does not cover.
     pub(super) async fn take_over(
         &self,
         log: &ReplicaLog,

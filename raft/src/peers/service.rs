@@ -33,7 +33,7 @@ const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a candidate's request waits for a replica that is about to be opened here.
 const OPENING_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// The timeout for the log to restart after an installed snapshot.
+/// How long to wait for the log to be reset to start after an installed snapshot.
 const REPLACED_WITHIN: Duration = Duration::from_secs(20);
 
 /// The maximum number of responses in one message.
@@ -101,7 +101,7 @@ impl Peer for PeerService {
         let broken = async move {
             tokio::select! {
                 () = ended => {}
-                // Responses were dropped, and the caller would wait for them forever.
+                // End the stream: fault injection has dropped responses, and the caller would wait for them forever.
                 () = peers.cuts().reset(caller) => {}
             }
         };
@@ -157,10 +157,11 @@ impl Peer for PeerService {
         let installed = tokio::spawn(async move {
             let installed = raft.install_full_snapshot(vote, snapshot).await;
             let is_taken = installed.as_ref().is_ok_and(|installed| installed.vote == vote);
-            // openraft responds before the log restarts after the snapshot. The leader relies on everything up to that
-            // point.
+            // openraft responds before the log is reset to start after the snapshot. Wait for that reset, because the
+            // leader takes the response as proof that this replica has everything that the snapshot covers.
             let is_held = !is_taken || timeout(REPLACED_WITHIN, log.holds(applied)).await == Ok(true);
-            // If the log has not restarted, the imported records are not needed.
+            // Stop protecting the copied segments if the snapshot was rejected or is fully installed. After a timeout,
+            // the pending reset of the log still needs them.
             if !is_taken || is_held {
                 log.hold_beginning(None);
             }
@@ -190,7 +191,8 @@ impl Peer for PeerService {
     }
 }
 
-/// One stream of requests. Makes progress while its responses are read.
+/// One incoming stream of requests. It has no task of its own: requests advance only while the response stream is
+/// polled.
 struct Session {
     peers: Peers,
     caller: BrokerId,

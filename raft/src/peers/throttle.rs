@@ -19,7 +19,8 @@ impl Pace {
         Self { bytes_per_second, next: Mutex::new(Instant::now()) }
     }
 
-    /// Waits until bytes may be sent. Concurrent callers may all proceed at once; later callers wait for the sum.
+    /// Waits until bytes may be sent. Concurrent callers may all proceed at once; later callers then wait long enough
+    /// to make up for all the bytes sent.
     pub(crate) async fn ready(&self) {
         let next = *self.next.lock();
         if next > Instant::now() {

@@ -37,8 +37,8 @@ pub(crate) fn vote(vote: &Vote) -> peer::Vote {
     peer::Vote { term: vote.leader_id.term, replica: vote.leader_id.voted_for.get(), committed: vote.committed }
 }
 
-/// The highest valid term: record batches store terms in fewer bits. Elections never reach it, and a higher term would
-/// stop the partition.
+/// The highest term accepted from a peer. Batches store the term as a 32-bit leader epoch, and a term that does not fit
+/// would stop the partition. Real elections never reach this limit.
 const TERM_MAX: u64 = i32::MAX as u64 / 2;
 
 /// Decodes a vote; `None` if its term is invalid.
@@ -52,10 +52,11 @@ fn entry_id(log_id: &LogId) -> peer::EntryId {
     peer::EntryId { term: **log_id.committed_leader_id(), index: log_id.index() }
 }
 
-/// The highest valid index. No log reaches it, and a next index always exists.
+/// The highest index accepted from a peer. No real log reaches it, and incrementing it cannot overflow.
 const INDEX_MAX: u64 = u64::MAX / 2;
 
-/// Checks whether the leader elected by this vote may have applied this entry.
+/// Checks that a snapshot's last applied entry is plausible: its term is not above the sender's, and its index is
+/// valid.
 pub(super) fn may_lead_to(vote: &Vote, applied: &LogId) -> bool {
     **applied.committed_leader_id() <= vote.leader_id.term && applied.index() <= INDEX_MAX
 }

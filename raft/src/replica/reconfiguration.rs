@@ -22,7 +22,8 @@ use crate::replica_id::ReplicaId;
 /// A replica counts as caught up if it lacks only entries younger than this.
 const LAG_MAX_TIME: Duration = Duration::from_millis(500);
 
-/// How long a recent log end is valid. An older one would let a replica count as caught up with a large lag.
+/// The maximum age of a sampled log end. Comparing with an older sample would let a replica with a large lag count as
+/// caught up.
 const ENDS_KNOWN_FOR: Duration = Duration::from_secs(2);
 
 /// The timeout for committing the no-op that proves that replicas have caught up.
@@ -91,8 +92,9 @@ impl Members {
 pub(crate) struct RecentEnds(VecDeque<(Instant, u64)>);
 
 impl RecentEnds {
-    /// Records the last index. Returns the last index of [`LAG_MAX_TIME`] ago, because followers of a busy leader
-    /// always lag a little; `last` if no valid one is known.
+    /// Records `last`, the current last index, and returns the last index as of [`LAG_MAX_TIME`] ago. Followers are
+    /// compared with that older index, because they always trail a busy leader a little. Returns `last` if there is no
+    /// sample of a suitable age.
     fn note(&mut self, now: Instant, last: u64) -> u64 {
         self.0.push_back((now, last));
         let age = |then: Instant| now.duration_since(then);
@@ -124,8 +126,8 @@ impl Replica {
     }
 
     /// Proves that these replicas have caught up. The leader's knowledge may be outdated if a replica restarted empty
-    /// under its old id. A committed no-op settles it, because a group of two cannot commit it without the other
-    /// replica.
+    /// under its old id. That happens only in a group of two, which cannot commit without both replicas, so committing
+    /// a no-op is the proof.
     pub(crate) async fn confirm_caught_up(&self, joining: &[ReplicaId]) -> bool {
         if joining.is_empty() {
             return true;

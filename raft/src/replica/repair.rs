@@ -60,7 +60,7 @@ async fn repair_with_retries(log: Arc<ReplicaLog>, peers: Peers, damaged: RaftIn
     log.repair.set(health);
 }
 
-/// Returns the broker that had the last missing entries; `None` if no repair was needed.
+/// Makes one attempt to repair the damaged segment. Returns the broker that supplied the last missing entries.
 async fn try_repair(
     log: &ReplicaLog,
     peers: &Peers,
@@ -94,7 +94,7 @@ async fn try_repair(
                 return Ok(Some(*other));
             }
         }
-        // Entries that are damaged on all others may be intact here.
+        // The next missing entries may be intact in the local segment, even though no other replica could supply them.
         repair = copy_local_entries(log, repair).await?;
         if repair.missing().start == before {
             break;
@@ -156,7 +156,7 @@ async fn copy_entries(
         .await?;
         match added {
             Ok(()) => {}
-            // The entries before this one are damaged there too.
+            // The broker skipped the next missing entries, because its copy of them is damaged too.
             Err(error @ RepairError::OtherEntry { .. }) => {
                 return Ok((repair, Err(NotProvided::Other(error.to_string()))));
             }

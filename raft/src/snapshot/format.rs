@@ -92,7 +92,7 @@ impl StoredState {
     /// Fails if the bytes are not exactly what this release writes, or if they are inconsistent.
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, StateError> {
         let state = messages::State::decode(bytes.clone()).map_err(|_| StateError::Encoding)?;
-        // prost ignores unknown fields, so the next snapshot would lose them.
+        // Reject unknown fields. prost drops them silently, so the next snapshot would lose them.
         if state.encode_to_vec() != bytes {
             return Err(StateError::NotOurs);
         }

@@ -115,7 +115,7 @@ fn transactional_batches_are_refused() {
     }
 }
 
-/// Older encoders leave the max timestamp at -1 (Sarama before 1.45.1), at 0, or at that of the first record.
+/// Older encoders leave the max timestamp at -1 (Sarama before 1.45.1), at 0, or at the timestamp of the first record.
 #[test]
 fn a_wrong_max_timestamp_is_corrected() {
     for codec in CODECS {
@@ -156,7 +156,7 @@ fn a_damaged_batch_is_retriable_but_a_malformed_one_is_not() {
     assert_eq!(error.error_code(), ErrorCode::CorruptBatch);
     assert!(error.error_code().retriable());
 
-    // The attributes of the second record. The first one has 117 bytes and a length field of two.
+    // The position of the second record's attributes. The first record has 117 bytes and a two-byte length field.
     let second = bytes.len() - (bytes.len() - 61) / 2 + 2;
     bytes[80] ^= 1;
     bytes[second] = 1;

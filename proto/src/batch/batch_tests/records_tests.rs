@@ -15,7 +15,7 @@ fn fault_of(body: &[u8]) -> RecordFault {
     let mut record = Vec::new();
     put_varint(&mut record, i32::try_from(body.len()).unwrap());
     record.extend_from_slice(body);
-    // Follows the faulty record, so that there are enough bytes for the record count.
+    // Add a valid record after the faulty one, so that the batch is not rejected as too short for its record count.
     record.extend_from_slice(&EMPTY_RECORD);
     match first_error(raw_batch(0, 0, 1, &record)) {
         BatchError::Record { record: 0, fault } => fault,

@@ -22,7 +22,8 @@ impl LogStore {
     /// replica can repair.
     ///
     /// # Errors
-    /// The log is empty although the replica has voted, which it does only with an initialized log: the log was lost.
+    /// The log is empty although the replica has voted. A replica votes only after its log is initialized, so the log
+    /// must have been lost.
     pub(crate) async fn begin(&mut self, initial_voters: &BTreeSet<ReplicaId>) -> io::Result<()> {
         if self.end.next_index > 0 {
             return Ok(());

@@ -53,7 +53,8 @@ impl SharedStore {
             match self.append_synced(frames).await? {
                 Ok(()) => self.note_flushed(entries_end, Durability::Synced),
                 Err(AppendError::DiskFull { .. }) => return Ok(false),
-                // An append that was in flight when the disk filled up has found space in the meantime.
+                // The log has advanced past `next`: an append that was in flight when the disk filled up has succeeded
+                // after all. Continue from the new log end.
                 Err(AppendError::Chain { .. }) if self.log.reader.end_index().get() > next => {}
                 Err(error) => return Err(io::Error::other(error)),
             }

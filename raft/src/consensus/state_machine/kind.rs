@@ -50,7 +50,7 @@ impl Machine {
         match self {
             Self::Data(machine) => machine.publish(),
             Self::Metadata(machine) => machine.publish(applied),
-            // Readers access the shared state directly.
+            // Nothing to publish: readers of consumer groups access the shared state directly.
             Self::Coordinator(_) => {}
         }
     }

@@ -28,7 +28,8 @@ impl MetadataState {
         let held_before = old.replicas.len();
         let held = old.replicas.into_iter().chain(old.leaving);
         let (staying, leaving): (Vec<_>, Vec<_>) = held.partition(|replica| replicas.contains(replica));
-        // Keep leaving replicas in `joining`: they may be assigned again before they have caught up.
+        // A replica that has not caught up stays in `joining` even if it is now leaving: a later reassignment may bring
+        // it back, and it must not count as caught up then.
         let new = replicas.iter().filter(|replica| !staying.contains(replica)).copied();
         let joining = new.chain(old.joining).collect();
         let (initial_voters, left) = (old.initial_voters, old.left);
@@ -37,8 +38,8 @@ impl MetadataState {
         Ok(MetadataOutcome::ReplicasAssigned(topic))
     }
 
-    /// Stops waiting for more replicas once every partition has them, or when a partition is deliberately assigned
-    /// fewer.
+    /// Clears the topic's pending replication factor (`replicas_wanted`) once every partition has reached it, or when a
+    /// reassignment has reduced a partition's replicas (`is_fewer`).
     fn settle_replicas_wanted(&mut self, topic_id: TopicId, is_fewer: bool) -> Arc<Topic> {
         let topics = Arc::make_mut(&mut self.topics);
         let topic = topics.get_mut(&topic_id).expect("the topic was just looked up");
@@ -87,7 +88,7 @@ impl MetadataState {
     /// Returns the next replica ID of a broker.
     pub(super) fn next_replica(&self, broker_id: BrokerId) -> Result<ReplicaId, MetadataError> {
         let broker = self.broker(broker_id).ok_or(MetadataError::UnknownBroker { broker_id })?;
-        // The incarnation after it must exist too.
+        // Check now that the counter can be incremented when this ID is issued.
         broker.next_incarnation.checked_add(1).ok_or(MetadataError::IncarnationsUsedUp { broker_id })?;
         Ok(ReplicaId::new(broker_id, broker.next_incarnation))
     }

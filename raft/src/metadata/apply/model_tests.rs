@@ -311,7 +311,8 @@ impl Run {
         if known.is_none_or(|known| known == command.directory_id) {
             return;
         }
-        // One of two replicas keeps its ID: it had no vote that the other one does not know.
+        // In a partition with two replicas, the replica keeps its ID: every quorum includes the other replica, so
+        // losing its votes is harmless.
         let is_one_of_two = |held: &&Partition| held.replicas.len() == 2;
         let partitions = self.cluster.state.topics().flat_map(|topic| &topic.partitions);
         for partition in partitions.filter(|held| !is_one_of_two(held)) {

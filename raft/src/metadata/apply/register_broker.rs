@@ -73,8 +73,8 @@ impl Broker {
         RemovedBroker { directory_id: self.directory_id, next_incarnation: self.next_incarnation }
     }
 
-    /// Checks that a broker still has the votes it cast: it uses the registered directory, and this start is newer than
-    /// the registered one, or the same.
+    /// Checks that a broker still has the votes it cast: it uses the registered directory, and this is either the
+    /// process run that registered last or a later one.
     ///
     /// If the registered directory is retired, only another directory is accepted.
     ///

@@ -7,8 +7,8 @@ use tidelog_proto::ids::BrokerId;
 use super::{Applied, MetadataError, MetadataOutcome, MetadataState};
 
 impl MetadataState {
-    /// The broker must hold no replicas except those that are to be deleted. Their files are dropped with its
-    /// directory.
+    /// The broker must hold no replicas, except replicas that only await deletion. Their files are discarded with the
+    /// broker's data directory.
     pub(super) fn remove_broker(&mut self, broker_id: BrokerId) -> Applied {
         let Some(broker) = self.broker(broker_id) else {
             let unknown = Err(MetadataError::UnknownBroker { broker_id });

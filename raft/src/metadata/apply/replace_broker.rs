@@ -22,15 +22,19 @@ impl MetadataState {
         Ok(MetadataOutcome::BrokerReplaced(broker_id))
     }
 
-    /// Returns the first incarnation after those that the broker's replicas would get if each were replaced.
+    /// Returns the broker's next unused incarnation after each of its replicas has received a new one, counting from
+    /// `first`.
     pub(super) fn incarnations_end(&self, broker_id: BrokerId, first: u32) -> Result<u32, MetadataError> {
         let held = u32::try_from(self.replicas_on(broker_id).count()).unwrap_or(u32::MAX);
         first.checked_add(held).ok_or(MetadataError::IncarnationsUsedUp { broker_id })
     }
 
     /// Replaces all replicas of a broker, because their votes were lost with its directory: the new replicas are on the
-    /// same broker, with new IDs. Exception: one of two replicas keeps its ID if the other one is complete. No leader
-    /// can be elected without that other replica, and it could not add a third one alone.
+    /// same broker, with new IDs.
+    ///
+    /// In a partition with two replicas, the lost replica keeps its ID if the surviving one has caught up. That is
+    /// safe, because no leader can be elected without the survivor. It is also necessary, because the survivor alone
+    /// has no quorum to add a new member.
     pub(super) fn renew_replicas(&mut self, broker_id: BrokerId, first: u32) {
         let is_held = |replica: &ReplicaId| replica.broker() == broker_id;
         let mut next = first;

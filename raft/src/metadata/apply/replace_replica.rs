@@ -8,9 +8,12 @@ use crate::metadata::Partition;
 use crate::replica_id::ReplicaId;
 
 impl MetadataState {
-    /// Replaces a damaged replica. Requires that all other replicas are complete, so that never more than one is
-    /// incomplete. One of two replicas keeps its ID: no leader can be elected without the other replica, which could
-    /// not add a third one alone. Idempotent.
+    /// Replaces a damaged replica. All other replicas must have caught up, so that at most one is rebuilt at a time.
+    /// Idempotent.
+    ///
+    /// In a partition with two replicas, the damaged replica keeps its ID. That is safe, because no leader can be
+    /// elected without the healthy replica. It is also necessary, because the healthy replica alone has no quorum to
+    /// add a new member.
     pub(super) fn replace_replica(&mut self, log: LogIdentity, replica: ReplicaId) -> Applied {
         let (topic, old) = self.known_partition(log)?;
         let (name, partition, mut new) = (topic.name.clone(), log.partition, old.clone());

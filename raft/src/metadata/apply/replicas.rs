@@ -61,7 +61,8 @@ impl MetadataState {
             if self.broker(broker_id).is_none() {
                 return Err(AssignmentError::UnknownBroker { broker_id });
             }
-            // Compares at most as many brokers as exist, because all previous ones are known and distinct.
+            // This linear search is short: the earlier brokers are all registered and distinct, so the cluster size
+            // bounds it.
             if brokers[..position].contains(&broker_id) {
                 return Err(AssignmentError::Twice { broker_id });
             }

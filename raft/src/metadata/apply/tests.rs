@@ -365,7 +365,7 @@ fn reassigned_partition_keeps_its_old_replica_until_it_is_deleted() {
     assert_eq!((is_there.is_moving, is_there.replica_on(broker_id(1))), (false, None));
     assert_eq!(is_there.left, [replica(1, 1)]);
 
-    // Reassigned back to the broker before its old files are deleted, the partition gets a new replica ID.
+    // A partition that moves back to a broker before its old files there are deleted gets a new replica ID.
     cluster.apply(&assign(1, 0, &[1, 2, 3])).unwrap();
     assert_eq!(cluster.partition(1).replicas[0], replica(1, 2));
     cluster.apply(&removed(1, 0, replica(1, 1))).unwrap();

@@ -8,7 +8,8 @@ use crate::metadata::placement::rack_mates;
 use crate::metadata::{Assignment, MetadataState, Move};
 
 impl MetadataState {
-    /// Returns the reassignments that add the replicas for which topics wait; see [`MetadataState::missing_replicas`].
+    /// Returns the reassignments that raise topics to their pending replication factor (`replicas_wanted`); see
+    /// [`MetadataState::missing_replicas`].
     #[must_use]
     pub fn wanted_replicas(&self, is_available: impl Fn(BrokerId) -> bool) -> Vec<Move> {
         let waiting = self.topics().filter_map(|topic| Some((topic.id, topic.replicas_wanted?)));

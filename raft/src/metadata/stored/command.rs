@@ -74,7 +74,7 @@ stored_structs! {
     ConfigChange = Config { key, value }
 }
 
-/// The assignment of a single partition is not a message of its own.
+/// The assignment of a single partition is stored as a plain list of broker IDs, not as a nested message.
 impl Stored<Vec<u32>> for Assignment {
     fn stored(&self) -> Vec<u32> {
         self.brokers.stored()
@@ -85,8 +85,8 @@ impl Stored<Vec<u32>> for Assignment {
     }
 }
 
-/// Implements [`Stored`] for an ID that is stored as a list with one element. Further elements are detected when the
-/// command is encoded again.
+/// Implements [`Stored`] for an ID that is stored as a list with one element. A longer list is still rejected, because
+/// decoding re-encodes the command and compares the bytes.
 macro_rules! stored_alone {
     ($name:ident, $number:ident) => {
         impl Stored<Vec<$number>> for $name {

@@ -57,7 +57,8 @@ pub enum Contradiction {
         /// Topic ID.
         topic_id: TopicId,
     },
-    /// A topic waits for replicas that it already has, or the cluster version does not support waiting for replicas.
+    /// A topic's pending replication factor (`replicas_wanted`) is already reached, or the cluster version does not
+    /// support that field.
     #[error("topic {topic_id} waits for replicas that it already has")]
     ReplicasWanted {
         /// Topic ID.

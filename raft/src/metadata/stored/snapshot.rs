@@ -76,7 +76,8 @@ impl MetadataState {
             last_queue: stored.last_queue,
         };
         state.check()?;
-        // Also detects duplicate and unordered elements.
+        // Re-encoding must yield the same bytes. This rejects unknown fields, and also duplicate and unordered
+        // elements.
         if state.encode() == bytes { Ok(state) } else { Err(SnapshotError::Stored(StoredError::NotOurs)) }
     }
 }

@@ -3,8 +3,8 @@
 /// Maximum number of characters compared. Every config name is shorter.
 const COMPARED_CHARS_MAX: usize = 64;
 
-/// Returns the known name that starts with these words, or else the one with the smallest edit distance. Case is
-/// ignored, and `.` and `-` count as `_`. `None` if `known` is empty.
+/// Returns the known name with the smallest edit distance to `name`, preferring names that start with `name` and `_`.
+/// Case is ignored, and `.` and `-` count as `_`. `None` if `known` is empty.
 pub fn nearest<N: AsRef<str>>(name: &str, known: impl IntoIterator<Item = N>) -> Option<N> {
     let folded = fold(name);
     known.into_iter().min_by_key(|known| {

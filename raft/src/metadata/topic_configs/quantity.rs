@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidelog_proto::text::{DurationText, SizeText, annotated_bytes, annotated_ms, parse_duration, parse_size};
 
-/// What a number counts, as far as other units are accepted.
+/// What a numeric config measures, which decides the unit suffixes that it accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Counted {
     /// A duration in units of this many milliseconds.

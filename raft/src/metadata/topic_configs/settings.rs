@@ -50,7 +50,7 @@ pub enum FlushMode {
 }
 
 impl TopicConfigs {
-    /// Returns the effective configs on a broker whose config file sets `broker` for all topics.
+    /// Returns the topic's effective configs. `broker` holds the topic defaults from the broker's config file.
     #[must_use]
     pub fn settings(&self, broker: &Self) -> TopicSettings {
         let value = |key| self.in_force(key, broker).value;
