@@ -164,7 +164,7 @@ impl Drop for ChildProcess {
 /// may connect to itself.
 fn is_listening(port: u16) -> io::Result<bool> {
     let sockets = fs::read_to_string("/proc/net/tcp")? + &fs::read_to_string("/proc/net/tcp6").unwrap_or_default();
-    // The local address, the remote address and the state, which is 0A.
+    // Each line has the local address, the remote address and the state; state 0A means listening.
     let own = format!(":{port:04X} ");
     Ok(sockets.lines().any(|socket| socket.contains(&own) && socket.contains(":0000 0A ")))
 }

@@ -28,7 +28,7 @@ pub struct Machine {
     ticks: Option<Ticks>,
     /// Share of CPU time that the host of a virtual machine has stolen during the run, in percent.
     stolen_percent: Option<f64>,
-    /// The versions of the measured peers.
+    /// The versions of the other systems that were measured.
     pub peers: Vec<String>,
 }
 

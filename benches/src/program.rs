@@ -1,4 +1,4 @@
-//! The frame of every benchmark program: common flags, a temporary folder, and the report.
+//! The code shared by every benchmark program: common flags, a temporary folder, and the report.
 
 use std::env;
 use std::fs;

@@ -95,7 +95,7 @@ impl Target {
 /// The results of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The machine and the peers.
+    /// The machine, and the versions of the compared systems.
     pub machine: Machine,
     /// Finished tables.
     pub sections: Vec<Section>,

@@ -4,7 +4,7 @@ use crate::report::Row;
 use crate::spread::Spread;
 use crate::{Outcome, interrupt};
 
-/// Prepares, measures and cleans up one turn of a system. Returns the measured values.
+/// One measurement of one system, including setup and cleanup. Returns the measured values.
 pub type Turn<'a> = dyn FnMut() -> Outcome<Vec<f64>> + 'a;
 
 /// The heading of a column, and its value, which is computed from the values of each round.

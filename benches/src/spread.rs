@@ -26,7 +26,7 @@ impl Spread {
     }
 }
 
-/// Returns the percentiles for these shares, in units of 1/1000.
+/// Returns the percentiles that `per_mille` lists in thousandths: 990 is the 99th percentile.
 ///
 /// A percentile is the smallest sample that is greater than or equal to this share of all samples.
 ///

@@ -37,8 +37,8 @@ pub(crate) enum Command {
     Dev(dev::DevCommand),
     /// Run a broker. A single broker is a complete cluster.
     ///
-    /// Flags override environment variables (TIDELOG_NODE_ID sets node_id, and so on), and these override the config
-    /// file. Once the broker is ready, it writes its addresses to standard output. It logs to standard error:
+    /// Flags override environment variables, which override the config file. TIDELOG_NODE_ID sets the config node_id,
+    /// and so on. Once the broker is ready, it writes its addresses to standard output. It logs to standard error:
     /// TIDELOG_LOG sets the filter (default: info), and TIDELOG_LOG_FORMAT=json writes one JSON object per line. SIGINT
     /// or SIGTERM starts a clean shutdown; a second signal stops the broker at once.
     #[command(after_help = "Examples:
@@ -54,15 +54,16 @@ pub(crate) enum Command {
     Replay(Box<replay::Replay>),
     /// Back up a topic to a directory. Clients can keep using the topic.
     ///
-    /// The backup ends at the current log end offsets. Each partition becomes a file in the format of Kafka's logs, or
-    /// several above 2 GiB. The backup includes the committed offsets of consumer groups.
+    /// The backup ends at the current log end offsets. Each partition is written to a file in Kafka's log format; a
+    /// partition above 2 GiB is split into several files. The backup includes the committed offsets of consumer groups.
     #[command(after_help = "Example:
   tidelog backup orders /backups/orders-2026-12-18")]
     Backup(backup::Backup),
     /// Restore a topic from a backup, with the same partitions, records, timestamps and configs.
     ///
-    /// Offsets of the new topic start at 0, so saved offsets of the old topic do not apply to it. The output lists the
-    /// difference for each partition. --groups converts the committed offsets of consumer groups.
+    /// The restored records are renumbered from offset 0, so offsets saved for the old topic do not apply to the new
+    /// one. The output shows how far the offsets of each partition moved. With --groups, the committed offsets of
+    /// consumer groups are converted to the new numbering and restored too.
     #[command(after_help = "Examples:
   tidelog restore orders /backups/orders-2026-12-18
   tidelog restore orders /backups/orders-2026-12-18 --groups")]

@@ -51,10 +51,10 @@ use self::local_cluster::LocalCluster;
 use self::request::{Parameters, is_allowed_host, parameters, path_parts};
 use self::view::{ANSWER_TIMEOUT, Failure, Shown, View, page};
 
-/// The most pages that are rendered at once. Each uses memory, and monitoring needs the port too.
+/// Maximum number of pages rendered at once. Each uses memory, and the same port must still serve metrics and health.
 const PAGES_MAX: usize = 8;
 
-/// The most long searches and downloads that run at once.
+/// Maximum number of long searches and downloads that run at once.
 const LONG_SEARCHES_MAX: usize = 2;
 
 /// Static files: path, content type and text.
@@ -77,7 +77,7 @@ struct Shared {
     /// The config `console_changes`.
     may_change: bool,
     allowed_hosts: Vec<String>,
-    /// Connects at the first sample or page.
+    /// The client, which connects on first use.
     client: OnceCell<Client>,
     places: Semaphore,
     /// Limits long searches and downloads.
@@ -153,7 +153,7 @@ impl Shared {
             let (shown, alert_count) = tokio::join!(show, alerts::count(&client));
             return framed(&path, alert_count, &parameters, shown);
         };
-        // On its own task, so that the change completes even if the browser disconnects.
+        // Run the change on its own task, so that it completes even if the browser disconnects.
         let changed = tokio::spawn({
             let (shared, client, path) = (Arc::clone(&self), client.clone(), path.clone());
             async move { shared.change(&client, &path, &form, &request.host).await }
@@ -200,12 +200,12 @@ impl Shared {
         }
     }
 
-    /// Applies a form, and returns the address of the page that shows the result.
+    /// Applies a form, and returns the URL of the page that shows the result.
     async fn change(&self, client: &Client, path: &[String], form: &SentForm, host: &str) -> Result<String, Failure> {
         if !self.may_change {
             return Err(Failure::Refused("the config console_changes of this broker is off".to_owned()));
         }
-        // Any web page can send a form here, but it cannot forge the origin.
+        // CSRF check: any website can submit a form here, but it cannot forge the `Origin` header.
         if form.origin.split_once("://").is_none_or(|(_, origin)| origin != host) {
             return Err(Failure::Refused(format!(
                 "the form comes from another origin, {:?}, not from {host:?}; a proxy must forward the header Host",

@@ -151,7 +151,7 @@ impl CommandError {
         }
     }
 
-    /// Returns the conversion of errors about a file or directory.
+    /// Returns a function that converts an I/O error into an error that names `path`.
     pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> Self {
         move |error| Self::Io { path: path.to_owned(), error }
     }
@@ -204,7 +204,7 @@ const fn export_hint(error: &ExportError) -> &'static str {
 
 fn connect_hint(addresses: &str, error: &CallError) -> String {
     if matches!(error, CallError::Address { .. }) {
-        // `addresses` ends with the source of the addresses in brackets.
+        // `addresses` ends with the setting that they came from, in parentheses.
         return addresses.split_once(" (").map_or_else(String::new, |(_, source)| format!(" ({source}"));
     }
     let is_local = ["127.0.0.1", "localhost", "[::1]"].iter().any(|host| addresses.contains(host));

@@ -50,9 +50,9 @@ fn main() -> ExitCode {
     ExitCode::from(status.number())
 }
 
-/// Raises the allocator's trim threshold, so that it keeps the memory of freed batches for the next ones. glibc returns
-/// free memory to the system above twice the largest block that was ever freed, and page faults then bring it back.
-/// Nothing is written to this block, so it takes no physical memory.
+/// Makes glibc keep the memory of freed batches for reuse, which avoids page faults. glibc returns free memory to the
+/// system once it exceeds twice the largest block ever freed, so allocating and freeing one large block raises that
+/// threshold. The block is never written, so it takes no physical memory.
 fn keep_freed_memory() {
     drop(hint::black_box(Vec::<u8>::with_capacity(8 * 1024 * 1024)));
 }
@@ -63,7 +63,7 @@ fn exit_codes() -> String {
     format!("Exit codes: {}", codes.join("; "))
 }
 
-/// Writes the error to standard error, even if that is closed.
+/// Writes the error to standard error. Does not panic if standard error is closed.
 fn complain(error: &CommandError) {
     drop(writeln!(std::io::stderr(), "error: {error}"));
 }

@@ -1,4 +1,4 @@
-//! Sends invalid, oversized and malicious input to a broker, in a table over all calls.
+//! Sends invalid, oversized and malicious input to every call of a broker. Each test case is a row of one table.
 //!
 //! Each row defines a request and its expected result. After each row, the broker still serves a valid produce and
 //! fetch, and has stored no refused data. After all rows, the process has as many descriptors as before, and about the

@@ -26,7 +26,7 @@ use crate::log_fixture::IDENTITY;
 /// The measured operations, counted per record of 1 KiB.
 const PATHS: [&str; 6] = ["build", "build-lz4", "read-records", "validate", "append", "read-log"];
 
-/// Environment variable with the path that the process under valgrind runs.
+/// Environment variable that names the hot path that the process under valgrind runs.
 const VARIABLE: &str = "TIDELOG_COUNTED_PATH";
 
 /// Allowed increase. Copies and checksums use other instructions on other processors.
@@ -59,7 +59,7 @@ fn frames(batch: &RecordBatch) -> Vec<Frame> {
     (0..BATCHES).map(frame).collect()
 }
 
-/// Prepares the data of a path, and returns the path.
+/// Prepares the data for a hot path, and returns a closure that runs it.
 fn prepare(path: &str) -> Box<dyn FnMut()> {
     let value = |number: usize| format!("{{\"number\":{number},\"text\":\"{}\"}}", "some words ".repeat(100));
     let values: Vec<String> = (0..RECORDS).map(|number| value(number)[..1024].to_owned()).collect();

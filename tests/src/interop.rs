@@ -84,7 +84,7 @@ fn rewrite(batch: &RecordBatch) -> RecordBatch {
 fn our_checked_in_batches_are_read_by_kafka_protocol() {
     for vector in vectors("from-tidelog") {
         let batch = RecordBatch::parse(vector.bytes.clone()).expect("a batch");
-        // The crate ignores the append time and returns the records' own timestamps.
+        // The `kafka-protocol` crate ignores the append time and returns the records' own timestamps.
         if batch.header().attributes().timestamp_type() == TimestampType::CreateTime {
             oracle::assert_reads(&batch, &vector.file);
         }

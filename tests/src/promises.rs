@@ -1,6 +1,6 @@
 //! Checks that released configs, metrics and calls of the network API still exist.
 //!
-//! Other tests keep the generated documents up to date, so this test compares the lists of released names with them.
+//! This test looks for the released names in the generated documents, which other tests keep in sync with the code.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -43,7 +43,8 @@ pub(crate) struct Backup {
     /// Directory to create. It must not exist.
     #[arg(value_parser = values::path())]
     dir: PathBuf,
-    /// Maximum size of a file. A larger partition is split into several files. Kafka's tools open files below 2 GiB.
+    /// Maximum size of a file. A larger partition is split into several files. Kafka's tools can only open files below
+    /// 2 GiB.
     #[arg(long, value_name = "SIZE", default_value = "2147483647", value_parser = file_bytes)]
     file_size: u64,
     #[command(flatten)]

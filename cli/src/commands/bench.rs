@@ -70,7 +70,7 @@ pub(crate) struct Sending {
     /// Keep the topic if the benchmark created it.
     #[arg(long)]
     keep: bool,
-    /// Size of a value, such as 1KB, or a range to choose from, such as 100..2000.
+    /// Size of each record's value, such as 1KB, or a range of random sizes in bytes, such as 100..2000.
     #[arg(long, default_value = "1024", value_name = "SIZE", value_parser = load::value_sizes)]
     size: (u32, u32),
     #[command(flatten)]
@@ -182,15 +182,15 @@ impl Run {
         mut interrupt: Interrupt,
         options: Options,
     ) -> Result<Outcome, CommandError> {
-        // A second is reported one second after its end, when all clients have recorded it.
+        // The results of each second are printed one second late, so that all clients have added their counts.
         let mut ticks = interval_at(Instant::from_std(self.schedule.start) + 2 * SECOND, SECOND);
         let (mut reported, mut failed, mut is_interrupted) = (0, None, false);
         while failed.is_none() {
             tokio::select! {
                 biased;
                 () = interrupt.asked() => {
-                    // Only an interrupt shortens the measured time. Clients that complete all due records end slightly
-                    // early.
+                    // Only an interrupt calls `stop`, which shortens the measured time. Clients that have completed all
+                    // their records exit slightly before the scheduled end, which must not shorten it.
                     self.measured.stop();
                     is_interrupted = true;
                     break;

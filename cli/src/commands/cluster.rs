@@ -52,14 +52,14 @@ pub(crate) enum ClusterCommand {
     #[command(after_help = "Example:
   tidelog cluster transfer-leader orders/0 2")]
     TransferLeader(TransferLeader),
-    /// Move a partition to other brokers, and wait until the move completes. If interrupted, the brokers complete the
-    /// move.
+    /// Move a partition to other brokers, and wait until the move completes. If you interrupt the command, the brokers
+    /// still complete the move.
     #[command(after_help = "Example:
   tidelog cluster reassign orders/0 4,2,3")]
     Reassign(Reassign),
     /// Balance the replicas across all brokers, then transfer leadership of each partition to its preferred replica.
     Rebalance(Connection),
-    /// Recover from a permanent loss of the majority (data loss possible).
+    /// Recover after a majority of the replicas is permanently lost (data loss possible).
     #[command(after_help = "Examples:
   tidelog cluster recover --all --accept-loss
   tidelog cluster recover orders/0 --accept-loss
@@ -68,8 +68,8 @@ If the metadata group has no leader, run this first:
     Recover(Recover),
     /// Finalize an upgrade: enable new features once all brokers run the new version. This cannot be undone.
     ///
-    /// Before this command, a broker can return to the old version. After it, a broker with the old version cannot join
-    /// the cluster.
+    /// Until you run this command, brokers can be downgraded to the old version. Afterwards, a broker with the old
+    /// version cannot join the cluster.
     #[command(after_help = "Example, after every broker was started with the new program:
   tidelog cluster health
   tidelog cluster upgrade")]

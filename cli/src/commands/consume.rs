@@ -34,7 +34,8 @@ const WRITTEN_TOGETHER: u64 = 10_000;
 
 /// Consume records and write them to standard output.
 ///
-/// Runs until it is interrupted, or for --count records, or to the end of the range. Never creates a topic.
+/// Runs until it is interrupted, has read --count records, or reaches the end of the --offsets range. Never creates a
+/// topic.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:
   tidelog consume access -o start
@@ -50,8 +51,8 @@ pub(crate) struct Consume {
     /// The same as TOPIC, for users of Kafka's tools and kcat.
     #[arg(id = "topic_flags", short = 't', long = "topic", hide = true, value_name = "TOPIC")]
     topic_flags: Vec<String>,
-    /// Consume as a member of this group. The members share the partitions. Each commits the offset of a record after
-    /// it has written the record, and the group resumes at the committed offsets.
+    /// Consume as a member of this group. The members share the partitions. A member commits the offset of a record
+    /// only after printing the record, and the group resumes at the committed offsets.
     #[arg(short, long, value_name = "GROUP", conflicts_with = "partitions")]
     group: Option<String>,
     /// Continue at the log start offset if retention has deleted records that the group has not read.
@@ -60,11 +61,12 @@ pub(crate) struct Consume {
     /// Where to start in each partition: start, end, an offset N, +N (after the start), -N (before the end) or @TIME;
     /// or a range FROM:TO, such as 5:10, -100:end or @-2h:-1h.
     ///
-    /// A range excludes TO, and records that are produced after the command starts. A range between two times selects
-    /// records by timestamp. With --group, the value must be start, end or @TIME, and applies only to a new group.
+    /// A range stops before TO, and never includes records produced after the command starts. A range between two times
+    /// selects records by timestamp. With --group, the value must be start, end or @TIME, and applies only to a new
+    /// group.
     ///
-    /// TIME is -90s, yesterday, 06:38, 2026-03-01, '2026-03-01 06:38' (local time), RFC 3339, or seconds or
-    /// milliseconds since 1970.
+    /// TIME can be written as -90s (90 seconds ago), yesterday, 06:38, 2026-03-01, '2026-03-01 06:38' (local time), RFC
+    /// 3339, or seconds or milliseconds since 1970.
     #[arg(short, long, default_value = "end", value_name = "OFFSETS", allow_hyphen_values = true)]
     offsets: OffsetRange,
     /// Same as --offsets start, for users of Kafka's tools.
@@ -80,13 +82,14 @@ pub(crate) struct Consume {
     /// Stop after N records.
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
-    /// Format of a record: %k key, %v value, %t topic, %p partition, %o offset, %T timestamp in milliseconds since
-    /// 1970, %h{name} header, \n line end; {hex}, {base64} and {json} after %k and %v encode them. `%v\n` by default.
-    /// Lines end only where the format has a \n.
+    /// Output format of a record: %k key, %v value, %t topic, %p partition, %o offset, %T timestamp in milliseconds
+    /// since 1970, %h{name} header, \n line break. Add {hex}, {base64} or {json} to %k or %v to encode it. The default
+    /// is `%v\n`. No line break is added unless the format has a \n.
     #[arg(short, long, conflicts_with = "meta_only")]
     format: Option<FormatParts>,
-    /// Select records by an expression over key, value, timestamp, header.NAME and, where values are JSON, value.NAME,
-    /// with == != < <= > >= ~ (a pattern), && || ! and parentheses.
+    /// Print only the records that match an expression, such as 'key == "a"'. Fields: key, value, timestamp,
+    /// header.NAME, and value.NAME for JSON values. Operators: == != < <= > >= ~ (regular expression) && || ! and
+    /// parentheses.
     #[arg(long, value_name = "EXPR", value_parser = filter)]
     filter: Option<Filter>,
     /// Skip records of open and aborted transactions.
@@ -99,7 +102,7 @@ pub(crate) struct Consume {
     connection: Connection,
 }
 
-/// How a copy without errors ended.
+/// Why the command stopped writing records, if no error occurred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     /// The requested records are written, or the output was closed.
@@ -107,7 +110,7 @@ enum End {
     Interrupted,
 }
 
-/// Parses an expression whose times are local.
+/// Parses a filter expression. Times without a time zone are read as local time.
 fn filter(text: &str) -> Result<Filter, FilterError> {
     Filter::parse(text, &clock())
 }
@@ -137,7 +140,7 @@ impl Consume {
             }
         };
         let consumer = tokio::select! {
-            // Without an end, an interrupt completes the command.
+            // An interrupt is the normal way to end an unbounded read, but an error for a bounded one.
             () = interrupt.asked() => {
                 let before = Interrupted::before("any record was written");
                 return if self.is_bounded() { Err(before.into()) } else { Ok(Outcome::Done) };
@@ -157,7 +160,7 @@ impl Consume {
             ended = copied => ended,
             () = closed() => Ok(End::Complete),
         };
-        // Records before a failure are still written, and a member always leaves its group.
+        // Even after a failure, flush the records read so far and leave the consumer group.
         let flushed = output.flush();
         // All records are read, so errors on closing do not matter.
         drop(consumer.close().await);
@@ -264,7 +267,7 @@ impl Consume {
         let builder = self.filtered(client.consumer().isolation_level(isolation), None);
         let builder = if self.skip_deleted { builder.out_of_range(OutOfRange::Earliest) } else { builder };
         let builder = builder.group(group).subscribe(&self.topics).start(start);
-        // Only written records are marked and committed. The group reads all others again.
+        // Commit only records that were written to the output, so that the group reads all others again.
         let builder = builder.auto_commit(AutoCommit::Marked, COMMIT_INTERVAL);
         Ok(Some(builder.client_id("tidelog consume").build().await?))
     }

@@ -55,7 +55,7 @@ pub(crate) struct Up {
     /// Number of brokers [default: 3, or as many as the cluster has].
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=9))]
     nodes: Option<u32>,
-    /// Directory for the data [default: that of the last cluster, or ~/.local/share/tidelog/dev].
+    /// Directory for the data [default: the directory used last time, or ~/.local/share/tidelog/dev].
     #[arg(long, value_name = "DIR", value_parser = values::path())]
     data_dir: Option<PathBuf>,
 }

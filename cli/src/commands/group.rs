@@ -29,7 +29,7 @@ pub(crate) enum GroupCommand {
     Describe(describe::Describe),
     /// Reset the committed offsets of a consumer group. The group must have no members.
     ///
-    /// Without --topics, this changes the offsets of all partitions in which the group has committed one.
+    /// Without --topics, the command resets every partition for which the group has a committed offset.
     #[command(after_help = "Examples:
   tidelog group seek billing --to @-1h --dry-run
   tidelog group seek billing --to start --topics orders,payments

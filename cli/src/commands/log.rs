@@ -45,9 +45,10 @@ pub(crate) enum LogCommand {
     /// Export a log as a plain Kafka log, with the same batches byte for byte.
     ///
     /// The log is verified during the export, and a damaged log is not exported. Uncommitted records are exported too,
-    /// since they cannot be recognized offline.
+    /// since the files alone do not show exactly which records are committed.
     ///
-    /// Kafka's tools open files below 2 GiB, and take the first offset from the name: 20 digits and .log.
+    /// Kafka's tools only open files below 2 GiB. They also expect the file name to be the first offset, padded to 20
+    /// digits, followed by .log.
     #[command(after_help = "Example:
   tidelog log export data/7d444840-9dc0-11d1-b245-5ffdce74fad2/0 \\
     00000000000000000000.log")]

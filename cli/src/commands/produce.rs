@@ -30,7 +30,8 @@ use crate::terminal::{ByteCount, Counted, Progress};
 /// Produce records to a topic, from files, standard input or the command line.
 ///
 /// Files may be UTF-8 or UTF-16, with LF or CR LF line ends, and compressed with gzip. The command prints the number of
-/// stored records at the end. If some are missing, it prints the option that resumes there.
+/// stored records at the end. If it stops early, it also prints the option that resumes at the first record that was
+/// not stored.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:
   seq 100000 | tidelog produce access
@@ -80,7 +81,7 @@ pub(crate) struct Produce {
     /// Keep the CR of CR LF line ends.
     #[arg(long)]
     keep_cr: bool,
-    /// Skip the first N records of the first file, which an earlier run has stored.
+    /// Skip the first N records of the first file, to resume after an earlier run that stored them.
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     skip: u64,
     /// How to choose the partition of a record [default: key-hash].
@@ -101,11 +102,11 @@ pub(crate) struct Produce {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum PartitionerName {
-    /// Records with the same key go to the same partition, records without a key as with sticky.
+    /// Records with the same key go to the same partition. Records without a key are distributed as with `sticky`.
     KeyHash,
     /// Each record goes to the next partition.
     RoundRobin,
-    /// One partition receives a full batch of records, then the next.
+    /// Fill a batch for one partition, then move to the next partition.
     Sticky,
     /// The partition is set by --partition or by the input.
     Manual,
@@ -293,12 +294,13 @@ impl Produce {
         let records = self.value[skipped..].iter().map(record).collect();
         let chunk = Chunk { source: Source::Values, first: skipped as u64 + 1, records, failure: None };
         let (sender, receiver) = mpsc::channel(1);
-        // The channel has room for one chunk.
+        // This cannot fail: the new channel has room for one chunk.
         drop(sender.try_send(chunk));
         Ok(receiver)
     }
 
-    /// Adds a hint to the error of a missing file: other tools take the value of a record in its place.
+    /// Adds a hint to a "file not found" error. The user may have meant the argument as a record value, as in other
+    /// tools.
     fn advised(&self, error: CommandError) -> CommandError {
         match error {
             CommandError::Io { path, error } if error.kind() == io::ErrorKind::NotFound => {
@@ -349,11 +351,11 @@ struct Sending {
     progress: Progress,
     /// Size of the input that was sent.
     bytes: u64,
-    /// The next record to send, once one was read.
+    /// The input position of the next record to send; `None` until a record has been read.
     next: Option<Origin>,
-    /// Whether quotation marks around fields may be meant as CSV.
+    /// Whether to warn about quoted fields, which suggest that the input is CSV.
     may_be_csv: bool,
-    /// Whether no record was checked for UTF-16 yet.
+    /// Whether the check for UTF-16 input, done on the first record only, is still to come.
     may_be_utf16: bool,
     has_warned_of_quotes: bool,
 }
@@ -362,7 +364,7 @@ struct Sending {
 struct Stop {
     /// The first record that was not stored; `None` if none was read.
     first: Option<Origin>,
-    /// `None` after a signal.
+    /// The error message; `None` if a signal stopped the command.
     cause: Option<String>,
 }
 

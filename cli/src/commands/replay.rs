@@ -45,8 +45,8 @@ const WAIT_MIN: Duration = Duration::from_millis(1);
 
 /// Replay a range of a topic to standard output, a file or another topic, at the original speed or faster.
 ///
-/// At the end, the command prints a checksum of the copied records. A replay of the copy prints the same checksum if
-/// records and timestamps are the same.
+/// At the end, the command prints a checksum of the copied records. To verify a copy, replay it too: the checksums
+/// match if the records and their timestamps are the same.
 #[derive(Clone, Debug, Args)]
 #[command(override_usage = "tidelog replay [OPTIONS] <TOPIC> --from <OFFSET> --to <OFFSET>
               --into <TARGET>")]
@@ -87,8 +87,8 @@ pub(crate) struct Replay {
     #[arg(short, long)]
     format: Option<FormatParts>,
     /// File that stores the progress [default with file:PATH: PATH.replay]. After an interruption or a crash, run the
-    /// same command again to resume there. It writes no record twice, except in a target topic with another number of
-    /// partitions or with deleted records: there it may repeat the latest records.
+    /// same command again to resume. Normally no record is written twice. The latest records may be repeated if the
+    /// target topic has a different partition count than the source, or if records were deleted from it.
     #[arg(long, value_name = "FILE", value_parser = values::path())]
     state: Option<PathBuf>,
     #[command(flatten)]
@@ -213,7 +213,7 @@ impl Replay {
         let asked = numbers(&self.partitions);
         let mut identity = format!("{} {} {} {asked:?} {}", topic.id, self.from, self.to, self.into);
         if let Into::File(_) = self.into {
-            // A file has one format from start to end.
+            // Include the format, so that a resumed replay cannot append to the file in a different format.
             identity = format!("{identity} {:?} {:?}", self.format, options.output);
         }
         if let Some(path) = path
@@ -256,7 +256,7 @@ impl Replay {
     }
 }
 
-/// Announces on standard error how long the next record takes.
+/// Announces on standard error how long the replay will wait before the next record.
 fn announce(wait: Duration, timestamp_ms: i64) {
     // Seconds hardly matter in a wait of hours.
     let unit = if wait >= Duration::from_secs(3600) { 60 } else { 1 };

@@ -10,7 +10,7 @@ use super::local_cluster::LocalCluster;
 use super::view::{ANSWER_TIMEOUT, Shown, View};
 use crate::session::Brokers;
 
-/// The most elections that are listed.
+/// Maximum number of elections that are listed.
 const ELECTIONS_MAX: usize = 20;
 
 const COLUMNS: [Column; 10] = [

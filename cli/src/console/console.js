@@ -11,8 +11,8 @@ async function load(parameters) {
   return text ? new DOMParser().parseFromString(text, "text/html") : null;
 }
 
-// Converts times to the browser's time zone. The page shows a part of the UTC time, whose length selects the same part
-// of the local time.
+// Converts times to the browser's time zone. An element may show only a part of a time, such as hours and minutes; the
+// length of its text identifies that part.
 function localize(root) {
   const minutes = -new Date().getTimezoneOffset();
   const two = (number) => String(number).padStart(2, "0");
@@ -104,7 +104,7 @@ async function refresh() {
   setTimeout(refresh, REFRESH_MS);
 }
 
-// Restores the page's address after a rejected form, and removes the notice, so that a reload does not show it again.
+// Restores the page's URL after a rejected form, and removes the notice, so that a reload does not show it again.
 const answered = document.getElementById("page-address")?.dataset.address;
 const address = new URL(location);
 address.searchParams.delete("done");

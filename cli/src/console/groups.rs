@@ -38,7 +38,7 @@ pub(super) async fn list(view: View<'_>) -> Shown {
 
 pub(super) async fn show(view: View<'_>, group_id: &str) -> Shown {
     let admin = view.client.admin();
-    // Describing a missing group would create the coordinator's topic.
+    // Check the list first: describing a group that does not exist would create the internal coordinator topic.
     let groups = admin.list_groups().await?;
     if groups.iter().all(|group| group.group_id != group_id) {
         return Err(Failure::NotFound(format!("There is no group {group_id}.")));

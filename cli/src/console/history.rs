@@ -1,4 +1,4 @@
-//! Samples of the last hour, for charts. The numbers of samples and groups bound the memory.
+//! Samples of the last hour, for charts. Limits on the number of samples and groups bound the memory use.
 
 mod latency;
 
@@ -20,7 +20,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between two samples.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// The time until the second sample, which is the first with rates.
+/// The time between the first two samples. It is short because rates can only be shown once there are two.
 const FIRST_INTERVAL: Duration = Duration::from_secs(1);
 
 const HOUR_MS: i64 = 60 * 60 * 1000;
@@ -31,7 +31,7 @@ const SHOWN_MS_MIN: i64 = 5 * 60 * 1000;
 /// The number of samples in an hour.
 const SAMPLES_MAX: usize = 361;
 
-/// The most groups whose lag is kept: those with the largest lag.
+/// Maximum number of groups whose lag is kept: those with the largest lag.
 const GROUPS_MAX: usize = 100;
 
 /// Rates and latencies since the previous sample.
@@ -57,11 +57,11 @@ struct Samples {
 #[derive(Debug, Default)]
 pub(super) struct History(Mutex<Samples>);
 
-/// The counters of brokers, which start at zero with the broker.
+/// The counters of the brokers. A broker's counters reset to zero when it restarts.
 #[derive(Debug)]
 struct Counters {
     time_ms: i64,
-    /// With the start time of each broker, to detect a restart.
+    /// The traffic counters of each broker, with its start time to detect a restart.
     traffic: BTreeMap<BrokerId, (i64, Traffic)>,
     latencies: Latencies,
 }
@@ -95,7 +95,7 @@ impl History {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Samples the cluster. `metrics` are those of this broker.
+    /// Samples the cluster. `metrics` is this broker's metrics text.
     pub(super) async fn sample(&self, client: &Client, metrics: &str) {
         let counters = Counters::read(client, Latencies::read(metrics)).await;
         let time_ms = counters.time_ms;

@@ -80,7 +80,7 @@ impl LocalCluster {
         ]
     }
 
-    /// Injects or heals a fault, and returns the address of the page that shows it.
+    /// Injects or heals a fault, and returns the URL of the page that shows it.
     pub(super) async fn change(mut self, verb: &str, fields: &Parameters) -> Result<String, FieldError> {
         let number = |name: &str| fields.get(name).and_then(|number| number.parse().ok()).unwrap_or_default();
         let (node, other) = (number("node"), number("other"));

@@ -1,4 +1,4 @@
-//! The message about a successful form on the next page.
+//! The confirmation that the next page shows after a form was submitted successfully.
 
 use maud::{Markup, html};
 use tidelog_client::TopicName;
@@ -6,8 +6,8 @@ use tidelog_client::TopicName;
 use super::components::number::number;
 use super::request::Parameters;
 
-/// Returns the message for the parameter `done` of an address. Any web page can link here with its own parameters, so
-/// the message takes only valid names and numbers from them.
+/// Returns the message for the URL parameter `done`. Any web page can link here with its own parameters, so the message
+/// takes only valid names and numbers from them.
 pub(super) fn notice(path: &[String], parameters: &Parameters) -> Option<Markup> {
     let numeric = |name: &str| parameters.get(name)?.parse::<u64>().ok();
     let named = |name: &str| TopicName::new(parameters.get(name)?.as_str()).ok();

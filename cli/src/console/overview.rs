@@ -14,7 +14,7 @@ use super::view::{ANSWER_TIMEOUT, Shown, View};
 use crate::commands::cluster::health::{Findings, look_at};
 use crate::session::Brokers;
 
-/// The most groups that are listed.
+/// Maximum number of groups that are listed.
 const GROUPS_MAX: usize = 5;
 
 pub(super) async fn show(view: View<'_>) -> Shown {

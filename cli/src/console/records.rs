@@ -26,7 +26,7 @@ use super::components::table::{Column, numbers, stacked, text, times};
 use super::request::Parameters;
 use super::view::View;
 
-/// The most records on a page.
+/// Maximum number of records on a page.
 const RECORDS_MAX: usize = 100;
 
 /// The size in bytes at which a page is full.

@@ -1,14 +1,14 @@
-//! Decodes addresses and forms, and checks the host names of requests.
+//! Decodes URLs and forms, and checks the host names of requests.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-/// The characters that are escaped in addresses.
+/// The characters that are escaped in URLs.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
-/// The fields of a form or the parameters of an address, by name.
+/// The fields of a form or the parameters of a URL, by name.
 pub(crate) type Parameters = BTreeMap<String, String>;
 
 /// Returns a field without spaces around it; empty if it is missing.
@@ -32,7 +32,7 @@ fn decoded(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-/// Escapes a text for an address.
+/// Escapes a text for a URL.
 pub(crate) fn encoded(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
@@ -41,7 +41,7 @@ pub(crate) fn encoded(text: &str) -> String {
 pub(crate) fn host_name(host: &str) -> &str {
     let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
     let name = match host.rsplit_once(':') {
-        // The colons of a bare IPv6 address belong to it.
+        // In an IPv6 address without brackets, the last colon does not start a port.
         Some((name, port)) if is_port(port) && (!name.contains(':') || name.ends_with(']')) => name,
         _ => host,
     };

@@ -23,10 +23,10 @@ use super::components::time::span;
 use super::view::{Shown, View};
 use crate::ranges::timestamp::now_ms;
 
-/// The most topics that are listed.
+/// Maximum number of topics that are listed.
 const TOPICS_MAX: usize = 500;
 
-/// The most partitions for which the list has rates. Each needs requests of its own.
+/// Maximum number of partitions for which the topic list shows rates. Each partition needs its own requests.
 const RATED_PARTITIONS_MAX: usize = 1000;
 
 /// How long the page waits for the rates, so that a partition without a leader does not delay it.
@@ -106,7 +106,7 @@ fn row(topic: &TopicDescription, replicas: &Replicas, records_a_second: Option<f
     ]
 }
 
-/// Shows a config, durations with a unit.
+/// Shows the value of a config. Durations get a unit.
 fn config(configs: &[ConfigEntry], key: &str) -> Markup {
     let value = configs.iter().find(|config| config.key == key).and_then(|config| config.value.as_deref());
     let ms = value.filter(|_| key.ends_with("_ms")).and_then(|value| value.parse::<i64>().ok());

@@ -57,7 +57,7 @@ pub(super) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// Returns a parameter of the address; empty if it is missing.
+    /// Returns a parameter of the URL; empty if it is missing.
     pub(super) fn parameter(&self, name: &str) -> &'a str {
         field(self.parameters, name)
     }

@@ -6,7 +6,7 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("interrupted{progress}")]
 pub(crate) struct Interrupted {
-    /// Follows the word "interrupted".
+    /// The text that follows the word "interrupted" in the error message.
     progress: String,
 }
 

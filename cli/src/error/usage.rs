@@ -1,4 +1,4 @@
-//! Errors of command lines that parse and cannot be run.
+//! Errors for command lines that clap accepts but that are still invalid.
 
 use crate::ranges::offsets::OffsetsError;
 

@@ -1,4 +1,4 @@
-//! Parsers of durations, sizes and paths. A number without a unit has the flag's original unit.
+//! Parsers of durations, sizes and paths. A number without a unit is read in the flag's default unit.
 
 use std::path::PathBuf;
 use std::time::Duration;

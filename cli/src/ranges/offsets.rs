@@ -38,7 +38,7 @@ pub(crate) struct OffsetRange {
 pub(crate) enum OffsetsError {
     #[error("the offset is empty; allowed are start, end, N, +N, -N and @TIME")]
     Empty,
-    /// The text has none of the forms.
+    /// The text matches none of the accepted forms of an offset or range.
     #[error("{text:?} is not an offset; allowed are start, end, N, N:M, +N, -N, @TIME, @TIME:TIME, @TIME:end and :end")]
     Form { text: String },
     #[error("{text:?} is not an offset; allowed are whole numbers from 0 to {}", OFFSET_MAX)]

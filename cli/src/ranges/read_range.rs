@@ -50,7 +50,7 @@ impl FromStr for PartitionSpan {
     }
 }
 
-/// The most partitions in one span. No topic has as many.
+/// Maximum number of partitions in one span. No topic has as many.
 const SPAN_MAX: u32 = 1 << 20;
 
 /// Returns all partitions of the spans.
@@ -170,11 +170,11 @@ pub(crate) async fn resolve(
     };
     let latest = looked_up.latest().await?;
     let from = looked_up.offset(range.from).await?;
-    // Timestamps need not be in the order of offsets, so records before `to` may follow up to the log end.
+    // If `to` is a time, read to the log end: timestamps may be out of order, so any later offset can still match.
     let end = if let Place::Time(_) = to { latest } else { looked_up.offset(to).await?.min(latest) };
     let named = match (range.from, to) {
         (Place::Offset(from), _) => Some(from),
-        // `:N` means all records before N, which may be deleted.
+        // `:N` asks for all records before offset N. If all of them are deleted, count the deleted offsets from 0.
         (Place::Start, Place::Offset(_)) if end <= start => Some(0),
         _ => None,
     };

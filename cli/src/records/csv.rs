@@ -9,11 +9,12 @@ use crate::records::input_format::{InputError, InputFormat, InputRecord};
 /// The meaning of the columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CsvColumns {
-    /// Unknown before the first row, which names them. `key` names the column that is also the key of each record.
+    /// The header row has not been read yet. `key` names the column that is also the key of each record.
     Unnamed { key: Option<String> },
     /// Each column is a part of the record.
     Fields(Vec<Field>),
-    /// The columns are members of a JSON object, the value. The column at the index `key` is also the record's key.
+    /// Each row becomes a JSON object with one member per column, which is the record's value. The column at index
+    /// `key` is also the record's key.
     Members { names: Vec<String>, key: Option<usize> },
 }
 
@@ -30,7 +31,7 @@ impl CsvColumns {
             return Ok(None);
         }
         let expected = match self {
-            // A line for spreadsheets above the column names, which sets the separator.
+            // Skip a `sep=` line, which spreadsheets put above the header row to name the separator.
             Self::Unnamed { .. } if row[0].starts_with(b"sep=") => return Ok(None),
             Self::Unnamed { key } => {
                 *self = Self::named(&row, key.take()).map_err(|error| (error, Bytes::new()))?;
@@ -113,7 +114,7 @@ impl CsvColumns {
     }
 }
 
-/// Returns a field as a string. Replacing invalid UTF-8 would store damaged text.
+/// Returns a field as a string. Rejects invalid UTF-8, because replacing it would store damaged text.
 fn text(field: Vec<u8>) -> Result<String, (InputError, Bytes)> {
     String::from_utf8(field).map_err(|error| (InputError::NotUtf8, error.into_bytes().into()))
 }

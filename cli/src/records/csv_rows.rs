@@ -2,15 +2,15 @@
 
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
-/// The most fields of one row: more than tables have.
+/// Maximum number of fields in a row, far more than real tables have.
 const FIELDS_MAX: usize = 4096;
 
 /// Parses rows from an input that arrives in pieces.
 #[derive(Clone, Debug)]
 pub(crate) struct CsvRows {
-    /// `None` to detect it in the first row.
+    /// The field separator; `None` if it is to be detected from the first row.
     separator: Option<u8>,
-    /// `None` before the first row. Clone the parser only then, because a cloned reader reads nothing.
+    /// The CSV reader, created at the first row. Do not clone `CsvRows` after that: a cloned reader reads nothing.
     reader: Option<Box<Reader>>,
     /// The fields of the unfinished row without separators, and the end of each field.
     text: Vec<u8>,

@@ -6,11 +6,13 @@ use std::fmt;
 use futures_util::FutureExt;
 use tidelog_client::{Delivery, ProduceError};
 
-/// The most records that are kept until they are counted. The producer limits the bytes in flight. This limits the
-/// records that are acknowledged while an earlier one, of another partition, is still in flight.
+/// Maximum number of sent records whose results are not counted yet. Results are counted in send order, so one slow
+/// partition makes acknowledged records of other partitions pile up. The producer's own limit covers only records in
+/// flight.
 const WAITING_MAX: usize = 1 << 18;
 
-/// The number of sent records between two checks for results. A check takes locks, and finds a whole batch or nothing.
+/// The number of sent records between two checks for results. Checking after every record would be wasteful: a check
+/// takes locks, and results arrive a whole batch at a time.
 const LOOK_EVERY: usize = 256;
 
 /// Sent records in their order, each with its place `P` in the input.
@@ -49,7 +51,8 @@ impl<P> Deliveries<P> {
         }
         while self.waiting.len() > WAITING_MAX {
             self.collect_one().await;
-            // Otherwise the queue would stay full, and a failure after the first record would be noticed late.
+            // Also count all other available results. Otherwise the queue would stay full, and a failure further back
+            // in it would be noticed late.
             self.collect_ready();
         }
     }

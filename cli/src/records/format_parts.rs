@@ -158,7 +158,7 @@ fn encoding(option: Option<&str>) -> Result<Encoding, FormatError> {
 
 fn field_hint(text: &str) -> &'static str {
     match text {
-        // The value's field in kcat.
+        // In kcat, `%s` is the value.
         "s" => "the value is %v",
         _ => {
             "allowed are %k key, %v value, %t topic, %p partition, %o offset, %T timestamp, %h{name} header, and %% \

@@ -17,17 +17,18 @@ use crate::records::parser::RecordParser;
 use crate::records::text_input::{self, TextReader};
 use crate::terminal::Quoted;
 
-/// The most input bytes of one record: more than any broker accepts, and few enough to buffer.
+/// Maximum number of input bytes of one record: more than any broker accepts, and few enough to buffer.
 const RECORD_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The most records and input bytes in a chunk: enough that the cost of passing a chunk to the producer is negligible.
+/// Maximum number of records and input bytes in a chunk: enough that the cost of passing a chunk to the producer is
+/// negligible.
 const CHUNK_RECORDS: usize = 1024;
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// The most chunks that wait for the producer, so that one is read while another is sent.
+/// Maximum number of chunks that wait for the producer, so that one is read while another is sent.
 const CHUNKS_WAITING: usize = 2;
 
-/// The most bytes of a record that an error shows.
+/// Maximum number of bytes of a record that an error shows.
 const SHOWN_BYTES_MAX: usize = 80;
 
 /// The source of records.
@@ -124,7 +125,8 @@ struct Input {
     /// The number of records that were returned or skipped.
     number: u64,
     skipped: u64,
-    /// The first blank line that is not a record. It is an error only if a record follows.
+    /// The error for the first blank line that does not parse as a record. It is reported only if a record follows, so
+    /// trailing blank lines are allowed.
     blank: Option<(Origin, ReadError)>,
 }
 
@@ -176,7 +178,7 @@ impl Input {
                 }
                 Next::Failed(_) if self.number < self.skipped => self.number += 1,
                 Next::Failed(error) => failure = Some(self.blank.take().unwrap_or((self.next_origin(), error))),
-                // Complete records must not wait for an unfinished one.
+                // Return the complete records now instead of waiting for more input.
                 Next::More if !records.is_empty() => break,
                 Next::More => failure = self.read_more().err().map(|error| (self.next_origin(), error)),
                 Next::End => break,
@@ -236,12 +238,13 @@ impl Input {
         }
     }
 
-    /// Returns the next record without its end, and its size with it; `None` if its end was not read yet.
+    /// Returns the next record without its delimiter, and its size including the delimiter; `None` if the delimiter has
+    /// not been read yet.
     fn next_whole(&mut self) -> Option<(Bytes, usize)> {
         let end = self.parser.record_end();
         let end_length = end.len();
         let Some(at) = find(&self.read[self.searched..], end) else {
-            // The last bytes may be the start of a record end.
+            // Search the last bytes again next time: they may be the start of a delimiter.
             self.searched = self.read.len().saturating_sub(end_length - 1);
             return None;
         };

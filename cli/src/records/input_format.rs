@@ -16,11 +16,11 @@ use crate::terminal::Counted;
 pub(crate) struct InputFormat {
     /// The bytes before the first field.
     prefix: Vec<u8>,
-    /// Each field with the bytes that end it. Those of the last field end the record.
+    /// Each field with the delimiter that follows it. The last field's delimiter ends the record.
     fields: Vec<(Field, Vec<u8>)>,
 }
 
-/// A record as the input has it.
+/// A record as parsed from the input.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct InputRecord {
     pub(crate) key: Option<Bytes>,
@@ -103,7 +103,7 @@ impl InputFormat {
         !self.fields().any(is_encoded)
     }
 
-    /// Returns the character between the first two fields if it is a separator of tables.
+    /// Returns the character between the first two fields if it is a CSV separator.
     pub(crate) fn table_separator(&self) -> Option<u8> {
         match self.fields.as_slice() {
             [(_, end), _, ..] => end.iter().copied().find(|byte| b",;\t".contains(byte)),
@@ -116,7 +116,7 @@ impl InputFormat {
         self.fields.iter().any(|(field, _)| *field == Field::Partition)
     }
 
-    /// Parses a record, which is passed without its end.
+    /// Parses a record, which is passed without its final delimiter.
     pub(crate) fn read(&self, mut rest: Bytes) -> Result<InputRecord, InputError> {
         let separator = |expected: &[u8]| InputError::Separator { expected: expected.to_vec() };
         if !rest.starts_with(&self.prefix) {
@@ -164,8 +164,8 @@ impl InputRecord {
     }
 }
 
-/// Parses the timestamp of a record to milliseconds since 1970. Rejects times relative to now. Accepts the first days
-/// of 1970, which are errors in flags.
+/// Parses the timestamp of a record to milliseconds since 1970. Rejects times relative to now. Unlike the parser for
+/// flags, accepts times in the first days of 1970.
 pub(crate) fn record_timestamp(text: &str) -> Option<i64> {
     match parse_time(text, &clock()) {
         Ok(time) => Some(time.ms).filter(|_| time.basis != Basis::Now),

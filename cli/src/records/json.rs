@@ -14,8 +14,8 @@ use crate::records::input_format::{InputError, InputRecord, record_timestamp};
 /// The members of an object as raw text, because a parsed number may lose digits.
 type Members<'a> = BTreeMap<String, &'a RawValue>;
 
-/// Parses a record. Ignores its topic and offset, and its partition unless `keeps_partition`: they belong to the topic
-/// that it was read from.
+/// Parses a record. Its topic, offset and partition refer to the source topic and are ignored, except that
+/// `keeps_partition` keeps the partition.
 pub(crate) fn read(line: &[u8], keeps_partition: bool) -> Result<InputRecord, InputError> {
     let mut object: Members<'_> = serde_json::from_slice(line).map_err(|error| refused(line, &error))?;
     if !["value", "value_hex", "payload"].iter().any(|name| object.contains_key(*name)) {
@@ -54,7 +54,7 @@ const fn field(field: &'static str, expected: &'static str) -> InputError {
     InputError::Field { field, expected }
 }
 
-/// Returns the bytes of `{name}_hex`, which is exact, or else of `name`.
+/// Returns the bytes of the member `name`. Prefers `{name}_hex` if present, because it preserves invalid UTF-8.
 fn bytes(object: &mut Members<'_>, name: &'static str) -> Result<Option<Bytes>, InputError> {
     if let Some(hex) = object.remove(&format!("{name}_hex")) {
         let bytes = serde_json::from_str::<String>(hex.get()).ok().and_then(|hex| read_hex(hex.as_bytes()));

@@ -55,7 +55,7 @@ impl RecordParser {
         }
     }
 
-    /// Returns whether a CR before the end of a record belongs to the end.
+    /// Returns whether a CR before the record delimiter is dropped as part of a CR LF line end.
     pub(crate) fn drops_cr(&self) -> bool {
         match self {
             Self::Fields { format, keeps_cr } => !keeps_cr && format.record_end() == b"\n",

@@ -34,7 +34,7 @@ enum Signature {
 
 const SIGNATURES: [(&[u8], Signature); 12] = [
     (b"\xef\xbb\xbf", Signature::Utf8),
-    // Before UTF-16, because these bytes start with its byte order mark.
+    // UTF-32 must be listed before UTF-16, because its byte order mark starts with the UTF-16 mark.
     (b"\xff\xfe\0\0", Signature::Refused("text in UTF-32", "iconv -f UTF-32 -t UTF-8 FILE")),
     (b"\xff\xfe", Signature::Utf16 { is_little_endian: true }),
     (b"\xfe\xff", Signature::Utf16 { is_little_endian: false }),

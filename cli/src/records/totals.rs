@@ -10,8 +10,8 @@ pub(crate) struct Totals {
     pub(crate) records: u64,
     /// The bytes of keys and values.
     pub(crate) bytes: u64,
-    /// The sum of the CRC-32 of each record's timestamp, key, value and headers. It does not depend on order and
-    /// partitions.
+    /// The sum of the CRC-32 of each record's timestamp, key, value and headers. It does not depend on the order or the
+    /// partitioning of the records.
     pub(crate) checksum: u32,
 }
 

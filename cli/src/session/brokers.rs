@@ -38,7 +38,7 @@ impl Brokers {
         self.cluster.brokers.iter().zip(self.statuses.iter().map(Option::as_ref))
     }
 
-    /// Returns one of the names for the leader, the other voters and the learners of the metadata group.
+    /// Returns the label for a broker's role in the metadata group: `leader`, `voter` or `learner`.
     pub(crate) fn role(&self, broker: BrokerId, [leader, voter, learner]: [&'static str; 3]) -> &'static str {
         match (self.cluster.controller == Some(broker), self.cluster.voters.contains(&broker)) {
             (true, _) => leader,

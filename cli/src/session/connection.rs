@@ -17,7 +17,7 @@ use crate::terminal::note;
 /// The default address of a broker.
 const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:7420";
 
-/// The most retries of a request: enough for an election, and few enough to fail soon if no broker runs.
+/// Maximum number of retries of a request: enough for an election, and few enough to fail soon if no broker runs.
 const RETRIES_MAX: u32 = 5;
 
 /// Selects the cluster by the first of these that is set: `--bootstrap` or `--context`, TIDELOG_BOOTSTRAP,
@@ -35,7 +35,7 @@ pub(crate) struct Connection {
         short_alias = 'b'
     )]
     bootstrap: Option<String>,
-    /// The name of a context; `tidelog context add` creates one.
+    /// Named cluster to connect to; `tidelog context add` creates one.
     #[arg(long, value_name = "NAME", help_heading = "Connection")]
     context: Option<String>,
 }
@@ -48,7 +48,8 @@ pub(crate) struct Cluster {
     pub(crate) chosen_by: ChosenBy,
 }
 
-/// The setting that selected a cluster. A flag or a variable has the addresses or the name of a context.
+/// The setting that selected a cluster. The variants for flags and variables hold their value: addresses or a context
+/// name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ChosenBy {
     BootstrapFlag(String),
@@ -113,7 +114,7 @@ impl ChosenBy {
 }
 
 impl Cluster {
-    /// Returns the cluster of commands without `--bootstrap` and `--context`.
+    /// Returns the cluster that commands use when neither `--bootstrap` nor `--context` is passed.
     pub(crate) fn in_use() -> Result<Self, CommandError> {
         Connection::default().cluster()
     }

@@ -19,7 +19,8 @@ pub(crate) struct ProducerOptions {
     /// When a record counts as stored.
     #[arg(long, value_enum, default_value_t = AcksName::All, value_name = "ACKS")]
     acks: AcksName,
-    /// How long a batch waits for more records while others are in flight, as in 5ms; a number alone is milliseconds.
+    /// How long a batch waits for more records while earlier batches are in flight, such as 5ms. A plain number is in
+    /// milliseconds.
     #[arg(long, default_value = "5", value_name = "DURATION", value_parser = values::milliseconds)]
     linger: Duration,
     /// The size at which a batch is full, as in 64KiB.
@@ -40,7 +41,7 @@ enum AcksName {
     All,
     /// Waits for a majority like `all`, but a retry may store a record twice.
     Leader,
-    /// The record is sent. It may be lost.
+    /// Does not wait for an acknowledgement, so the record may be lost.
     None,
 }
 
@@ -65,7 +66,8 @@ impl ProducerOptions {
             AcksName::None => Acks::None,
         };
         let builder = client.producer().compression(compression).partitioning(partitioning).acks(acks);
-        // A topic's limit may be below the default batch size. A size that the user set is not lowered.
+        // Lower the default batch size to the topic's limit if necessary. Any other size was set by the user and is
+        // kept.
         let batch_bytes = if self.batch_bytes == 256 * 1024 { self.batch_bytes.min(taken) } else { self.batch_bytes };
         let builder = builder
             .linger_ms(u64::try_from(self.linger.as_millis()).unwrap_or(u64::MAX))

@@ -109,7 +109,7 @@ where
                 () = signals.next() => return Err(CommandError::Interrupted),
                 () = &mut silence, if !is_explained.load(Ordering::Relaxed) => {
                     is_explained.store(true, Ordering::Relaxed);
-                    // Not at a terminal, the standard error may be the log of a broker.
+                    // Print the hint only at a terminal: otherwise standard error may be a broker's log.
                     if io::stderr().is_terminal() {
                         eprintln!("shutting down; interrupt again to stop now");
                     }

@@ -2,7 +2,7 @@
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 
-/// The least work that takes long enough to show a bar.
+/// No bar is shown for fewer bytes than this, because the work finishes too quickly.
 const SHOWN_FROM_BYTES: u64 = 64 * 1024 * 1024;
 
 /// A bar that shows progress, rate and remaining time. It is hidden if the standard error is not a terminal, with
@@ -31,7 +31,7 @@ impl Progress {
         Self::always(is_quiet, total, template)
     }
 
-    /// Shows a number of records of `total`.
+    /// Creates a bar that counts records up to `total`.
     pub(crate) fn records(total: u64, is_quiet: bool) -> Self {
         Self::always(is_quiet, Some(total), "{percent}% of {human_len} records, {rate}, {eta} left")
     }
@@ -57,12 +57,12 @@ impl Progress {
         Self { bar: bar.with_style(style.with_key("rate", rate).progress_chars("=> ")) }
     }
 
-    /// Advances the bar, in the unit of its constructor.
+    /// Advances the bar, in the unit that it was created with.
     pub(crate) fn advance(&self, bytes: u64) {
         self.bar.inc(bytes);
     }
 
-    /// Shows how many partitions are left. The first number is the total.
+    /// Shows how many partitions are left. The first call also sets the total.
     pub(crate) fn left(&self, partitions: u64) {
         if self.bar.length() == Some(0) {
             self.bar.set_length(partitions);

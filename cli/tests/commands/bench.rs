@@ -100,7 +100,7 @@ fn an_interrupted_bench_ends_soon_and_reports_the_time_it_ran() {
     assert_eq!(bench.wait(), 1, "the bench ended before its duration, which is a failure");
     assert!(interrupted.elapsed() < Duration::from_secs(10), "{:?}", interrupted.elapsed());
     assert!((1.0..4.0).contains(&number(&report, "/seconds")), "{report}");
-    // Records that were in flight are unsent too: 500/s times the longest latency.
+    // The unsent count also includes records in flight: up to 500 records/s times the longest latency.
     let in_flight = 500.0 * number(&report, "/latency_ms/max") / 1000.0;
     assert!(number(&report, "/unsent") < 50.0 + in_flight, "{report}");
     assert_eq!(broker.done("topic list --output json"), "", "the temporary topic is deleted");

@@ -15,7 +15,7 @@ use crate::shell::Shell;
 /// A running broker, with a directory for its data and for files of the test. Commands connect to it.
 pub(crate) struct Broker {
     process: Process,
-    /// Kept open, because the broker may write until its end.
+    /// The broker's standard output. It is kept open because the broker may write to it until it exits.
     _stdout: Lines,
     shell: Shell,
     pub(crate) address: String,

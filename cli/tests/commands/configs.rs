@@ -1,11 +1,11 @@
-//! Configs of brokers: `config check` and `serve` accept and reject the same.
+//! Configs of brokers: `config check` and `serve` accept and reject the same configs.
 
 use serde_json::json;
 
 use crate::broker::{Broker, serve};
 use crate::shell::{Run, Shell};
 
-/// Checks a file, with some settings as variables.
+/// Runs `config check` on a file, with `settings` as environment variables.
 fn check(file: &str, settings: &str) -> Run {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("tidelog.toml");

@@ -26,7 +26,7 @@ fn addresses_may_have_a_scheme_and_errors_name_the_mistake() {
     shell.done("topic list");
     assert_eq!(shell.done("context show"), format!("commands connect to {address} (context x)\n"));
 
-    // A shell completes the names of the cluster.
+    // Shell completion offers names that it fetches from the cluster.
     let mut complete =
         Shell::with(&format!("complete=bash bootstrap={address}")).command("-- tidelog topic describe ord");
     let completed = Run::of(complete.env("_CLAP_COMPLETE_INDEX", "3").env("_CLAP_IFS", "\n"));

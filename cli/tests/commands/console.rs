@@ -28,7 +28,7 @@ fn pages_show_the_cluster_and_escape_the_content_of_records() {
         ("/topics?name=payments", "No topic has this in its name"),
         ("/topics/orders", "<title>orders · Topics · Tidelog</title>"),
         ("/topics/orders", "&lt;script&gt;alert(1)&lt;/script&gt;"),
-        // One record within a third of a minute.
+        // A coordinate in the throughput chart, for one record in an interval of 20 seconds.
         ("/topics/orders", " 95.1"),
         ("/topics/orders?from=start&partition=&filter=header.region+%3D%3D+%22us%22", "There are none."),
         ("/topics/orders?from=start&filter=value+~+%22^.script%22&as=hex", "3c 73 63 72 69 70 74 3e"),
@@ -150,10 +150,10 @@ fn the_console_writes_records_and_resets_offsets_if_changes_are_allowed() {
     // The key has a line break, which the form cannot contain.
     broker.done("produce orders -p 1 -k 'a\nb' --value v");
     for (path, expected) in [
-        // The form contains a record, or refers to one that it cannot contain.
+        // The form is prefilled with the record, or refers to it by position if its fields cannot represent it.
         ("/topics/orders?again=1:0", "region: eu\n</textarea>"),
         ("/topics/orders?again=1:3", "name=\"again\" value=\"1:3\""),
-        // A page names its end, and the next one shows new records.
+        // A page reports the offsets where it ended; a request from those offsets shows only newer records.
         ("/topics/orders?next=0:0,1:0", "data-next=\"0:0,1:4\""),
         ("/topics/orders?next=0:0,1:4", "There are none."),
         ("/topics/orders?next=a", "is not a list of offsets"),

@@ -39,9 +39,9 @@ fn damaged_and_lost_logs_are_repaired_from_other_replicas() {
         check(&cluster, RECORDS);
     }
 
-    // After the last seal, damage looks like a torn write, except in entries that are known to be committed. Later
-    // records prove that the records before them are committed. Without later records, the result would depend on the
-    // leader and on the time of the last checkpoint.
+    // In the active segment, recovery takes damage for a torn write unless the entry is known to be committed. So
+    // produce more records, which prove that the earlier ones are committed. Otherwise the result would depend on which
+    // broker leads and on the time of the last checkpoint.
     for number in RECORDS..RECORDS + LATER {
         cluster.done(&format!("produce t --value {number:0>500}"));
     }

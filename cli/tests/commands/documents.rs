@@ -17,10 +17,10 @@ use crate::shell::{Run, run};
 const ENDLESS: [&str; 5] =
     ["tidelog top", "tidelog bench", "tidelog cluster health --watch", "tidelog consume", "tidelog queue consume"];
 
-/// Arguments with which such a command ends by itself.
+/// Arguments that make a command in `ENDLESS` end by itself.
 const ENDS: [&str; 6] = [":end", ":yesterday", " -n ", "--rounds", "--last", "--duration 2"];
 
-/// Commands that prepare an example of a help text, by the start of the example.
+/// Setup for the examples in help texts: the prefix of an example, and the commands to run before it.
 const BEFORE: [(&str, &str); 19] = [
     ("tidelog backup", "tidelog consume orders --group billing -o start -n 1"),
     ("tidelog topic create", "tidelog topic delete orders"),
@@ -55,7 +55,7 @@ const MAY_BE_REFUSED: &str = "tidelog cluster recover";
 /// A user with a home directory and the brokers that were started there.
 struct User<'a> {
     home: &'a Path,
-    /// By broker id, or by the command if it has none.
+    /// The running brokers, keyed by broker id, or by their command line if it sets no id.
     brokers: BTreeMap<String, Process>,
     replaced: Vec<(String, String)>,
     failures: Vec<String>,
@@ -90,7 +90,7 @@ impl<'a> User<'a> {
         command.args(["-c", line]).current_dir(self.home).env_clear().stdin(Stdio::null());
         command.env("PATH", format!("{}:{}", program.display(), std::env::var("PATH").unwrap()));
         command.env("HOME", self.home).env("TIDELOG_LOG", "warn").env("TIDELOG_DISK_RESERVE_BYTES", "0");
-        // Brokers of several documented machines, and of other tests, run on this machine.
+        // Use free ports: brokers that the documents place on different machines all run here, next to other tests.
         command.env("TIDELOG_LISTEN", "127.0.0.1:0").env("TIDELOG_HTTP_LISTEN", "127.0.0.1:0");
         command.env("TIDELOG_DATA_DIR", self.home.join("served"));
         command
@@ -118,7 +118,7 @@ impl<'a> User<'a> {
         let limit = if is_endless { "timeout --foreground --preserve-status -s INT 1" } else { "timeout 120" };
         let limited = line.replacen("tidelog ", &format!("{limit} tidelog "), 1);
         let run = Run::of(&mut self.shell(&limited));
-        // An endless command may be interrupted before it has started, and a bench before its end.
+        // The interrupt may arrive before a command handles signals (code 130), or before a bench finishes (code 1).
         let is_interrupted = run.code == 130 || run.code == 1 && run.stderr.contains("error: interrupted ");
         let is_done =
             run.code == 0 || is_endless && is_interrupted || command.starts_with(MAY_BE_REFUSED) && run.code == 1;
@@ -238,7 +238,7 @@ fn every_example_of_the_help_works() {
     assert!(others.len() > 50, "{others:?}");
     for example in others.into_iter().chain(dev) {
         for (_, before) in BEFORE.iter().filter(|(beginning, _)| example.starts_with(beginning)) {
-            // This may fail, if it was done before.
+            // The setup may fail if an earlier example has already done it.
             drop(user.shell(&user.replaced(before).replace("tidelog ", "timeout 20 tidelog ")).output().unwrap());
         }
         user.follow(&example);

@@ -21,8 +21,8 @@ const ROUNDS: &str = "2,1,2,1,1";
 /// How long a pause or a cut lasts: longer than any election timeout.
 const FAULT: Duration = Duration::from_millis(3500);
 
-/// The longest time without acks in a rolling restart. It covers elections and the start of a broker, but no timeout of
-/// requests.
+/// The longest time without acks in a rolling restart. It covers elections and the start of a broker, but is too short
+/// to hide a request timeout.
 const RESTART_GAP_MAX: Duration = Duration::from_secs(12);
 
 /// Lists each fault as often as it happens.
@@ -75,7 +75,7 @@ async fn every_record_is_stored_once_and_in_order_while_brokers_fail() {
     let mut faults = faults();
     random.shuffle(&mut faults);
     for fault in faults {
-        // The gaps of this fault begin here.
+        // Discard the gaps in traffic measured so far, so that the next reading covers only this fault.
         let _ = load.take_gaps();
         // Faults at leaders affect the most clients.
         let partitions = cluster.json(&format!("topic describe {LOAD_TOPIC}"), "partition");

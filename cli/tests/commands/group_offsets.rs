@@ -97,7 +97,7 @@ fn a_reset_sets_the_offsets_that_its_dry_run_shows() {
         assert_eq!(committed()[..expected.len()], expected, "{place}");
     }
     assert_eq!(broker.run("group seek missing --to start").code, 1);
-    // With topics, the command creates a group.
+    // With --topics, the command creates the group if it does not exist.
     broker.done("group seek new --to 2 --topics t");
     assert_eq!(offsets(&partitions(&broker, "group describe new")), [2, 2]);
 }

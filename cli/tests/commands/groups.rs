@@ -243,7 +243,7 @@ async fn a_silent_member_loses_its_partitions_when_its_session_expires() {
     silent.process.signal(Signal::STOP);
     let waited = wait_until_read(1, PARTITIONS);
     eprintln!("a silent member was replaced after {waited:?}");
-    // On an idle machine it takes less than a second more than the session timeout.
+    // On an idle machine the wait exceeds the session timeout by less than a second.
     assert!(waited < SESSION + Duration::from_secs(5), "{waited:?}");
     load.finish().await;
 }

@@ -185,7 +185,7 @@ fn an_interrupted_command_fails_and_names_where_to_resume() {
 
     let started = Instant::now();
     let mut consumer = broker.spawn("consume t -o end -n 1");
-    // A signal before the program handles it also ends the program.
+    // The exact delay does not matter: a signal that arrives before the handler is installed also ends the program.
     pass(Duration::from_millis(300));
     consumer.signal(Signal::INT);
     assert_ne!(consumer.wait(), 0, "the command ended before it read one record");

@@ -139,11 +139,11 @@ fn brokers_that_all_join_each_other_explain_that_one_must_start_without_join() {
         poll("the log names the remedy", || broker.log().contains(remedy).then_some(()));
     }
     drop(first);
-    // The remedy works.
+    // The remedy that the error message suggests works.
     start(&dir, 1, one, "").wait_until_healthy(2);
 }
 
-/// Regression test: such a topic kept one replica, without a warning.
+/// Regression test: a topic created before the other brokers joined kept one replica, without a warning.
 #[test]
 fn a_topic_gets_its_missing_replicas_when_more_brokers_join() {
     let dir = tempfile::tempdir().unwrap();
@@ -161,7 +161,7 @@ fn a_topic_gets_its_missing_replicas_when_more_brokers_join() {
     poll("every partition has three replicas", || (replicas("early") == [3, 3]).then_some(()));
     first.wait_until_healthy(3);
     assert_eq!(replicas("single"), [1], "the topic was created with one replica");
-    // Regression test: new partitions had as few replicas as the topic at its creation.
+    // Regression test: added partitions got the topic's original replica count instead of its current one.
     first.done("cluster reassign single/0 1,2");
     first.done("topic add-partitions single 2");
     poll("the new partition has as many replicas as the old one", || (replicas("single") == [2, 2]).then_some(()));
@@ -195,7 +195,7 @@ fn every_partition_with_a_remaining_replica_can_be_recovered() {
     poll("the survivor answers", || first.run("topic list").stdout.contains("\nt ").then_some(()));
     let recovered = first.done("cluster recover t/0 --accept-loss");
     assert!(recovered.contains("t/0 continues with the replica of broker 1"), "{recovered}");
-    // Internal partitions too: without them, no group could resume.
+    // `--all` must also recover the internal partitions, without which no consumer group could resume.
     let rest = first.done("cluster recover --all --accept-loss");
     assert!(["t/1", "t/2", "__coordinator/7"].iter().all(|partition| rest.contains(partition)), "{rest}");
     assert!(!rest.contains("t/0") && rest.lines().count() == 10, "{rest}");

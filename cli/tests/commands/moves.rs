@@ -108,7 +108,8 @@ async fn partitions_move_and_a_lost_disk_is_replaced_under_load() {
     cluster.done("dev restart 3");
     cluster.wait_until_healthy();
 
-    // The cluster adds the third replica again, so the requested state never lasts. The command must not wait for it.
+    // The cluster restores the third replica of a coordinator partition by itself, so an assignment of two replicas
+    // does not last. The command must return instead of waiting for that assignment forever.
     cluster.done(&format!("consume {LOAD_TOPIC} --group readers -o start -n 1"));
     let undone = cluster.run("cluster reassign __coordinator/0 2,4");
     assert!(undone.code == 0 || undone.stderr.contains("another change moved __coordinator/0 to"), "{undone:?}");

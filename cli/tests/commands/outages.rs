@@ -41,7 +41,7 @@ fn losing_the_majority_is_a_warning_and_health_names_the_offline_brokers() {
     }
 }
 
-/// This prevents that a topic for the local cluster is created in production.
+/// Without this warning, a topic meant for the local cluster could be created in production.
 #[test]
 fn dev_up_names_the_setting_that_overrides_the_local_cluster() {
     const BY_DEFAULT: &str = "commands connect to it by default";

@@ -121,7 +121,7 @@ fn every_released_json_field_exists() {
         run((command, &rest.replace("FIRST", &first)), log.to_str().unwrap());
     }
     assert!(failed.is_empty(), "{failed:#?}");
-    // A value may be null at the moment, so null and another type count as the same.
+    // An optional field may happen to be null in this run, so null matches any type.
     let known = found.clone();
     promised::check("json.txt", &found, |line| {
         line.rsplit_once(' ').is_some_and(|(place, kind)| {

@@ -76,7 +76,7 @@ fn a_replay_at_speed_one_takes_the_original_time() {
 fn a_replay_at_ten_times_the_speed_keeps_relative_distances() {
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
     let first = now_ms - 300_000;
-    // With growing distances, 202.5 s in total.
+    // The gaps between the timestamps grow, and add up to 202.5 s.
     let record = |number: u128| format!("{} {}\n", number % 2, first + number * number * 25);
     let broker = broker_with("%p %T", (0..=90).map(record));
     let mut replay = broker.spawn("replay t --from @-1h --to end --speed 10x --into stdout -f %T\\n");

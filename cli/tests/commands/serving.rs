@@ -95,7 +95,7 @@ fn configs_are_checked_and_printed_without_a_broker() {
     let line = format!("config check --config {}", file.display());
     assert_eq!(run(&line).stdout, "the configs are valid; broker 9 stores its data in d\n");
     Shell::with("node_id=x").refuses(&line, "TIDELOG_NODE_ID: node_id = \"x\" is not allowed");
-    // Variables of the command line are not configs of the broker.
+    // Environment variables meant for the CLI must not be mistaken for broker configs.
     Shell::with("log=info log_format=json bootstrap=h:1 context=c").done(&line);
 }
 
@@ -161,7 +161,8 @@ fn health_names_the_limit_of_open_files_if_partitions_cannot_open() {
     // The command waits for partitions that cannot open.
     let _creating = broker.spawn("topic create many -p 60");
     poll("health names the limit", || {
-        // The partitions may use all files, which leaves none for a connection.
+        // Raise the limit by one for each attempt: the partitions may have used every descriptor, leaving none for the
+        // connection of the health check.
         limit += 1;
         broker.limit_open_files(limit);
         let health = broker.run("cluster health").stdout;

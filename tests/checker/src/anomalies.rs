@@ -59,7 +59,7 @@ rules! {
     DoubleOwner = "double-owner",
     /// A member that received records of a partition that it no longer owned.
     ZombieRead = "zombie-read",
-    /// A commit in an epoch that has ended for the partition.
+    /// A commit by a member whose epoch is outdated for that partition.
     ZombieCommit = "zombie-commit",
     /// A fetched offset that is not the last committed one.
     LostCommit = "lost-commit",

@@ -13,7 +13,8 @@ struct Least {
 }
 
 pub(crate) fn check(history: &History, anomalies: &mut Anomalies) {
-    // The lowest valid offsets of each partition now, and at the start of each `ListOffsets`.
+    // Lower bounds for the offsets that a partition may report: `known` has the current bounds, and `asked` the bounds
+    // at the start of each `ListOffsets` request.
     let mut known: HashMap<&str, Least> = HashMap::new();
     let mut asked: HashMap<usize, Least> = HashMap::new();
     for moment in history.moments() {

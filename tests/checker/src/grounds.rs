@@ -1,4 +1,4 @@
-//! Decides whether a history holds enough to judge: an idle cluster shows no anomaly either.
+//! Decides whether a history has enough activity for a verdict. Finding no anomaly in an idle cluster proves nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 

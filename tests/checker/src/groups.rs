@@ -89,7 +89,7 @@ fn check_epochs(history: &History, anomalies: &mut Anomalies) {
     }
 }
 
-/// Commits to a partition, and the committed offsets that clients received.
+/// The offset commits for a partition, and the committed offsets that clients read back.
 #[derive(Debug, Default)]
 struct Commits {
     /// Commits that succeeded or may have succeeded.
@@ -97,7 +97,7 @@ struct Commits {
     heard: Vec<Heard>,
 }
 
-/// A commit, and the lines where it started and ended. A commit without an end may take effect at any time.
+/// A commit, and the history lines where it started and ended. A commit without an end may take effect at any time.
 #[derive(Clone, Copy, Debug)]
 struct Written {
     offset: u64,
@@ -105,7 +105,7 @@ struct Written {
     ended: Option<usize>,
 }
 
-/// A committed offset that a client received, and the lines where its request started and ended.
+/// A committed offset that a client received, and the history lines where its request started and ended.
 #[derive(Clone, Copy, Debug)]
 struct Heard {
     offset: Option<u64>,
@@ -170,7 +170,8 @@ impl Commits {
                 _ if done == 0 && heard.is_start => true,
                 None => done == 0,
                 Some(offset) => {
-                    // The line where a later commit of another offset started, which replaced this offset.
+                    // Among those commits, find the last to start that wrote a different offset. It has overwritten
+                    // every commit of `offset` that ended before it started.
                     let replaced = done.checked_sub(1).and_then(|last| {
                         latest[last].iter().flatten().find(|(_, other)| *other != offset).map(|(begun, _)| *begun)
                     });
@@ -192,8 +193,8 @@ impl Commits {
     }
 }
 
-/// Among the commits up to an index: the commit that started last, and the commit of another offset that started last.
-/// Each is a pair of start line and offset.
+/// For a prefix of the commits: the one that started last, and the last to start among those with a different offset.
+/// Each is a pair of its start line in the history and its offset.
 type Latest = [Option<(usize, u64)>; 2];
 
 fn latest_begun(by_end: &[Written]) -> Vec<Latest> {

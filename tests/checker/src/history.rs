@@ -86,7 +86,8 @@ pub(crate) struct Operation {
     pub(crate) process: u64,
     pub(crate) broker: Option<u32>,
     pub(crate) outcome: Outcome,
-    /// The lines where it starts and ends. `ended` is past the last line if the outcome never arrived.
+    /// The history lines where the operation starts and ends. `ended` is past the last line if the outcome never
+    /// arrived.
     pub(crate) begun: usize,
     pub(crate) ended: usize,
     pub(crate) begun_at: u64,
@@ -103,7 +104,7 @@ pub(crate) enum Outcome {
 /// All operations.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// In the order in which they started.
+    /// The operations, in the order in which they started.
     pub(crate) operations: Vec<Operation>,
     /// Indices into `operations`, in the order in which they ended.
     pub(crate) by_end: Vec<usize>,

@@ -24,22 +24,22 @@ pub(crate) struct Log {
     pub(crate) drained: Option<(u64, usize)>,
     /// All offsets with an observed record. The index of an offset is its rank: offsets may have gaps, ranks have none.
     offsets: Vec<u64>,
-    /// The first and last rank of each value.
+    /// The lowest and highest rank (index in `offsets`) at which each value was observed.
     ranks: HashMap<Value, (usize, usize)>,
 }
 
 impl Log {
-    /// Returns the lowest rank of a value.
+    /// Returns the lowest rank (index in `offsets`) at which a value was observed.
     pub(crate) fn first_rank(&self, value: Value) -> Option<usize> {
         Some(self.ranks.get(&value)?.0)
     }
 
-    /// Returns the highest rank of a value.
+    /// Returns the highest rank (index in `offsets`) at which a value was observed.
     pub(crate) fn last_rank(&self, value: Value) -> Option<usize> {
         Some(self.ranks.get(&value)?.1)
     }
 
-    /// Returns the offset of a rank; `None` past the last one.
+    /// Returns the observed offset with this rank (index in `offsets`); `None` past the last one.
     pub(crate) fn offset_at(&self, rank: usize) -> Option<u64> {
         self.offsets.get(rank).copied()
     }
@@ -49,7 +49,8 @@ impl Log {
         offset.unwrap_or(0) < self.start
     }
 
-    /// Sorts the observed places and assigns the ranks.
+    /// Sorts the observed pairs of offset and value, and numbers the offsets consecutively. These numbers are the
+    /// ranks.
     fn finish(&mut self) {
         self.places.sort_unstable();
         self.places.dedup();

@@ -13,8 +13,8 @@ use tidelog_checker::{Status, check};
 
 /// Checks a recorded history of client operations, with one JSON object per line.
 ///
-/// Exit status: 0 if all guarantees hold, 1 if one is violated, 2 if the history holds too little to judge or cannot be
-/// read.
+/// Exit status: 0 if all guarantees hold, 1 if one is violated, 2 if the history has too little activity for a verdict
+/// or cannot be read.
 #[derive(Parser)]
 #[command(name = "check-history")]
 struct Arguments {

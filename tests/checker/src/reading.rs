@@ -6,7 +6,7 @@ use crate::anomalies::{Anomalies, Rule};
 use crate::history::{Action, History, Outcome, Value};
 use crate::logs::{Log, Logs};
 
-/// The rank of the last record that each process read, by process and partition.
+/// The rank (position among the observed offsets) of the last record that each process read, by process and partition.
 type Cursors<'a> = HashMap<(u64, &'a str), usize>;
 
 pub(crate) fn check(history: &History, logs: &Logs<'_>, anomalies: &mut Anomalies) {

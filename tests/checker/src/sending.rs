@@ -18,7 +18,7 @@ fn check_senders(history: &History, logs: &Logs<'_>, anomalies: &mut Anomalies) 
         let Action::Send { partition, records } = &operation.action else { continue };
         let Some(log) = logs.get(partition.as_str()) else { continue };
         let (process, mut is_first) = (operation.process, true);
-        // The rank of a record is unknown until a client has read the record.
+        // Skip records whose position in the log no client has observed.
         for (value, rank) in records.iter().filter_map(|(value, _)| Some((value, log.first_rank(*value)?))) {
             if last.insert((process, partition), rank).is_some_and(|last| rank <= last) {
                 let rule = if is_first { Rule::NonmonotonicSend } else { Rule::InnerNonmonotonicSend };

@@ -1,4 +1,4 @@
-//! Short histories: each rule is broken once, and kept once in a similar history.
+//! Tests with short histories: for each rule, one that violates it and a similar one that does not.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ impl Story {
         self.send(process, Kind::Invoke, &unknown).send(process, Kind::Ok, &known)
     }
 
-    /// Sends one record with another outcome.
+    /// Sends one record whose outcome is `kind`.
     fn sent_and(self, process: u64, value: Value, kind: Kind) -> Self {
         self.send(process, Kind::Invoke, &[(value, None)]).send(process, kind, &[(value, None)])
     }
@@ -127,7 +127,7 @@ fn every_record_was_sent_by_a_client() {
 fn an_offset_holds_one_record() {
     let sent = story().sent_and(1, 10, Kind::Info).sent_and(2, 11, Kind::Info);
     sent.clone().polled(3, &[(10, 0)]).polled(4, &[(11, 0)]).breaks(&[Rule::InconsistentOffset]);
-    // This also holds for records of a poll that failed later.
+    // Records are checked even if the poll that returned them failed later.
     sent.clone().polled(3, &[(10, 0)]).poll(4, Kind::Info, &[(11, 0)]).breaks(&[Rule::InconsistentOffset]);
     sent.polled(3, &[(10, 0)]).polled(4, &[(10, 0)]).breaks_nothing();
 }
@@ -174,7 +174,7 @@ fn every_broker_has_every_record_in_the_end() {
     let sent = story().sent(1, &[(10, 0)]).sent(1, &[(11, 1)]).polled(2, &[(10, 0), (11, 1)]).drained_at(1, 2, 2);
     sent.clone().polled(3, &[(10, 0)]).drained_at(2, 3, 2).breaks(&[Rule::LostOnBroker]);
     sent.clone().polled(3, &[(10, 0), (11, 1)]).drained_at(2, 3, 2).breaks_nothing();
-    // A read without a named broker says nothing about single brokers.
+    // A read that does not name its broker cannot show that a particular broker lacks a record.
     sent.polled(3, &[(10, 0)]).drained(3, 1).breaks_nothing();
 }
 

@@ -13,7 +13,7 @@ use crate::{contents, ends, grounds, groups, logs, reading, sending};
 #[derive(Debug)]
 pub struct Verdict {
     pub(crate) anomalies: Anomalies,
-    /// Why the history proves nothing; empty if it does.
+    /// The reasons why the history is inconclusive; empty if it is conclusive.
     pub(crate) doubts: Vec<String>,
     counts: BTreeMap<&'static str, usize>,
 }
@@ -25,7 +25,7 @@ pub enum Status {
     Valid,
     /// A guarantee was violated.
     Invalid,
-    /// There is no violation, but the history holds too little to judge.
+    /// There is no violation, but the history has too little activity for a verdict.
     Unknown,
 }
 

@@ -1,4 +1,5 @@
-//! Checks that acknowledgements, commits and votes wait for a sync: with slower syncs, each of them takes longer.
+//! Checks that acknowledgements, commits and votes wait for a sync: if syncs are delayed, each of them must take
+//! longer.
 
 use std::error::Error;
 use std::time::Duration;

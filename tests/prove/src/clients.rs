@@ -27,7 +27,7 @@ pub const PARTITIONS: u32 = 4;
 const DELIVERY_TIMEOUTS: [Duration; 3] =
     [Duration::from_millis(400), Duration::from_millis(400), Duration::from_secs(20)];
 
-/// Number of brokers with consumers that use the API without the client library.
+/// Number of brokers that are read directly through the gRPC API, without the client library.
 const BROKERS_READ: usize = 3;
 
 /// How long a consumer waits for a record.
@@ -159,7 +159,7 @@ impl Clients {
     }
 
     /// Commits the start of every partition for a group. Otherwise the first member of the group would commit these
-    /// offsets at an unrecorded time.
+    /// offsets implicitly, and that commit would be missing from the history.
     async fn begin_group(&self, group: &str) {
         let offsets: BTreeMap<String, u64> = (0..PARTITIONS).map(|partition| (name(partition), 0)).collect();
         let action = json!({ "action": "commit", "group": group, "epoch": 0, "offsets": offsets });
@@ -211,8 +211,8 @@ impl Clients {
         }
     }
 
-    /// Reads all partitions from their start: from the leaders, or from the replicas in a rack. The latter consumers
-    /// stay at their replica even if it is cut off, lags or loses its leadership.
+    /// Reads all partitions from their start: from the leaders, or from the replicas in a rack. With a rack, the
+    /// consumer keeps reading from that replica even if the replica is cut off, lags or loses its leadership.
     async fn read(self, rack: Option<String>) {
         let process = self.recorder.next();
         let start = (0..PARTITIONS).map(|partition| (TOPIC, partition, Position::Start));

@@ -74,7 +74,7 @@ impl Injection {
 impl Drop for Injection {
     fn drop(&mut self) {
         if let Some(pid) = Pid::from_raw(self.tracer.id().cast_signed()) {
-            // A killed tracer would leave the broker stopped.
+            // Stop `strace` with SIGTERM: SIGKILL would leave the traced broker stopped.
             kill_process(pid, Signal::TERM).ok();
         }
         self.tracer.wait().ok();

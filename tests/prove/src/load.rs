@@ -94,8 +94,8 @@ impl Load {
         }
     }
 
-    /// Waits until every partition has acknowledged and delivered new records, so that a gap ends before the next
-    /// fault.
+    /// Waits until every partition has acknowledged and delivered new records, so that any outage is over before the
+    /// next fault.
     ///
     /// # Panics
     /// Panics if a partition makes no progress, or a record is lost, repeated or out of order.

@@ -151,7 +151,7 @@ async fn start(arguments: &Arguments, dir: &Path, disks: &[Disk]) -> Result<(Vec
         broker.start()?;
         brokers.push(broker);
     }
-    // Brokers use some of these addresses only after they have moved.
+    // Include each broker's spare address, which it uses only after an address change.
     let addresses: Vec<&str> = brokers.iter().flat_map(|broker| &broker.addresses).map(String::as_str).collect();
     let client = Client::connect(addresses.join(",")).await?;
     Ok((brokers, client))
@@ -175,8 +175,8 @@ async fn run(arguments: &Arguments, dir: &Path, disks: Vec<Disk>, kinds: &[Fault
         pause,
         over: over.subscribe(),
     };
-    // Compaction deletes entries of sealed segments, which a lagging broker may still need. It keeps all records: each
-    // has its own key.
+    // Enable compaction, so that Raft entries that a lagging broker still needs get deleted. No record is lost, because
+    // each has its own key.
     let configs = [("segment_ms", "1000"), ("cleanup_policy", "compact"), ("min_cleanable_dirty_ratio", "0")];
     let mut tasks = clients.start(arguments.brokers.min(3), &configs).await;
     let finished = watch::Sender::new(false);

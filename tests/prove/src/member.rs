@@ -28,8 +28,8 @@ struct Member<'a> {
     epoch: u64,
     /// The next offset of each owned partition; `None` before its first record.
     own: BTreeMap<u32, Option<u64>>,
-    /// Whether the member committed after its last known rebalance. The start offset of a newly assigned partition may
-    /// be older than that commit.
+    /// Whether the member has committed since it last checked for pending rebalances. If so, the start offset of a
+    /// newly assigned partition may predate that commit, and is left out of the history.
     is_ahead: bool,
 }
 

@@ -71,7 +71,8 @@ impl Fault {
         self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
     }
 
-    /// Returns whether the clients have to stop first: records that only the lost disks hold are lost.
+    /// Returns whether the clients must stop before this fault, because it destroys records that have not yet reached
+    /// the surviving broker.
     pub(crate) const fn needs_stopped_clients(self) -> bool {
         matches!(self, Self::LostMajority)
     }
@@ -250,7 +251,7 @@ impl Cluster {
         let partition = fastrand::choice(partitions()).ok_or(io::ErrorKind::NotFound)?;
         let mut ids: Vec<String> = self.brokers.iter().map(|broker| broker.id.to_string()).collect();
         fastrand::shuffle(&mut ids);
-        // The cluster sets the replication factor of coordinators itself.
+        // Skip coordinator partitions: the cluster manages their replication factor itself.
         if partition.starts_with(TOPIC) {
             let fewer: Vec<String> =
                 ids.iter().filter(|id| **id != self.brokers[victim].id.to_string()).cloned().collect();

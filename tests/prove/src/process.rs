@@ -28,7 +28,7 @@ pub(crate) struct Broker {
 impl Broker {
     /// Prepares a broker, which writes its log output to `{id}.log` in `dir`.
     pub(crate) fn new(program: &Path, dir: &Path, data_dir: PathBuf, id: u32) -> io::Result<Self> {
-        // Below the ephemeral ports, so that no outgoing connection takes the port during a restart.
+        // Choose a port below the ephemeral range, so that no outgoing connection takes it during a restart.
         let port = 20_000 + 2 * fastrand::u16(..6_000);
         let addresses = [port, port + 1].map(|port| format!("127.0.0.1:{port}"));
         let (dir, log) = (dir.to_owned(), File::create(dir.join(format!("{id}.log")))?);

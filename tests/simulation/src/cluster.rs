@@ -31,8 +31,8 @@ const LEFT_BYTES_MAX: u64 = 128 * 1024;
 /// Delay before the restart of a broker that found no disk space at its start.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
-/// Largest jump of a wall clock. While the clock is before the timestamp of the last entry, no segment becomes old
-/// enough to be sealed.
+/// Largest jump of a wall clock. It is small because, after a jump backwards, no segment is sealed by age until the
+/// clock has passed the timestamp of the last entry again.
 const CLOCK_JUMP_MS_MAX: i64 = 10_000;
 
 /// Any error. The simulated network accepts no other type.
@@ -107,7 +107,7 @@ impl Cluster {
         let mut life = self.machine(id).life.borrow_mut();
         let next = next(&life);
         next.start_trace();
-        // The environment is replaced first, so that remaining tasks of the broker fail.
+        // The next environment was created first, so that the broker's remaining tasks fail on the old one.
         sim.crash(host(id));
         *life = next;
     }

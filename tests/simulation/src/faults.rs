@@ -143,9 +143,9 @@ impl Fault {
             9 => Self::FailedSync(first),
             10 => Self::Unreachable(first),
             11 => Self::ClockJump(first),
-            // Broker 1 stays, because the others join the cluster through it.
+            // Never replace broker 1, because the others join the cluster through it.
             12 | 13 => Self::Replaced(first.max(2)),
-            // Always the same broker, so that the other copies stay intact.
+            // Always corrupt the same broker, so that the other replicas stay intact.
             _ => Self::Rot(1),
         }
     }
@@ -217,7 +217,7 @@ impl Faults {
         }
     }
 
-    /// Returns the time since which there are no more faults.
+    /// Returns when the last fault ended; `None` while faults are active or still to come.
     pub(crate) fn over_since(&self) -> Option<Duration> {
         self.over_since
     }

@@ -42,7 +42,7 @@ use crate::faults::{CLIENTS, Faults, Replacements};
 
 /// Simulates a cluster under faults, and checks what its clients observed.
 ///
-/// Exit status: 0 if all guarantees hold, 1 if one is violated, 2 if the run held too little to judge.
+/// Exit status: 0 if all guarantees hold, 1 if one is violated, 2 if the run had too little activity for a verdict.
 #[derive(Parser)]
 #[command(name = "simulate")]
 struct Arguments {

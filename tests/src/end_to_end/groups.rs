@@ -240,7 +240,7 @@ async fn new_topics_and_partitions_are_read_from_their_first_record() {
     })
     .await;
     client.admin().create_partitions("orders-eu", 2).await.unwrap();
-    // The other client has older metadata of the topic.
+    // Use a new client: the metadata cached by `client` does not have the added partition yet.
     produce_to(&running.client().await, "orders-eu", 1, 10..12).await;
     for expected in [0, 1] {
         let record = next(&mut consumer).await;

@@ -44,7 +44,7 @@ impl TraceService for Taking {
             let resource = of_broker.resource.expect("a broker names itself as the resource");
             assert_eq!(text(&resource.attributes, "service.name"), "tidelog");
             let spans = of_broker.scope_spans.into_iter().flat_map(|scope| scope.spans);
-            // The test may have received all spans that it needs.
+            // Ignore send errors: the test may have received all spans that it needs.
             spans.for_each(|span| drop(self.0.send(span)));
         }
         Ok(Response::new(ExportTraceServiceResponse::default()))

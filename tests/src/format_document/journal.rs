@@ -1,4 +1,4 @@
-//! The journal of the document.
+//! Checks the example journal in `docs/FORMAT.md`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ fn write_journal(machine: &SimulatedEnvironment) {
     journal.shutdown().expect("the simulated disk works");
 }
 
-/// Returns the file up to its last record, whose last byte is not 0.
+/// Returns the journal file without the zeros after its last record.
 fn written(machine: &SimulatedEnvironment) -> Vec<u8> {
     let mut bytes = machine.read_contents(&Path::new(DIR).join(FILE)).expect("the file exists");
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| (last + 1).next_multiple_of(8));

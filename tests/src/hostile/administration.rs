@@ -1,4 +1,4 @@
-//! The calls of `Admin`, except for names and amounts.
+//! Invalid `Admin` requests. Bad names and oversized requests are in `names.rs` and `amounts.rs`.
 
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::delete_records_partition::End;

@@ -199,7 +199,7 @@ fn bombs() -> Vec<Row> {
     let mut lz4 = lz4_flex::frame::FrameEncoder::new(Vec::new());
     lz4.write_all(&zeros).expect(fine);
     let lz4 = lz4.finish().expect(fine);
-    // A frame that declares 2^60 bytes, and ends.
+    // An LZ4 frame that declares 2^60 bytes of content, but has none.
     let mut declared = vec![0x04, 0x22, 0x4d, 0x18, 0x68, 0x40];
     declared.extend_from_slice(&(1_u64 << 60).to_le_bytes());
     declared.extend_from_slice(&[0, 0, 0, 0, 0]);

@@ -1,4 +1,4 @@
-//! `Fetch` and `FetchRecords`, except for names.
+//! Invalid `Fetch` and `FetchRecords` requests. Bad topics and partitions are in `names.rs`.
 
 use futures_util::stream;
 use tidelog_proto::api::v1;

@@ -104,7 +104,7 @@ impl Host {
         AdminClient::new(self.channel())
     }
 
-    /// Records that a row has stored records as expected.
+    /// Raises the expected high watermark of a partition after a test case has stored records.
     pub(super) fn stored(&self, topic: &'static str, partition: u32, records: u64) {
         *self.ends.borrow_mut().get_mut(&(topic, partition)).expect("a partition of the table") += records;
     }
@@ -243,8 +243,9 @@ impl Pushed {
     }
 }
 
-/// Sends these requests, then keeps the stream open until the other half is dropped. A stream that never ends would
-/// keep its call alive: the client resets a call when both sides are dropped, but holds the sending side itself.
+/// Returns a stream that yields these requests and then stays open until the returned sender is dropped. An endless
+/// stream would leak the call: the gRPC client resets a call only when both directions are dropped, and it owns the
+/// request stream.
 pub(super) fn and_then_nothing<T: Send + 'static>(
     requests: Vec<T>,
 ) -> (impl Stream<Item = T> + Send + 'static, oneshot::Sender<()>) {

@@ -1,4 +1,4 @@
-//! `ListOffsets` and `Metadata`, except for names, and calls without parameters.
+//! Invalid `ListOffsets` and `Metadata` requests, and calls without parameters. Bad topics are in `names.rs`.
 
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::list_offsets_query::Place;

@@ -40,7 +40,7 @@ pub(super) fn rows() -> Vec<Row> {
     let mut rows = Vec::new();
     for about in WITH_PARTITION.split(' ').chain(OF_TOPICS.split(' ')) {
         for (what, topic, code, limit) in bad_topics() {
-            // An invalid name fails the whole call if the call has a single subject.
+            // For calls about a single topic, a malformed name fails the whole call. Others report it in the body.
             let is_malformed = matches!(code, ErrorCode::InvalidRequest | ErrorCode::InvalidTopic);
             let is_single = ["ProduceRecords", "FetchRecords"].contains(&about);
             let must = if is_malformed && is_single { call(code) } else { body(code) };

@@ -25,7 +25,7 @@ fn client(host: &Host) -> PeerClient<Channel> {
     PeerClient::new(host.channel())
 }
 
-/// Returns the introduction of an unknown broker, with everything that a client can find out.
+/// Returns a peer handshake from an unknown broker, filled with everything that an ordinary client can find out.
 async fn introduction(host: &Host) -> Result<peer::Introduction, Status> {
     let described = client(host).describe(peer::DescribeRequest::default()).await?.into_inner();
     Ok(peer::Introduction {
@@ -190,7 +190,8 @@ fn logs() -> Vec<Row> {
     rows.chain([missing]).collect()
 }
 
-/// Returns rows with invalid proposals. Every broker would apply a committed proposal, also after each restart.
+/// Returns test cases with invalid Raft proposals. They must be rejected before they commit, or every broker would
+/// apply them, again after each restart.
 fn proposals() -> Vec<Row> {
     let commands = [("nothing", vec![]), ("random bytes", vec![0xff; 100]), ("an unknown field", vec![0xfa, 0x3e, 0])];
     let rows = commands.into_iter().map(|(what, command)| {

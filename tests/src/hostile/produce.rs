@@ -1,4 +1,4 @@
-//! `Produce` and `ProduceRecords`, except for names and batches.
+//! Invalid `Produce` and `ProduceRecords` requests. Bad topics and batches are in `names.rs` and `batches.rs`.
 
 use futures_util::stream;
 use tidelog_proto::api::v1;

@@ -1,4 +1,4 @@
-//! A row of the table.
+//! A test case: one request and its expected result.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -10,7 +10,7 @@ use super::seen::Seen;
 /// Sends a request, and returns its result. A failed call may return its status.
 pub(super) type Sent = Box<dyn for<'a> FnOnce(&'a Host) -> LocalBoxFuture<'a, Result<Seen, Status>>>;
 
-/// One row of the table.
+/// A test case: one request and its expected result.
 pub(super) struct Row {
     /// Description of the request.
     pub(super) says: String,

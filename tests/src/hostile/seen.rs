@@ -88,7 +88,7 @@ impl From<Status> for Seen {
 }
 
 impl Refused {
-    /// Converts an error, after checks for all errors.
+    /// Converts an error, after checking the invariants that every error must satisfy.
     fn of(error: &v1::Error) -> Self {
         let code = error.known_code().expect("a code of the table");
         assert_eq!(error.retriable, code.retriable(), "{error}");

@@ -18,7 +18,7 @@ use super::seen::{Seen, answered};
 /// Calls per connection. The broker allows 128.
 const CALLS: usize = 100;
 
-/// Connections without any bytes.
+/// Number of connections that are opened but send nothing.
 const SILENT: usize = 200;
 
 pub(super) fn rows() -> Vec<Row> {

@@ -13,17 +13,17 @@ use kafka_protocol::records::{
 use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use tidelog_proto::batch::{BatchBuilder, Compression, DecodeLimits, NewRecord, Record, RecordBatch, RecordHeader};
 
-/// Checks that the crate reads our batch with the same contents.
+/// Checks that `kafka-protocol` reads our batch with the same contents.
 pub(super) fn assert_reads(batch: &RecordBatch, name: &str) {
     let mut bytes = batch.bytes().clone();
     assert_reads_next(&mut bytes, batch, name);
     assert!(bytes.is_empty(), "{name}: the crate leaves bytes unread");
 }
 
-/// Checks that the crate reads a file of consecutive batches with the same contents.
+/// Checks that `kafka-protocol` reads a file of consecutive batches with the same contents.
 pub(super) fn assert_reads_file(mut file: Bytes, batches: &[RecordBatch]) {
     for batch in batches {
-        // The crate treats its whole input as one record set, so it receives one batch at a time.
+        // `kafka-protocol` treats its whole input as one record set, so it receives one batch at a time.
         let len = batch.bytes().len();
         assert!(len <= file.len(), "the file ends before offset {}", batch.header().base_offset());
         let mut bytes = file.split_to(len);
@@ -44,7 +44,8 @@ fn assert_reads_next(bytes: &mut Bytes, batch: &RecordBatch, name: &str) {
     assert_eq!(set.records, ours, "{name}");
 }
 
-/// Returns the records of our batch as the crate encodes them. The batch must not be from an idempotent producer.
+/// Returns the records of our batch as `kafka-protocol` encodes them. The batch must not be from an idempotent
+/// producer.
 pub(super) fn rewrite(batch: &RecordBatch, codec: Compression) -> RecordBatch {
     let records: Vec<TheirRecord> = records(batch).map(|record| translated(&record, batch)).collect();
     let mut bytes = BytesMut::new();
@@ -58,8 +59,8 @@ pub(super) fn rewrite(batch: &RecordBatch, codec: Compression) -> RecordBatch {
     RecordBatch::parse(bytes.freeze()).expect("the crate writes one batch")
 }
 
-/// Returns the batch as the crate reads it: the crate keeps headers in a map, so a repeated key has its first position
-/// and its last value.
+/// Returns the batch as `kafka-protocol` reads it: that crate keeps headers in a map, so a repeated key has its first
+/// position and its last value.
 pub(super) fn without_repeated_headers(batch: &RecordBatch) -> RecordBatch {
     let mut builder = BatchBuilder::new(batch.header().compression());
     for record in records(batch) {
@@ -77,7 +78,7 @@ fn records(batch: &RecordBatch) -> impl Iterator<Item = Record> {
     batch.records(DecodeLimits::DEFAULT).expect("our own records").map(|record| record.expect("our own record"))
 }
 
-/// Converts our record to the type of the crate.
+/// Converts our record to the type of `kafka-protocol`.
 fn translated(record: &Record, batch: &RecordBatch) -> TheirRecord {
     let header = batch.header();
     let offset = i64::try_from(record.offset.get()).expect("an offset of a batch");
@@ -129,7 +130,7 @@ fn decompress(mut stored: &[u8], codec: TheirCompression) -> Bytes {
     plain.into()
 }
 
-/// Compresses like the crate. Its LZ4 frames have block checksums, which ours never have.
+/// Compresses like `kafka-protocol`. Its LZ4 frames have block checksums, which ours never have.
 fn compress(plain: &[u8], codec: TheirCompression) -> Vec<u8> {
     match codec {
         TheirCompression::None => plain.to_vec(),

@@ -36,7 +36,7 @@ fn a_failed_read_changes_nothing() {
     fail_one_after_another(FaultTarget::Read);
 }
 
-/// Repeats the same steps. Each run fails the next operation of a kind.
+/// Runs the same steps repeatedly: run N injects a failure into the Nth operation of the kind `target`.
 fn fail_one_after_another(target: FaultTarget) {
     for segment_bytes in SEGMENT_BYTES {
         let mut number = 0;

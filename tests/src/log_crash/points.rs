@@ -23,7 +23,7 @@ fn a_crash_before_in_and_after_every_operation_loses_nothing_acknowledged() {
         let operations = whole.machine.operations();
         assert!(operations > 300, "{operations} operations are too few");
         for operation in 0..operations {
-            // Each run crashes at another point of the same operation.
+            // Unless all crash points are requested, test one per operation and rotate through them.
             let chosen = (0..).zip(POINTS).filter(|(number, _)| is_every_point || (operation + life) % 3 == *number);
             cases.extend(chosen.map(|(_, point)| (segment_bytes, operation, point)));
         }
@@ -37,7 +37,7 @@ fn a_crash_before_in_and_after_every_operation_loses_nothing_acknowledged() {
         let endings = (0..=power_cuts).map(|seed| (if seed == 0 { Ending::Killed } else { Ending::PowerCut }, seed));
         for (ending, seed) in endings {
             let mut next = tracked.after_crash(ending, seed);
-            // Every log is opened. Only some are used afterwards, because that takes three times as long.
+            // Every crashed log is reopened, but only some are then written to, because that takes three times as long.
             let goes_on = seed < 2 || (seed + number) % power_cuts == 0;
             let outcome = if goes_on { next.open_and_use(ending) } else { next.open(ending) };
             if let Err(failure) = outcome {

@@ -51,7 +51,7 @@ impl Unclosed {
         Self { path: path_of(ORIGIN, "log"), frames, end_bytes, checkpointed_end, sample }
     }
 
-    /// Returns the first index that neither the checkpoint nor an intact frame proves to be committed or durable.
+    /// Returns the end (exclusive) of the entries that the checkpoint or an intact frame proves committed or durable.
     fn known_end(&self, first_damaged: usize, is_sound: impl Fn(&FramePlace) -> bool) -> RaftIndex {
         let behind = self.frames[first_damaged..].iter().filter(|frame| is_sound(frame));
         let marks = behind.filter_map(|frame| {
@@ -130,7 +130,8 @@ fn damaged_blocks_of_an_unclosed_log_are_refused_below_the_durable_mark_and_trun
             for content in [vec![0; garbage.len()], garbage] {
                 let Some(damaged) = put(&bytes, block.start, &content) else { continue };
                 let machine = log.sample.with(&log.path, &damaged);
-                // Some zeros of the new block were there before, so only changed bytes count as damage.
+                // Parts of the replacement block may equal the original, such as zeros. Only changed bytes count as
+                // damage.
                 let changed = changed_range(&bytes, &damaged);
                 match log.check(&machine, &changed) {
                     Some(left) => {

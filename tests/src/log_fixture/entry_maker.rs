@@ -10,7 +10,7 @@ use super::model::LogModel;
 
 const CODECS: [Compression; 3] = [Compression::None, Compression::Gzip, Compression::Lz4];
 
-/// Timestamps of producers, in groups that fit into one batch.
+/// Base values for record timestamps. The records of a batch stay near one of them, so that their deltas fit.
 const BASE_TIMESTAMPS: [i64; 7] =
     [1_735_689_600_000, 1_735_689_600_000, 1_735_689_600_000, 0, -62_135_596_800_000, i64::MIN / 2, i64::MAX / 2];
 
@@ -35,7 +35,7 @@ impl EntryMaker {
         Self { rng, step_ms_max: 50 }
     }
 
-    /// Returns `count` entries after the end of `model`, with the committed mark that a leader would write.
+    /// Returns `count` entries after the end of `model`, with the commit index that a leader would write.
     pub(crate) fn frames(&mut self, model: &LogModel, count: usize, now_ms: i64) -> Vec<Frame> {
         let last = model.entries.last().map(|entry| entry.frame.stamp());
         let mut place = Place {
@@ -60,7 +60,7 @@ impl EntryMaker {
     }
 
     fn frame(&mut self, place: Place, committed_end: RaftIndex) -> Frame {
-        // The leader may not know the latest commits yet, but never assumes too many.
+        // The commit index in a frame may lag behind the true one, but never exceeds it.
         let known = if self.rng.percent(80) { committed_end.get() } else { self.rng.below(committed_end.get() + 1) };
         let stamp = FrameStamp {
             term: place.term,

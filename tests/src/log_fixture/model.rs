@@ -44,8 +44,8 @@ pub(crate) fn records_of(batch: &RecordBatch) -> Vec<Record> {
 
 /// The expected state of a log.
 ///
-/// During an operation or after a failed one, the model holds all entries that *may* be in the log. The end marks
-/// define which of them have to be there.
+/// During an operation or after a failed one, the model holds all entries that *may* be in the log. `written_end` and
+/// `durable_end` define which of them have to be there.
 #[derive(Clone, Debug)]
 pub(crate) struct LogModel {
     pub(crate) config: LogConfig,
@@ -68,7 +68,7 @@ pub(crate) struct LogModel {
     pub(crate) durable_end: RaftIndex,
     /// Entries before this index are committed in the cluster, and never truncated. At most `durable_end`.
     pub(crate) committed_end: RaftIndex,
-    /// The committed mark that the log has received since it was opened.
+    /// The end of the committed entries, as passed to the log since it was opened.
     pub(crate) told_committed_end: RaftIndex,
     /// The names of the segments; `None` while an operation that may change them is in progress.
     pub(crate) segments: Option<Vec<SegmentName>>,
@@ -139,7 +139,7 @@ impl LogModel {
         }
     }
 
-    /// Returns whether the next entry starts a new segment. That depends only on the entries of the last one.
+    /// Returns whether the next entry starts a new segment. That depends only on the entries of the last segment.
     fn must_roll(&self, next: &Frame) -> bool {
         let Some(base_index) = self.segments.as_ref().and_then(|segments| segments.last()).map(|last| last.base_index)
         else {

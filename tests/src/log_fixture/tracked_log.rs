@@ -101,7 +101,8 @@ impl TrackedLog {
             Ending::Killed => self.machine = self.machine.kill(),
             Ending::PowerCut => {
                 self.machine = self.machine.crash(self.rng.next_u64());
-                // If the next run ends before the log is open, only the durable entries are guaranteed.
+                // Unsynced entries may now be gone, so the model must not expect them even if the next crash is only a
+                // kill.
                 self.model.written_end = self.model.durable_end;
             }
         }

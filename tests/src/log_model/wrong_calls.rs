@@ -80,7 +80,7 @@ fn refuse_append(tracked: &mut TrackedLog, rng: &mut Rng) {
     let count = 1 + rng.index(4);
     let mut frames = tracked.maker.frames(&tracked.model, count, tracked.machine.now_ms());
     let number = rng.index(frames.len());
-    // The first entry may have any term and time. So may the first entry after the log has deleted all its entries.
+    // Term and time are checked against the previous entry. A new or emptied log has none, so it accepts any.
     let last_known = tracked.log().writer.last_append_time_ms().and(tracked.model.entries.last());
     let last = match number.checked_sub(1) {
         Some(before) => Some(frames[before].stamp()),

@@ -79,7 +79,8 @@ fn manifest_complaints(manifest: &Manifest) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// Returns the complaints about a crate with its right name.
+    /// Returns the complaints about a manifest that has valid package fields for the crate in `folder`, followed by
+    /// `rest`.
     fn complaints_about(folder: &str, rest: &str) -> Vec<String> {
         let package = LAYERS.iter().find(|(known, ..)| *known == folder).expect("a known crate").1;
         let inherited = "package.edition.workspace = true\npackage.rust-version.workspace = true\n\

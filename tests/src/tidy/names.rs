@@ -1,9 +1,9 @@
 //! Checks that file names describe their contents. Vague names collect unrelated code.
 
-/// Words without information, in any part of a name.
+/// Vague words that are not allowed in any part of a name.
 const EMPTY_WORDS: [&str; 7] = ["util", "utils", "helper", "helpers", "common", "manager", "managers"];
 
-/// Words without information, as a whole name.
+/// Vague words that are not allowed as a whole name.
 const EMPTY_NAMES: [&str; 2] = ["data", "info"];
 
 /// Finds Rust files and folders whose names contain these words.

@@ -95,7 +95,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Copies a token. A documentation comment has the tokens of an attribute, but other text.
+    /// Copies a token to `code` if it matches the source text. This skips doc comments, which the lexer turns into
+    /// `#[doc]` tokens that are not in the source.
     fn keep(&mut self, span: Span, token: &str) {
         let range = span.byte_range();
         if self.text[range.clone()] == *token {

@@ -2,8 +2,8 @@
 
 use super::source::contains_words;
 
-/// Marks of unfinished work in comments; clippy finds the macros. They are split, so that this list does not match
-/// itself.
+/// Marks of unfinished work in comments; clippy finds the macros. The strings are split, so that this list does not
+/// match itself.
 const MARKS: [&str; 3] = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
 
 /// Prefixes of paths that exist on a single machine.

@@ -5,7 +5,7 @@ use super::source::{Source, contains_words};
 /// The file that may use `unsafe`.
 const UNSAFE_FILE: &str = "log/src/mapped_file.rs";
 
-/// The crate of that file, which has to deny instead of forbid.
+/// The root of the crate with `UNSAFE_FILE`. It uses `deny(unsafe_code)`, because `forbid` allows no exception.
 const UNSAFE_CRATE_ROOT: &str = "log/src/lib.rs";
 
 /// Finds `unsafe` in other files, and crate roots that would allow it.

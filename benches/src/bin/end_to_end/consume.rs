@@ -14,7 +14,7 @@ use crate::workload::{Filled, expect_records, fill};
 /// Bytes per gigabyte.
 const GB: f64 = 1e9;
 
-/// Target share of the gRPC stream's speed.
+/// Target for Tidelog's throughput, as a fraction of the throughput of a bare gRPC stream.
 const SHARE_WANTED: f64 = 0.7;
 
 /// Target for the broker's CPU time, in seconds per gigabyte of batches.
@@ -69,7 +69,7 @@ struct Consume<'a> {
     shape: Shape,
     topic: String,
     filled: Filled,
-    /// Number of times that a turn reads the whole topic.
+    /// Number of times that one measurement reads the whole topic.
     passes: u64,
     server: BareServer,
 }

@@ -16,7 +16,7 @@ use crate::tidelog::Tidelog;
 /// Size of each write to the file, as large as a record's value.
 const RECORD_BYTES: usize = 1024;
 
-/// Time between two writes, as at 2,000 records/s.
+/// Time between two writes, which corresponds to 2,000 records/s.
 const INTERVAL: Duration = Duration::from_micros(500);
 
 /// Target for the p99 latency of acknowledgements: `SYNCS_WANTED` times the p99 latency of syncs, plus `MILLIS_WANTED`.

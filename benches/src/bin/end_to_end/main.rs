@@ -38,7 +38,7 @@ use tidelog::Tidelog;
 struct Arguments {
     #[command(flatten)]
     options: Options,
-    /// Measurements of each system.
+    /// Number of times to measure each system.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
     /// Benchmarks to run [default: all].

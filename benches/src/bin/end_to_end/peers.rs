@@ -17,14 +17,14 @@ use tidelog_benches::{Outcome, interrupt};
 
 use crate::scale::Scale;
 
-/// Timeout for a server to accept connections. Some servers start a virtual machine first.
+/// Timeout for a server to accept connections. Some servers start a language runtime such as the JVM first.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Total size of the values in the first turn, and the maximum for later turns.
+/// Total size of the values in a system's first measurement, and the maximum for later measurements.
 const TRIAL_MEGABYTES: f64 = 8.0;
 const MEGABYTES_MAX: f64 = 1000.0;
 
-/// Durability, tool and title of each table.
+/// For each table: the durability mode, the load tool from `peers.toml`, and the title.
 const TABLES: [(&str, &str, &str); 7] = [
     ("synced", "produce", "Produce, synced before the ack, MB/s of values"),
     ("synced", "acked", "Latency at 2,000 records/s until the ack, synced before it, ms"),
@@ -45,7 +45,7 @@ static WORKS: [(&str, [u32; 3]); 5] = [
     ("10 KiB, 1 partition", [10 * 1024, 1, 256 * 1024]),
 ];
 
-/// A system.
+/// A system under comparison, as described in `peers.toml`.
 struct Peer {
     name: &'static str,
     /// Its commands and other texts in `peers.toml`.
@@ -54,8 +54,8 @@ struct Peer {
     variables: BTreeMap<&'static str, String>,
 }
 
-/// The figures of one turn, by tool: MB/s for each row of [`WORKS`], or the median and the 99th percentile of a
-/// latency.
+/// The figures of one measurement, by load tool: MB/s for each row of [`WORKS`], or the median and the 99th percentile
+/// of a latency.
 type Figures = BTreeMap<&'static str, Vec<f64>>;
 
 /// Measures the installed systems, and prints how to install the others.

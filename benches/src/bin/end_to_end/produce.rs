@@ -22,7 +22,8 @@ use crate::workload::fill;
 /// Bytes per gigabyte.
 const GB: f64 = 1e9;
 
-/// Target shares of the speeds of the group commit and of the gRPC stream. The lower of the two results is the target.
+/// Tidelog's throughput target is the lower of two values: this fraction of a raw group commit's throughput, and
+/// `SHARE_OF_STREAM` of a bare gRPC stream's throughput.
 const SHARE_OF_GROUP_COMMIT: f64 = 0.75;
 const SHARE_OF_STREAM: f64 = 0.5;
 
@@ -32,7 +33,7 @@ const CPU_SECONDS_WANTED: f64 = 0.9;
 /// Maximum number of batches in the measurement of one sync per batch.
 const SYNCS_MAX: usize = 4000;
 
-/// Target ratio of Tidelog to one sync per batch, for small batches.
+/// With small batches, Tidelog should be this many times as fast as a writer that syncs after every batch.
 const TIMES_SYNCS: f64 = 10.0;
 
 /// Default limit of a broker for unacknowledged bytes per connection.
@@ -83,9 +84,9 @@ struct Produce<'a> {
     scale: &'a Scale,
     shape: Shape,
     values: Values,
-    /// Average batch size of an unmeasured run.
+    /// Average batch size, taken from a preliminary run that is not timed.
     batch_bytes: usize,
-    /// Number of batches of `batch_bytes` per turn of the group commit and of the gRPC stream.
+    /// Number of batches of `batch_bytes` in each measurement of the group commit and of the gRPC stream.
     batches: u64,
     server: BareServer,
     /// A server that also syncs batches before it acknowledges them.

@@ -5,18 +5,19 @@ const MIB: u64 = 1024 * 1024;
 /// Sizes and durations of one run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scale {
-    /// Measurements of each system.
+    /// Number of times to measure each system.
     pub(crate) rounds: usize,
-    /// Bytes of values per turn, for records of 1 KiB.
+    /// Bytes of values per measurement, for records of 1 KiB.
     large_record_bytes: u64,
-    /// Bytes of values per turn, for records of 100 B, which take longer.
+    /// Bytes of values per measurement, for records of 100 B, which take longer.
     small_record_bytes: u64,
-    /// Minimum bytes of batches per turn of a consumer, or of a measurement without Tidelog; smaller topics are read
-    /// repeatedly. Shorter turns are imprecise, because the system reports CPU time in steps of 10 ms.
+    /// Minimum bytes of batches that a consumer, or a baseline without Tidelog, moves in one measurement. Smaller
+    /// topics are read repeatedly. Shorter measurements are imprecise, because the system reports CPU time in steps of
+    /// 10 ms.
     pub(crate) moved_bytes_min: u64,
     /// Size of the text from which values are taken: larger than the processor caches.
     pub(crate) text_bytes: u64,
-    /// Writes with a sync per latency turn.
+    /// Number of synced writes in one measurement of disk latency.
     pub(crate) syncs: u32,
     /// Arguments of `tidelog bench` that set the duration of measurements: latency, latency by rate, and throughput.
     pub(crate) latency_time: &'static str,
@@ -24,12 +25,12 @@ pub(crate) struct Scale {
     pub(crate) load_time: &'static str,
     /// Arguments of `tidelog bench` for the load before a broker restarts, and the duration of that load in seconds.
     pub(crate) kept: (&'static str, u64),
-    /// Approximate produce time of a peer per turn, in seconds.
+    /// Approximate time for which each compared system produces in one measurement, in seconds.
     pub(crate) peer_seconds: u32,
-    /// Uncounted rounds with peers: the first round determines the size of a turn, the second round warms up virtual
-    /// machines.
+    /// Warm-up rounds in the comparison with other systems: the first determines how many records to send, the second
+    /// warms up runtimes such as the JVM.
     pub(crate) peer_warm_ups: usize,
-    /// Number of loads that peers are compared with.
+    /// Number of workloads in the comparison with other systems.
     pub(crate) peer_works: usize,
 }
 
@@ -72,7 +73,7 @@ impl Scale {
         }
     }
 
-    /// Returns the number of records per turn for a record size.
+    /// Returns the number of records per measurement for a record size.
     pub(crate) fn records(&self, record_bytes: usize) -> u64 {
         let bytes = if record_bytes < 1000 { self.small_record_bytes } else { self.large_record_bytes };
         bytes / record_bytes as u64

@@ -23,7 +23,7 @@ const SHAPES: [(&str, (u32, &str)); 7] = [
     ("100 KiB, 6 partitions, none", (6, "102400")),
 ];
 
-/// Target ratio of three brokers on one machine to a single one.
+/// Target for the throughput of three brokers on one machine, as a fraction of a single broker's throughput.
 const SHARE_OF_ONE: f64 = 0.33;
 
 /// Produces to new topics, and reads them back.

@@ -11,7 +11,7 @@ const SMALL_BATCH_BYTES: usize = 16 * 1024;
 const BATCH_OVERHEAD_BYTES: usize = 64;
 const RECORD_OVERHEAD_BYTES: usize = 12;
 
-/// One combination.
+/// One combination of record size, partition count, compression and batch size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shape {
     /// Size of each record's value. Records have no key.
@@ -35,7 +35,8 @@ impl Shape {
         })
     }
 
-    /// Returns the number of batches of a partition in flight: the client's default, or about 64 for 6 partitions.
+    /// Returns the limit of batches in flight per partition: the client's default of 8, or 11 for small batches, which
+    /// makes about 64 across 6 partitions.
     pub(crate) const fn in_flight(&self) -> usize {
         if self.has_small_batches { 11 } else { 8 }
     }

@@ -24,7 +24,7 @@ use tidelog_benches::rounds::{Column, Rounds};
 /// Bytes per gigabyte.
 const GB: f64 = 1e9;
 
-/// Target share of the raw group commit, for large batches.
+/// Target for Tidelog's throughput with large batches, as a fraction of the raw group commit's throughput.
 const SHARE_WANTED: f64 = 0.8;
 
 const COLUMNS: [Column; 5] = [
@@ -58,7 +58,7 @@ struct Durable<'a> {
     batch_bytes: usize,
     /// The frames of each partition.
     frames: Vec<Vec<Frame>>,
-    /// The same bytes in write order.
+    /// The bytes of `frames` in write order, for the raw writer.
     pages: Pages,
 }
 

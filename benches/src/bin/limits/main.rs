@@ -28,7 +28,7 @@ use tidelog_benches::report::Report;
 struct Arguments {
     #[command(flatten)]
     options: Options,
-    /// Measurements of each system.
+    /// Number of times to measure each system.
     #[arg(long, default_value_t = 7)]
     rounds: usize,
     /// Benchmarks to run [default: all].

@@ -22,7 +22,7 @@ const GB: f64 = 1e9;
 /// Size of each read and each copy.
 const FETCH_BYTES: usize = 1024 * 1024;
 
-/// Target share of a copy's speed.
+/// Target for the read throughput, as a fraction of the speed of a memory copy.
 const SHARE_WANTED: f64 = 0.6;
 
 const COLUMNS: [Column; 6] = [

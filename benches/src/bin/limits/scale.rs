@@ -6,23 +6,23 @@ const GIB: u64 = 1024 * MIB;
 
 /// Sizes and durations of one run.
 pub(crate) struct Scale {
-    /// Measurements of each system.
+    /// Number of times to measure each system.
     pub(crate) rounds: usize,
-    /// Bytes written per turn without sync: too few to start the kernel's background writeback.
+    /// Bytes written per measurement without sync: too few to start the kernel's background writeback.
     pub(crate) append_bytes: u64,
-    /// Bytes written per turn of the group commit.
+    /// Bytes written per measurement of the group commit.
     pub(crate) durable_bytes: u64,
     /// Maximum bytes that Tidelog writes and syncs at a time: the default size of its storage queue.
     pub(crate) in_flight_bytes: u64,
     pub(crate) batch_bytes: [usize; 2],
     pub(crate) partitions: [u32; 3],
-    /// Bytes read per turn.
+    /// Bytes read per measurement.
     pub(crate) read_bytes: u64,
     pub(crate) small_log_bytes: u64,
     pub(crate) large_log_bytes: u64,
     /// Batch sizes of the logs for lookups.
     pub(crate) lookup_batch_bytes: [usize; 2],
-    /// Lookups per turn.
+    /// Lookups per measurement.
     pub(crate) lookups: u64,
 }
 

@@ -125,7 +125,8 @@ pub(crate) fn committing(dir: &Path, is_quick: bool) -> Outcome<Section> {
     Ok(section(groups, [offsets, joined, commits_per_second, restarted], rebalanced))
 }
 
-/// Describes one run with its offsets, the time to join, the commits per second and the time of a restart.
+/// Builds the result table. `figures` holds the number of offsets, the join time, the commits per second and the
+/// restart time.
 fn section(groups: usize, figures: [f64; 4], rebalanced: Spread) -> Section {
     let [_, _, commits_per_second, restarted] = figures;
     let [offsets, joined, commits, restart] = figures.map(|figure| Spread::of([figure]));
@@ -176,7 +177,8 @@ pub(crate) fn idle(dir: &Path, is_quick: bool) -> Outcome<Section> {
     let together = used()?;
     let report = broker_process::run(&bootstrap, "bench e2e --topic idle --rate 20 --warm-up 0 --duration 10")?;
     drop(reading);
-    // The CPU time without members is measured before and after, because it drifts by as much as the members use.
+    // Subtract the CPU time without members. That baseline drifts by as much as the members use, so it is the mean of a
+    // measurement before and one after.
     let cost = together - f64::midpoint(alone, used()?);
     drop(runtime);
     cluster.stop()?;

@@ -12,7 +12,7 @@ use tidelog_benches::spread::Spread;
 /// Number of producing clients, and of consuming clients.
 const CLIENTS: u32 = 50;
 
-/// Seconds after which every Raft group has used its whole ring buffers once.
+/// Warm-up time: long enough for every Raft group to fill its ring buffers once, which raises memory use.
 const WARM_UP_SECONDS: u64 = 150;
 
 /// Duration of an idle measurement, and of the wait for start-up work to finish before it, in seconds.

@@ -24,12 +24,12 @@ const VERSION: u64 = 2;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
     pub(crate) topic: String,
-    /// By partition number.
+    /// The partitions of the backup, indexed by partition number.
     pub(crate) partitions: Vec<BackedUpPartition>,
     /// The configs that are set on the topic itself.
     pub(crate) configs: BTreeMap<String, String>,
     pub(crate) totals: Totals,
-    /// Empty in backups of older versions.
+    /// The committed offsets of consumer groups. Empty in backups written by older versions.
     pub(crate) groups: GroupOffsets,
 }
 
@@ -41,7 +41,7 @@ pub(crate) type GroupOffsets = BTreeMap<String, BTreeMap<u32, u64>>;
 pub(crate) struct BackedUpPartition {
     pub(crate) start: u64,
     pub(crate) end: u64,
-    /// The first offset of each file after the first one.
+    /// If the partition is split into several files: the first offset of the second and each later file.
     pub(crate) next_files: Vec<u64>,
 }
 
@@ -102,7 +102,7 @@ impl Manifest {
         Ok((dir, Self::parse(&object).map_err(wrong)?))
     }
 
-    /// Parses the fields. The error names the first field that is missing or has another type.
+    /// Parses the fields. The error names the first field that is missing or has the wrong type.
     fn parse(object: &Value) -> Result<Self, String> {
         let partition = |(number, partition): (usize, &Value)| {
             let name = |field: &str| format!("partitions[{number}].{field}");
@@ -126,7 +126,7 @@ impl Manifest {
     }
 }
 
-/// Parses the members of the field `name`. The error names the first one that has another type.
+/// Parses the JSON object in the field `name` into a map. The error names the first entry with the wrong type.
 fn members<T: DeserializeOwned>(object: &Value, name: &str) -> Result<BTreeMap<String, T>, String> {
     let member = |(key, value): (&String, &Value)| {
         Ok((key.clone(), T::deserialize(value).map_err(|_| format!("{name}.{key}"))?))

@@ -29,7 +29,7 @@ impl PartitionFiles {
         Ok(Self { dir: dir.to_owned(), partition, bytes_max, path, file, bytes: 0, next_files: Vec::new() })
     }
 
-    /// Appends a batch. Every file holds at least one batch, even if that exceeds the maximum.
+    /// Appends a batch. Every file holds at least one batch, even if that batch alone exceeds `bytes_max`.
     pub(super) fn write(&mut self, base_offset: Offset, batch: &[u8]) -> Result<(), CommandError> {
         let batch_bytes = batch.len() as u64;
         if self.bytes > 0 && self.bytes + batch_bytes > self.bytes_max {
@@ -45,7 +45,7 @@ impl PartitionFiles {
         self.file.write_all(batch).map_err(CommandError::at(&self.path))
     }
 
-    /// Makes the last file durable, and returns the first offset of each file after the first one.
+    /// Syncs the last file. Returns the first offset of the second and each later file.
     pub(super) fn finish(self) -> Result<Vec<u64>, CommandError> {
         sync(self.file, &self.path)?;
         if !self.next_files.is_empty() {

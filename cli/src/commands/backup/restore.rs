@@ -28,8 +28,8 @@ use crate::records::totals::Totals;
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{Counted, Output, Progress, Table, or_dash};
 
-/// Configs by which a topic could reject, change or delete restored records, with values that accept everything. The
-/// configs of the backup are set once the topic is filled.
+/// Permissive configs that the topic has during the restore, so that it does not reject, change or delete any restored
+/// record. The configs from the backup replace them once all records are written.
 const OPEN: [(&str, &str); 8] = [
     ("batch_bytes_max", "8323072"),
     ("cleanup_policy", "delete"),

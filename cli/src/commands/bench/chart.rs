@@ -95,7 +95,7 @@ fn panel(svg: &mut String, top: f64, title: &str, series: &[Series]) {
     }
 }
 
-/// Rounds up to the next of 1, 2, 4, 6, 8, 10, 20 and so on. Their quarters have short labels.
+/// Rounds up to the next of 1, 2, 4, 6, 8, 10, 20 and so on. A quarter of such a number makes a short axis label.
 fn round_up(value: f64) -> f64 {
     if value <= 0.0 {
         return 1.0;

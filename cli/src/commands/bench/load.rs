@@ -28,7 +28,7 @@ pub(crate) struct Load {
     /// How long to warm up before the measurement, at most one hour.
     #[arg(long, default_value = "2", value_name = "DURATION", value_parser = |text: &str| whole_seconds(text, 0, 3600))]
     pub(super) warm_up: Duration,
-    /// Records per second over all clients; unlimited by default.
+    /// Total records per second of all clients; unlimited by default.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) rate: Option<u32>,
     /// Write a chart of the results to this file, as SVG.

@@ -29,19 +29,19 @@ pub(super) struct Measured {
 
 #[derive(Debug)]
 struct State {
-    /// In microseconds, of all records that were due after the warm-up.
+    /// The latencies in microseconds of all records that were scheduled after the warm-up.
     latencies: Histogram<u64>,
     seconds: BTreeMap<u64, Second>,
-    /// The latencies of seconds that are not reported yet.
+    /// A latency histogram for each second of the run that has not been printed yet.
     open: BTreeMap<u64, Histogram<u32>>,
     failed: u64,
     first_failure: Option<String>,
     /// When the benchmark was stopped, if before its scheduled end.
     stopped_at: Option<Instant>,
-    /// If readers measure latency, the number of stored records that they have not read yet. It is negative while
-    /// records are read before their acknowledgement is counted.
+    /// The number of acknowledged records that consumers have not read yet; used only if consumers measure latency. It
+    /// can be negative, because a record may be read before its acknowledgement is counted.
     unread: i64,
-    /// The number of collectors that still wait for acknowledgements, and may report more stored records.
+    /// The number of running collectors (tasks that wait for acknowledgements). Each may still report stored records.
     collectors: usize,
 }
 
@@ -153,7 +153,7 @@ impl Measured {
         state.first_failure.get_or_insert_with(|| error.to_string());
     }
 
-    /// Changes the number of active collectors.
+    /// Adds `change` to the number of running collectors (tasks that wait for acknowledgements).
     pub(super) fn collects(&self, change: isize) {
         let mut state = self.lock();
         state.collectors = state.collectors.saturating_add_signed(change);
@@ -170,7 +170,7 @@ impl Measured {
         state.collectors == 0 && state.unread <= 0
     }
 
-    /// Adds the stored records that no reader has received to the failed ones.
+    /// Counts every stored record that no consumer has received as failed.
     pub(super) fn give_up_unread(&self) {
         let mut state = self.lock();
         if let Ok(unread @ 1..) = u64::try_from(state.unread) {
@@ -205,12 +205,12 @@ impl Measured {
         (0..self.end(&state).1).map(|number| state.seconds.get(&number).copied().unwrap_or_default()).collect()
     }
 
-    /// Returns the number of seconds that started before the end.
+    /// Returns the length of the run in seconds, rounded up.
     pub(super) fn seconds_begun(&self) -> u64 {
         self.end(&self.lock()).1
     }
 
-    /// Returns the end, and the number of seconds that started before it.
+    /// Returns when the run ends, and its length in seconds, rounded up.
     fn end(&self, state: &State) -> (Instant, u64) {
         let end = state.stopped_at.unwrap_or(self.schedule.end);
         let lasted = end.saturating_duration_since(self.schedule.start);
@@ -266,7 +266,7 @@ mod tests {
     fn stopped_benchmark_counts_only_the_elapsed_time() {
         let measured = Measured::new(&Schedule::new(1, Some(1000), Duration::ZERO, Duration::from_secs(3600)));
         measured.stop();
-        // It was stopped before the scheduled start.
+        // The benchmark was stopped before the scheduled start.
         assert_eq!((measured.totals().seconds, measured.due_count(), measured.seconds().len()), (0.0, Some(0), 0));
     }
 }

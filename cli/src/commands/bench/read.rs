@@ -147,7 +147,7 @@ async fn follow(mut consumer: Consumer, measured: Arc<Measured>, has_acks: bool)
         let wait = if now < end { end } else { now + POLL_INTERVAL };
         let Ok(Some(record)) = timeout_at(wait.into(), consumer.next()).await else { continue };
         let record = record.map_err(CommandError::Consume)?;
-        // Records of other producers have no such key.
+        // Skip records of other producers: their keys do not have the benchmark's layout.
         let Some(([run, client, number, nanos], [])) = record.key.as_deref().map(<[u8]>::as_chunks::<8>) else {
             continue;
         };

@@ -36,7 +36,7 @@ pub(super) fn second(output: &mut Output, number: u64, second: &Second) -> Resul
 impl Report {
     pub(super) fn of(what: &'static str, measured: &Measured, is_without_acks: bool) -> Self {
         let totals = measured.totals();
-        // A due record without a latency has failed or was never sent.
+        // Every completed record has a latency sample, so a scheduled record without one failed or was never sent.
         let due = measured.due_count().unwrap_or(0);
         let unsent = due.saturating_sub(totals.latencies.len() + totals.failed);
         Self { what, totals, unsent, is_without_acks }

@@ -22,11 +22,12 @@ use crate::error::CommandError;
 /// Size of the random text from which values are cut.
 const TEXT_BYTES: usize = 1024 * 1024;
 
-/// Maximum number of records that a client passes to a collector at once.
+/// Maximum number of sent records that a client passes at once to a collector, the task that awaits their acks.
 const HANDED_OVER_MAX: usize = 256;
 
-/// Capacity of the channel to a collector, in batches of sent records. A full channel would block the client for all
-/// partitions, so a stalled partition must fill the producer's buffer first.
+/// Capacity of the channel to a collector (the task that awaits one partition's acks), in groups of sent records. It is
+/// large so that the producer's buffer fills first when a partition stalls: a full channel would block the client for
+/// all partitions.
 const HEAPS_MAX: usize = 1 << 19;
 
 /// The longest time until a client notices that the benchmark has stopped.
@@ -50,11 +51,11 @@ struct Sender {
     /// Whether record keys hold the client, a sequence number and the scheduled send time. Readers use them to find
     /// missing and duplicate records, and to measure latencies.
     is_stamped: bool,
-    /// By partition: sent records that the collector does not have yet, and the channel to the collector.
+    /// For each partition: the sent records not yet passed to the task that awaits their acks, and the channel to it.
     waiting: Vec<(Vec<Sent>, mpsc::Sender<Vec<Sent>>)>,
 }
 
-/// Starts the clients. With `is_stamped`, only readers measure latency.
+/// Starts the producing clients. With `is_stamped`, keys carry the send time and the consumers measure latency.
 pub(super) async fn start(
     senders: Vec<Client>,
     topic: &BenchTopic,
@@ -89,7 +90,7 @@ pub(super) async fn start(
     Ok(())
 }
 
-/// Generates text that compresses no better than base64, so that different cuts of it can serve as random values.
+/// Generates text that compresses no better than base64, so that different slices of it can serve as random values.
 fn random_text(value_bytes_max: usize) -> Bytes {
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
@@ -115,7 +116,7 @@ impl Sender {
                 now = Instant::now();
             }
             if self.measured.is_stopped() {
-                // The benchmark ignores records in flight.
+                // The benchmark was stopped early, so do not wait for the records in flight.
                 return Ok(());
             }
             // The report counts records that are still due at the end as unsent.
@@ -186,13 +187,14 @@ impl Sender {
     async fn hand_over(&mut self, place: usize) {
         let (heap, collector) = &mut self.waiting[place];
         if !heap.is_empty() {
-            // The collector ends only with the benchmark.
+            // Sending fails only if the collector task has ended, in which case the benchmark is over.
             drop(collector.send(std::mem::take(heap)).await);
         }
     }
 }
 
-/// Waits for `work`, or returns `None` when the benchmark stops: a blocking thread cannot be aborted.
+/// Waits for `work`, or returns `None` when the benchmark stops. Clients must check for the stop themselves, because
+/// they run on blocking threads, which cannot be aborted.
 async fn unless_stopped<T>(measured: &Measured, work: impl Future<Output = T>) -> Option<T> {
     let mut work = pin!(work);
     loop {
@@ -221,7 +223,8 @@ async fn collect(
             let outcome = match (&mut delivery).now_or_never() {
                 Some(outcome) => outcome,
                 None => {
-                    // Count earlier records before waiting: otherwise a stalled cluster would hide them.
+                    // Count the acknowledged records before waiting for the next ack, or a stall would delay their
+                    // reporting.
                     note(&mut done);
                     delivery.await
                 }

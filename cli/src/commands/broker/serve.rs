@@ -23,8 +23,8 @@ use crate::terminal::Output;
 /// The log filter if neither TIDELOG_LOG nor RUST_LOG is set.
 const DEFAULT_FILTER: &str = "info";
 
-/// openraft logs an unreachable broker once for each partition, and logs the stop of a group as an error. Its full log
-/// is written only if the filter names openraft.
+/// The default log filter for openraft, which is noisy: it logs an unreachable broker once per partition, and the stop
+/// of a Raft group as an error. Users get its full log by naming openraft in their own filter.
 const LIBRARY_FILTER: &str = "openraft=error,openraft::raft::raft_inner=off";
 
 #[derive(Clone, Debug, Args)]
@@ -40,16 +40,16 @@ pub(crate) struct Serve {
     /// Address of the gRPC port; port 0 picks a free port [default: 127.0.0.1:7420].
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<String>,
-    /// Address at which clients and other brokers reach the gRPC port [default: the address of --listen, or one of this
-    /// machine if --listen covers all interfaces].
+    /// Address at which clients and other brokers reach the gRPC port [default: the address of --listen, or an address
+    /// of this machine if --listen covers all interfaces].
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
     /// Address of the HTTP port for the console, metrics and health; port 0 picks a free port [default:
     /// 127.0.0.1:7421].
     #[arg(long, value_name = "IP:PORT")]
     http: Option<String>,
-    /// Some brokers of the cluster to join, contacted at every start. Exactly one broker of a new cluster starts
-    /// without this flag: it creates the cluster.
+    /// Addresses of one or more brokers of the cluster to join. They are contacted at every start. Exactly one broker
+    /// of a new cluster starts without this flag: it creates the cluster.
     #[arg(long, value_name = "HOST:PORT,...")]
     join: Option<String>,
 }
@@ -112,7 +112,7 @@ async fn serve(
     let node_id = config.node_id.get();
     let start = Broker::start(&settings);
     let broker = tokio::select! {
-        // Everything acknowledged is on disk, so a start can be cancelled at any point.
+        // Startup can safely be cancelled at any point, because all acknowledged data is already on disk.
         () = interrupt.asked() => return Ok(Outcome::Done),
         broker = start => broker.map_err(|error| CommandError::Broker(Box::new(error)))?,
     };

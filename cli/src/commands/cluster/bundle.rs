@@ -41,7 +41,8 @@ pub(crate) struct Bundle {
 impl Bundle {
     pub(super) async fn run(&self, options: Options) -> Result<Outcome, CommandError> {
         let taken_ms = now_ms();
-        // A shell needs quotes around colons, and tar takes the text before a colon as the name of a host.
+        // Keep colons out of the file name: they need quoting in a shell, and tar takes the text before a colon for a
+        // host name.
         let time = Timestamp(taken_ms - taken_ms.rem_euclid(1000)).to_string().replace(':', "-").replace(".000", "");
         let folder = format!("tidelog-bundle-{time}");
         let path = self.to.clone().unwrap_or_else(|| PathBuf::from(format!("{folder}.tar.gz")));

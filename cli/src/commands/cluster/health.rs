@@ -22,8 +22,7 @@ const DOUBTS_MAX: usize = 100;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Health {
-    /// Repeat the check and print changes, until interrupted or, with --exit-when-healthy, until the cluster is
-    /// healthy.
+    /// Repeat the check and print what changes. Runs until interrupted, unless --exit-when-healthy is set.
     #[arg(long)]
     watch: bool,
     /// Repeat the check until the cluster is healthy, then exit.
@@ -167,10 +166,10 @@ type Partition = (String, u32);
 /// Partitions that are offline or under-replicated.
 #[derive(Default)]
 struct Trouble {
-    /// Partitions that some broker reports as offline, and the brokers whose replicas are not in sync. The reporting
-    /// broker may itself be disconnected.
+    /// Partitions that some broker reports as offline, each with the brokers whose replicas are out of sync. These
+    /// reports need a second check, because the reporting broker may itself be disconnected.
     doubtful: BTreeMap<Partition, BTreeSet<BrokerId>>,
-    /// The number of doubtful partitions that were not checked again.
+    /// The number of partitions that were reported as offline but not checked a second time.
     unsettled: usize,
     without_leader: BTreeSet<Partition>,
     /// Whether a broker cannot open all of its partitions.
@@ -197,8 +196,8 @@ impl Trouble {
         }
     }
 
-    /// Confirms or clears the doubtful partitions by a request for the log end offset: only a leader with a quorum
-    /// answers.
+    /// Checks whether the partitions reported as offline really are, by requesting their log end offsets: only a leader
+    /// with a quorum answers.
     async fn settle(&mut self, admin: &Admin) {
         let doubtful = std::mem::take(&mut self.doubtful);
         self.unsettled = doubtful.len().saturating_sub(DOUBTS_MAX);

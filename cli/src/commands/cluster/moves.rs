@@ -17,7 +17,7 @@ use crate::session::{Connection, POLL_INTERVAL};
 use crate::terminal::{Progress, listed};
 
 /// How long the replicas may differ from the requested assignment before the command assumes that another change
-/// replaced it. A broker may learn of the assignment with such a delay.
+/// replaced it. The wait allows for a broker whose metadata is briefly out of date.
 const SUPERSEDED_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Args)]
@@ -50,7 +50,7 @@ impl Reassign {
         let now = describe(&admin, topic, number).await?;
         check_members(&admin, &self.brokers).await?;
         for newcomer in brokers.iter().filter(|broker| !now.replicas.contains(broker)) {
-            // The move would wait forever for a broker that is down.
+            // Check that each new broker answers: a move to a broker that is down would wait forever.
             admin.describe_broker(*newcomer).await?;
         }
         let started = Instant::now();

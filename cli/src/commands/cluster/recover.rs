@@ -30,11 +30,11 @@ pub(crate) struct Recover {
     /// Partition to recover, as topic/number. It continues with its most complete replica.
     #[arg(value_name = "TOPIC/N", required_unless_present_any = ["data_dir", "all"], conflicts_with = "data_dir")]
     partition: Option<String>,
-    /// Recover every partition without a leader, including those of the consumer groups.
+    /// Recover every partition without a leader, including the internal partitions that store consumer groups.
     #[arg(long, conflicts_with_all = ["partition", "data_dir"])]
     all: bool,
-    /// Recover the metadata group, which needs a leader before any partition can be recovered. The stopped broker with
-    /// this data directory becomes its only voter.
+    /// Recover the cluster's metadata from the stopped broker with this data directory, which becomes the only voter of
+    /// the metadata Raft group. That group needs a leader before any partition can be recovered.
     #[arg(long, value_name = "DIR", value_parser = values::path())]
     data_dir: Option<PathBuf>,
     /// Accept that records are lost, even acknowledged ones, if only the missing brokers had them.
@@ -119,7 +119,7 @@ async fn recover_all(admin: &Admin, output: &mut Output) -> Result<(), CommandEr
 async fn recover(admin: &Admin, topic: &str, number: u32) -> Result<(BrokerId, Offset), CommandError> {
     let partition = || format!("{topic}/{number}");
     let held = describe(admin, topic, number).await?;
-    // Brokers report the last leader that they knew, even if it is lost. Only a leader that accepts records counts.
+    // The reported leader is only the last known one and may be gone, so check that it accepts records.
     if let Some(leader) = held.leader
         && is_led(admin, topic, number).await
     {

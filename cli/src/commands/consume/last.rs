@@ -22,8 +22,8 @@ impl Last {
         Self { count: count as usize, isolation, records: Vec::new() }
     }
 
-    /// Reads a partition backwards from its end, in growing ranges: a range may have few records that exist and pass
-    /// the filter.
+    /// Reads a partition backwards from its end in offset ranges of growing size. One range may not be enough, because
+    /// offsets can have gaps and the filter can reject records.
     pub(super) async fn read(
         &mut self,
         client: &Client,
@@ -46,7 +46,7 @@ impl Last {
             while let Some(record) = consumer.next().await {
                 self.records.push(record?);
                 if self.records.len() >= before + 2 * self.count {
-                    // A range may have far more records than requested.
+                    // Drop the older records to bound memory: a range may hold far more than were requested.
                     self.records.drain(before..before + self.count);
                 }
             }

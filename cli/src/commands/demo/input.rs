@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::error::CommandError;
 
-/// If the current directory has less text than this, the sources of crates are read too.
+/// If the current directory has less text than this, the demo also reads the crate sources that Cargo has downloaded.
 const ENOUGH_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Larger files are skipped: they are rarely text.

@@ -44,7 +44,7 @@ impl Ledger {
 impl Account {
     fn note(&mut self, value: &[u8]) {
         let mut checksum = crc32fast::Hasher::new_with_initial(self.checksum);
-        // With the length, the checksum depends on the boundaries between records.
+        // Include the length, so that the same bytes split into different records have a different checksum.
         checksum.update(&(value.len() as u64).to_le_bytes());
         checksum.update(value);
         self.checksum = checksum.finalize();

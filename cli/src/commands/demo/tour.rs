@@ -32,8 +32,8 @@ const MEMBERS: u32 = 2;
 /// How long to wait for the next record.
 const RECORD_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Maximum number of deliveries that are not awaited yet. The producer's buffer limits the records, and this constant
-/// limits the deliveries.
+/// Maximum number of `Delivery` futures that are not awaited yet. The producer's buffer bounds only the memory of the
+/// records, not of these futures.
 const UNAWAITED_MAX: usize = 100_000;
 
 /// Any error of the demo. The demo only prints it.
@@ -160,7 +160,8 @@ fn say(output: &mut Output, step: &str, facts: serde_json::Value, text: String) 
     Ok(output.line(line, || json!({ "step": step, "facts": facts }))?)
 }
 
-/// Formats the throughput. Records per second come first: with lines this short they are the limit, not the bytes.
+/// Formats the throughput. Records per second come first, because the record count, not the byte count, limits
+/// throughput for such short records.
 fn rate(input: &Input, seconds: f64) -> String {
     let seconds = seconds.max(0.001);
     let line_bytes = input.bytes / input.lines.max(1);
@@ -183,7 +184,7 @@ struct Produced {
     killed_leaders: usize,
     /// The longest time between two acknowledgements.
     gap: Duration,
-    /// The timestamp of the record at the end of each quarter of the bytes.
+    /// The timestamps of the records at which each quarter of the input bytes was complete.
     quarters_ms: Vec<i64>,
 }
 
@@ -267,7 +268,7 @@ async fn catch_up(cluster: &TestCluster, broker: u32) -> Result<(), TourError> {
 
 struct Consumed {
     ledger: Ledger,
-    /// The records of a time range in the middle.
+    /// The records of a time range in the middle of the run, to compare with the replay of that range.
     middle: Ledger,
     took: Duration,
 }
@@ -295,7 +296,7 @@ async fn consume(
     // Measure from the first record, since joining the group takes longer than reading.
     let mut started = None;
     for _ in 0..records {
-        // The ledger shows which records are missing.
+        // On a timeout just stop: the later comparison with the sent records reports what is missing.
         let Ok(Some(record)) = timeout(RECORD_DEADLINE, members.next()).await else { break };
         let record = record?;
         started.get_or_insert_with(Instant::now);

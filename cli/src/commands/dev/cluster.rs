@@ -114,8 +114,8 @@ impl DevCluster {
     /// Starts one broker, without link cuts.
     fn start(&mut self, place: usize) -> Result<Child, CommandError> {
         let node = &self.state.nodes[place];
-        // The first broker creates the cluster. A broker that lost its directory later must join it instead of creating
-        // another one.
+        // Join through any other running broker; only if there is none may this broker create a cluster. So a broker
+        // that has lost its data directory rejoins instead of creating a second cluster.
         let is_there = |other: &&DevNode| other.id != node.id && self.state_of(other) == ProcessState::Running;
         let join = self.state.nodes.iter().find(is_there);
         let (child, process) = process::start(&self.state.data_dir, node, join)?;
@@ -173,7 +173,7 @@ impl DevCluster {
         self.leave(id, ProcessState::Paused).await
     }
 
-    /// Waits until a broker has left a state, since a signal takes effect later.
+    /// Waits until a broker's process is no longer in `state`. Signals take effect asynchronously.
     async fn leave(&self, id: u32, state: ProcessState) -> Result<(), CommandError> {
         let node = self.find(id)?;
         while self.state_of(node) == state {
@@ -227,7 +227,7 @@ impl DevCluster {
         healed
     }
 
-    /// Sets the brokers to which a broker sends nothing.
+    /// Makes broker `id` stop sending to the brokers in `cut_off`, replacing its earlier list.
     async fn set_cuts(&self, id: u32, cut_off: &[u32]) -> Result<(), CommandError> {
         let node = self.running(id)?;
         let cut_off: Vec<BrokerId> = cut_off.iter().copied().map(BrokerId::new).collect();

@@ -16,7 +16,7 @@ use crate::error::CommandError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct ServerProcess {
     pub(crate) pid: i32,
-    /// Clock ticks since the machine started.
+    /// The start time of the process, in clock ticks since boot.
     pub(crate) started: u64,
 }
 
@@ -63,7 +63,7 @@ impl ServerProcess {
     /// Sends a signal, unless the process has ended.
     pub(crate) fn signal(self, signal: Signal) {
         if let Some(pid) = Pid::from_raw(self.pid).filter(|_| self.is_alive()) {
-            // The process may end at this moment.
+            // Ignore the error: the process may have exited since the check.
             let _ = kill_process(pid, signal);
         }
     }
@@ -77,7 +77,7 @@ fn has_threads(pid: i32) -> bool {
 /// Reads the state and the start time of a process; `None` if it does not exist.
 fn stat(pid: i32) -> Option<(char, u64)> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name may contain any characters, even brackets.
+    // Split at the last `)`: the process name before it may itself contain spaces and parentheses.
     let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
     Some((fields.first()?.chars().next()?, fields.get(19)?.parse().ok()?))
 }

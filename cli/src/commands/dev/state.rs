@@ -14,7 +14,7 @@ use super::process::ServerProcess;
 use crate::error::CommandError;
 use crate::session::{contexts_path, state_file};
 
-/// The name of both files.
+/// The name of the state file in the data directory, and of the file that points to that directory.
 const FILE: &str = "dev.json";
 
 /// Locked during a change of the state in the data directory.
@@ -25,7 +25,7 @@ const LOCK: &str = "dev.lock";
 pub(crate) struct DevState {
     #[serde(skip)]
     pub(crate) data_dir: PathBuf,
-    /// By ID, starting at 1.
+    /// The brokers in the order of their IDs, which start at 1.
     pub(crate) nodes: Vec<DevNode>,
     /// Cut links, as pairs of source and destination.
     pub(crate) cuts: Vec<(u32, u32)>,
@@ -34,7 +34,8 @@ pub(crate) struct DevState {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct DevNode {
     pub(crate) id: u32,
-    /// Stays the same unless another process takes the port, since users and contexts refer to it.
+    /// The gRPC address. It is kept across restarts, since users and contexts refer to it, unless another process has
+    /// taken the port.
     pub(crate) address: SocketAddr,
     pub(crate) http_address: SocketAddr,
     /// The process that was started last.
@@ -90,7 +91,7 @@ impl DevState {
     }
 }
 
-/// Returns the path of the file beside the user's contexts.
+/// Returns the path of the file that records the data directory of the last cluster.
 fn pointer_path() -> Result<PathBuf, CommandError> {
     Ok(contexts_path()?.with_file_name(FILE))
 }

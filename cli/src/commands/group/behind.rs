@@ -26,7 +26,7 @@ pub(crate) struct Behind {
     earlier_ms: Option<u64>,
 }
 
-/// Looks up the lag in each partition of a group, in their order; `None` without a committed offset.
+/// Looks up a group's lag in each of its partitions, in the group's order; `None` where it has no committed offset.
 pub(crate) async fn look_up_all(admin: &Admin, group: &GroupDescription) -> Vec<Result<Option<Behind>, AdminError>> {
     let lookups: Vec<_> = group.partitions.iter().map(|partition| look_up(admin, partition)).collect();
     stream::iter(lookups).buffered(LOOKUPS_MAX).collect().await

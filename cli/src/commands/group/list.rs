@@ -11,7 +11,7 @@ pub(super) async fn run(connection: &Connection, output: &mut Output) -> Result<
     table(&connection.admin().await?.list_groups().await?).write(output)
 }
 
-/// Lists groups, with their lag of some seconds ago.
+/// Lists groups with their lag, which may be a few seconds old.
 pub(crate) fn table<'a>(groups: impl IntoIterator<Item = &'a GroupListing>) -> Table<5> {
     let mut table = Table::new(&["GROUP", "MEMBERS", "PARTITIONS", "LAG", "OLDEST WAITS"]);
     for GroupListing { group_id, member_count, offset_count, lag } in groups {

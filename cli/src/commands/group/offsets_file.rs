@@ -65,8 +65,8 @@ fn parse_table(text: &str) -> Result<SavedOffsets, Malformed> {
     let mut saved = SavedOffsets::default();
     let separator = SEPARATORS.into_iter().find(|separator| text.contains(*separator)).unwrap_or(',');
     let mut columns = None;
-    // Some spreadsheets end lines with CR alone, name the separator in the first line, and write empty rows as
-    // separators.
+    // Accept the quirks of spreadsheets: lines that end with CR alone, a first line that names the separator, and empty
+    // rows that consist only of separators.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let has_text =
         |line: &str| line.contains(|sign: char| !SEPARATORS.contains(&sign) && !sign.is_whitespace() && sign != '"');
@@ -110,7 +110,7 @@ impl Columns {
         })
     }
 
-    /// Returns topic, partition, offset and topic ID of a line; `None` if it has another number of fields.
+    /// Returns topic, partition, offset and topic ID of a line; `None` if it has the wrong number of fields.
     fn fields<'a>(&self, fields: &[&'a str]) -> Option<[&'a str; 4]> {
         if fields.len() != self.count.unwrap_or(3) {
             return None;
@@ -139,7 +139,7 @@ impl SavedOffsets {
             return Some(());
         }
         let topic_id = object["topic_id"].as_str();
-        // Older versions wrote the ID of a deleted topic, followed by this word.
+        // For a deleted topic, older versions wrote `ID (deleted)` in place of the name.
         let old_name = object["topic"].as_str().and_then(|topic| topic.strip_suffix(" (deleted)"));
         if object["topic_deleted"] == true || old_name.is_some() {
             self.deleted.extend(topic_id.or(old_name).map(str::to_owned));

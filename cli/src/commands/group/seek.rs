@@ -96,7 +96,7 @@ impl Seek {
             (Some(place), ..) => return places(admin, before, &self.topics, *place).await.map(of),
             (_, Some(other), _) => of(offsets_of(admin.describe_group(other).await?)),
             (_, _, Some(path)) => offsets_file::read(path)?,
-            // The command line requires one of them.
+            // Not reached: clap requires one of the three flags.
             (None, None, None) => SavedOffsets::default(),
         };
         targets.offsets.retain(|partition, _| is_meant(partition));
@@ -131,8 +131,8 @@ impl Seek {
     }
 }
 
-/// Skips the offsets of topics that were deleted after the offsets were saved. A topic without an ID is not skipped:
-/// its name may be misspelt.
+/// Skips the offsets of topics that were deleted after the offsets were saved. An unknown topic that was saved without
+/// its ID is not skipped, because it may be misspelt rather than deleted.
 async fn skip_deleted(admin: &Admin, targets: &mut SavedOffsets) -> Result<(), CommandError> {
     for topic in targets.topic_ids.keys().cloned().collect::<Vec<_>>() {
         match admin.describe_topic(&topic).await {

@@ -56,7 +56,7 @@ impl Verifying {
     fn verify(&mut self, environment: &Arc<dyn Environment>, log: &Path, is_named: bool) -> Result<bool, CommandError> {
         let verified = match inspect::verify(environment, log, self) {
             Ok(verified) => verified,
-            // The directory of a log is created before its files.
+            // Not damage: a log's directory is created before its files, so it may still be empty.
             Err(VerifyError::NotALog { dir }) if !is_named => {
                 let dir = dir.display();
                 let object = || json!({ "type": "note", "file": dir.to_string(), "reason": "no log yet" });

@@ -61,7 +61,7 @@ impl Top {
         let set = |builder: ClientBuilder| builder.request_timeout(ANSWER_TIMEOUT).retries_max(1);
         let admin = self.connection.connect_with(set).await?.admin();
         let mut before = Snapshot::take(&admin).await?;
-        // A fixed number of updates is printed below each other, so that it stays readable afterwards.
+        // With --rounds, updates are printed one after another instead of redrawing the screen, so they remain visible.
         let is_watched = options.output == OutputFormat::Text && self.rounds.is_none();
         let screen = if is_watched { Screen::open() } else { None };
         for round in 1.. {
@@ -197,7 +197,8 @@ impl Snapshot {
     fn topics_table(&self, before: &Self, rows_max: usize) -> Table<5> {
         let seconds = (self.at - before.at).as_secs_f64().max(0.001);
         let rate = |topic: &str| {
-            // A partition whose leader has just returned has no earlier offset, but is not new.
+            // Skip partitions missing from the earlier snapshot, for example because they had no leader. Counting them
+            // from 0 would report their whole log as new traffic.
             let grown =
                 self.ends_of(topic).filter_map(|(place, end)| Some(end.saturating_sub(*before.ends.get(place)?)));
             grown.sum::<u64>() as f64 / seconds

@@ -11,15 +11,15 @@ use tidelog_client::{
 use super::state::ReplayState;
 use crate::error::{CommandError, ReplayError};
 
-/// A copy in a topic with the same number of partitions. Each partition is written in the order of the replay, so the
-/// records that it has after the stored state are the next ones of the replay.
+/// Tracks a target topic that has as many partitions as the source. Each partition is written in replay order, so any
+/// records beyond the saved progress are the ones that a resumed replay would write next.
 #[derive(Debug)]
 pub(super) struct Copied {
     admin: Admin,
     topic: String,
     /// The offset of the next record, by partition.
     ends: BTreeMap<u32, Offset>,
-    /// Consumers of the records after the stored state, by partition.
+    /// For each partition, a consumer of the records that the earlier run wrote after it last saved its progress.
     unnoted: BTreeMap<u32, Consumer>,
     /// Partitions that were written to since the state was last stored.
     written: BTreeSet<u32>,
@@ -30,8 +30,8 @@ impl Copied {
     pub(super) async fn start(client: &Client, topic: &str, state: &ReplayState) -> Result<Self, CommandError> {
         let (admin, mut unnoted) = (client.admin(), BTreeMap::new());
         for noted in state.partitions.iter().filter(|noted| noted.copied.is_some()) {
-            // This deletes nothing. It waits until all records that were in flight when the replay was killed are
-            // written.
+            // Deleting before offset 0 removes nothing. The call is a barrier: it returns only after the records that
+            // the killed replay had in flight are written.
             admin.delete_records(topic, noted.partition, Offset::ZERO).await?;
         }
         let mut ends = list_ends(&admin, topic, state.partitions.iter().map(|state| state.partition)).await?;

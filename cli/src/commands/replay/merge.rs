@@ -13,12 +13,12 @@ use crate::session::Interrupt;
 const BUFFER_BYTES: u32 = 16 * 1024 * 1024;
 const PARTITION_BUFFER_BYTES_MIN: u32 = 256 * 1024;
 
-/// The records of each partition stay in order. Among the next records of all partitions, the earliest comes first.
+/// Merges partitions by always taking the earliest of their next records. Each partition's records stay in order.
 #[derive(Debug)]
 pub(super) struct Merge {
     /// The next record of each partition that has one, and the consumer for the rest.
     next: BTreeMap<u32, (ConsumedRecord, Consumer)>,
-    /// The timestamps of those records.
+    /// The timestamp and partition of each record in `next`, earliest first.
     times: BinaryHeap<Reverse<(i64, u32)>>,
     /// Partitions whose next record is not read yet.
     open: Vec<(u32, Consumer)>,

@@ -33,7 +33,8 @@ pub(super) struct PartitionState {
     pub(super) next: Offset,
     /// The end of the range (exclusive).
     pub(super) end: Offset,
-    /// The log end offset of the copy when the state was stored; `None` without such a copy.
+    /// The log end offset of the target partition when the state was saved. `None` unless the target is a topic with
+    /// the same partition count.
     pub(super) copied: Option<Offset>,
 }
 

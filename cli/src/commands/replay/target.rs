@@ -144,7 +144,7 @@ impl Target {
         if let Self::Topic(topic) = self
             && !topic.note(state).await
         {
-            // The state that was stored before stays valid.
+            // The target's end offsets are unknown, so keep the previously saved state, which is still valid.
             return Ok(());
         }
         state.store(path)

@@ -7,7 +7,7 @@ use tidelog_proto::text::DurationText;
 
 use crate::terminal::note;
 
-/// A shorter retention time is noted, since it may be a mistake.
+/// A retention time below this triggers a note to the user, since it may be a mistake.
 const SHORT_RETENTION: Duration = Duration::from_secs(60 * 60);
 
 /// Parses `key=value`. The value may be empty.
@@ -39,7 +39,7 @@ fn short_retention(configs: &[(String, String)]) -> Option<String> {
 mod tests {
     use super::short_retention;
 
-    /// Seven days, written in seconds, would delete everything after ten minutes.
+    /// Seven days given in seconds are read as milliseconds, which would delete all records after ten minutes.
     #[test]
     fn retention_time_in_a_wrong_unit_is_noted() {
         let note_for = |key: &str, value: &str| short_retention(&[(key.to_owned(), value.to_owned())]);

@@ -47,7 +47,7 @@ pub(crate) fn heading(topic: &TopicDescription) -> (String, Value) {
     (text, object)
 }
 
-/// Describes how many replicas a topic gets once there are more brokers; empty if it has all.
+/// Describes how many replicas a topic gets once there are more brokers; empty if it already has all its replicas.
 pub(crate) fn more_replicas(wanted: Option<u32>) -> String {
     wanted.map(|wanted| format!(" ({wanted} once there are {wanted} brokers)")).unwrap_or_default()
 }

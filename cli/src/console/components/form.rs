@@ -110,7 +110,7 @@ impl<'a> Form<'a> {
         self.labelled(
             Field { is_wide: true, ..field },
             &html! {
-                // A browser drops the first line break.
+                // Browsers drop the first line break in a `textarea`, so an extra one precedes the value.
                 textarea name=(field.name) rows=(rows) placeholder=(field.placeholder) spellcheck="false"
                     aria-invalid=[invalid] aria-describedby=[invalid.map(|_| self.error_id(field.name))]
                     { "\n" (self.value(field.name, field.value)) }

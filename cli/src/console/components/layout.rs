@@ -9,10 +9,10 @@ const TABS: [(&str, &str); 5] =
 
 #[derive(Debug)]
 pub(crate) struct Layout<'a> {
-    /// The parts of the address.
+    /// The segments of the URL path.
     pub(crate) path: &'a [String],
     pub(crate) alert_count: usize,
-    /// The message about a successful form.
+    /// The confirmation shown after a form was submitted successfully.
     pub(crate) notice: Option<Markup>,
     pub(crate) body: Markup,
 }
@@ -66,7 +66,8 @@ impl Layout<'_> {
     }
 }
 
-/// Marks a page that shows a rejected form with the page's own address, which the script puts into the address bar.
+/// Embeds the page's own URL in a page that shows a rejected form. `console.js` puts it into the address bar in place
+/// of the URL that the form was sent to.
 pub(crate) fn refused(path: &[String], body: &Markup) -> Markup {
     let address: String = path.iter().map(|part| format!("/{}", encoded(part))).collect();
     html! { div id="page-address" data-address=(address) hidden {} (body) }

@@ -1,4 +1,4 @@
-//! Numbers, as `data` elements with the plain value, by which the script sorts tables.
+//! Renders numbers as HTML `data` elements. Each carries the raw value, which `console.js` uses to sort tables.
 
 use maud::{Markup, html};
 

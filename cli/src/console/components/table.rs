@@ -59,7 +59,7 @@ fn shown(caption: &str, columns: &[Column], rows: &[Vec<Markup>], when_empty: &s
     if rows.is_empty() {
         return html! { p.empty { (when_empty) } };
     }
-    // The style changes stacked elements to blocks. Without roles, screen readers would not see a table.
+    // The CSS displays a stacked table as blocks, so screen readers need ARIA roles to recognize it as a table.
     let role = |name| is_stacked.then_some(name);
     let region = |value| (!is_stacked).then_some(value);
     html! {

@@ -1,4 +1,4 @@
-//! Times and durations. Pages contain UTC, which the script converts to the browser's time zone.
+//! Times and durations. Pages contain UTC, which `console.js` converts to the browser's time zone.
 
 use maud::{Markup, html};
 
@@ -19,8 +19,8 @@ pub(crate) fn clock(ms: i64) -> Markup {
     shown(ms, 11..16)
 }
 
-/// Shows a part of `2026-12-18 10:00:00.000`. The script replaces the text with the same part of the local time. The
-/// length of the text tells which part it is.
+/// Shows the characters `part` of a UTC time such as `2026-12-18 10:00:00.000`. `console.js` replaces them with the
+/// same part of the local time; it infers which part from the length of the text.
 fn shown(ms: i64, part: std::ops::Range<usize>) -> Markup {
     let utc = Timestamp(ms).to_string();
     html! {
@@ -49,7 +49,7 @@ pub(crate) fn span(ms: u64) -> Markup {
     html! { data value=(ms) { (duration(i64::try_from(ms).unwrap_or(i64::MAX))) } }
 }
 
-/// Returns a duration in the largest unit of which there are at least two.
+/// Formats a duration in the largest unit that yields a number of at least 2.
 fn duration(ms: i64) -> String {
     match ms / 1000 {
         seconds @ ..120 => format!("{seconds} s"),

@@ -17,13 +17,13 @@ pub(super) enum Ended {
     OutOfTime,
 }
 
-/// The results of a search. Records are kept as rendered, so that their batches are freed.
+/// The results of a search. Only the rendered form of each record is kept, so that the fetched batches can be freed.
 #[derive(Debug)]
 pub(super) struct Found<R> {
-    /// By partition and offset, each with its timestamp.
+    /// The records with their timestamps, keyed by partition and offset.
     pub(super) records: BTreeMap<(u32, u64), (i64, R)>,
     pub(super) ended: Ended,
-    /// The number of offsets that the search covers, and of those that were searched.
+    /// The number of offsets in the range of the search, and the number searched so far.
     pub(super) offsets: u64,
     pub(super) looked_at: u64,
     /// The offsets where the next page starts.

@@ -2,8 +2,8 @@
 //!
 //! Partitions can only be read forwards. So the search reads a window of offsets before the end of each partition, then
 //! the window before that, and so on, each larger than the last. If it finds too many records, it drops the oldest
-//! ones, and searches no further in a partition that lost one. Therefore the page shows every matching record of a
-//! partition from the offset `rest` on.
+//! ones, and stops searching each partition from which it dropped a record. So the results have no gaps: they include
+//! every match from the offset where the next page continues (`rest`) onwards.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::console::components::form::FieldError;
 use crate::error::CommandError;
 use crate::ranges::offsets::Place;
 
-/// The growth of the window if the last one was read within [`FAST`].
+/// The factor by which the window of offsets grows if the previous window was read within [`FAST`].
 const GROWTH: u64 = 8;
 const FAST: Duration = Duration::from_millis(250);
 
@@ -28,7 +28,7 @@ struct Kept<R> {
     count: usize,
     bytes: usize,
     limits: Limits,
-    /// The lowest offset from which nothing was dropped, of each partition that lost a record.
+    /// For each partition from which a record was dropped: the offset from which all matches are still kept.
     floors: Places,
 }
 
@@ -164,7 +164,7 @@ mod tests {
         }
         let left: Vec<(u32, u64)> =
             kept.records.iter().flat_map(|(number, records)| records.keys().map(|offset| (*number, *offset))).collect();
-        // Offset 1 of partition 0 is newer than its offset 2, and stays with it.
+        // In partition 0, offset 2 is older than offset 1. It is kept anyway, because dropping it would leave a gap.
         assert_eq!(left, [(0, 1), (0, 2), (1, 1), (1, 2)]);
         assert_eq!(kept.floors, Places::from([(0, Offset::new(1)), (1, Offset::new(1))]));
         kept.add(1, 3, (70, 99, ()));

@@ -63,7 +63,7 @@ impl<'a> Reader<'a> {
         chosen(self.topic, &asked).map_err(|error| FieldError::new("partition", error))
     }
 
-    /// Resolves a place to an offset of a partition.
+    /// Resolves a position, such as the start or a time, to an offset of a partition.
     pub(super) async fn offset(&self, partition: u32, place: Place) -> Result<Offset, CommandError> {
         let admin = self.client.admin();
         let isolation = IsolationLevel::ReadUncommitted;

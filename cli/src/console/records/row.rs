@@ -51,7 +51,7 @@ fn content(bytes: Option<&[u8]>, shape: &str) -> Markup {
         return html! { span.hint { "empty" } };
     }
     let shown = &bytes[..bytes.len().min(SHOWN_BYTES)];
-    // The cut may split a character, which is not an error.
+    // Truncating the bytes may have split the last UTF-8 character; they still count as text.
     let is_text = std::str::from_utf8(shown).map_or_else(|error| error.error_len().is_none(), |_| true);
     let text = match shape == "text" || shape != "hex" && is_text {
         true => String::from_utf8_lossy(shown).into_owned(),

@@ -1,4 +1,4 @@
-//! A search, which the address of a page describes, and its results.
+//! A search, as described by the URL parameters of a page, and its results.
 
 use tidelog_client::{ConsumedRecord, Filter};
 
@@ -52,7 +52,7 @@ impl<'a> Search<'a> {
         }
         let escape = |character: char| match character {
             _ if !character.is_ascii_punctuation() => character.to_string(),
-            // The pattern and the quoted text each need an escape.
+            // A backslash is escaped twice: once for the pattern, and once for the string literal around it.
             '\\' => "\\\\\\\\".to_owned(),
             _ => format!("\\{character}"),
         };
@@ -82,7 +82,7 @@ impl<'a> Search<'a> {
         onward::find(reader, &partitions, (from, &next), limits, render).await
     }
 
-    /// Returns the address of this search with more parameters.
+    /// Returns the URL of this search with more parameters.
     fn address(&self, more: &[(&str, &str)]) -> String {
         let fields = [("from", self.from), ("partition", self.partition), ("filter", self.text), ("as", self.shape)];
         let fields = fields.iter().chain(more).filter(|(_, value)| !value.is_empty());
@@ -90,17 +90,17 @@ impl<'a> Search<'a> {
         format!("?{}", fields.join("&"))
     }
 
-    /// Returns the address of the next page of a forward search.
+    /// Returns the URL of the next page of a forward search.
     pub(super) fn next(&self, rest: &str) -> String {
         self.address(&[("next", rest)]) + "#records"
     }
 
-    /// Returns the address of the next page of a backward search.
+    /// Returns the URL of the next page of a backward search.
     pub(super) fn older(&self, rest: &str) -> String {
         self.address(&[("before", rest), ("all", if self.is_long { "1" } else { "" })]) + "#records"
     }
 
-    /// Returns the address that searches the whole topic.
+    /// Returns the URL that searches the whole topic.
     pub(super) fn everything(&self) -> String {
         Self { from: "", ..*self }.address(&[("all", "1")]) + "#records"
     }

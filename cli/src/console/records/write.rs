@@ -62,7 +62,7 @@ pub(super) async fn record(
     Ok(found)
 }
 
-/// Returns a record as text for the form; `None` if the form would change it.
+/// Returns a record as text for the form; `None` if the form's text fields cannot represent it exactly.
 fn typed(record: &ConsumedRecord) -> Option<Typed> {
     let text = |bytes: &[u8]| std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\r')).map(str::to_owned);
     let mut headers = String::new();
@@ -131,7 +131,7 @@ pub(crate) async fn form(view: View<'_>, topic: &TopicDescription) -> Markup {
     }
 }
 
-/// Writes the record of a form, and returns the address that shows it.
+/// Writes the record of a form, and returns the URL that shows it.
 pub(crate) async fn write(client: &Client, topic: &str, fields: &Parameters) -> Result<String, FieldError> {
     let field = |name: &str| fields.get(name).map(String::as_str).unwrap_or_default();
     let mut record = match field("again") {

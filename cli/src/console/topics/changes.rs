@@ -15,7 +15,7 @@ fn whole(fields: &Parameters, name: &'static str) -> Result<Option<u32>, FieldEr
     if text.is_empty() { Ok(None) } else { number.map(Some) }
 }
 
-/// Shows an error of the cluster at the field that most likely causes it.
+/// Returns a function that attaches a cluster error to the form field `name`, its most likely cause.
 fn refused(name: &'static str) -> impl Fn(tidelog_client::AdminError) -> FieldError {
     move |error| FieldError::new(name, CommandError::from(error))
 }
@@ -35,7 +35,7 @@ pub(super) fn create_form(view: View<'_>) -> Markup {
     form.section("create", "Create a topic", "/topics", &fields, &html! { button { "Create" } })
 }
 
-/// Creates a topic and returns the address of its page.
+/// Creates a topic and returns the URL of its page.
 pub(crate) async fn create(client: &Client, fields: &Parameters) -> Result<String, FieldError> {
     let name = field(fields, "name");
     let mut topic = NewTopic::new(name);
@@ -68,7 +68,7 @@ pub(super) fn alter_form(view: View<'_>, topic: &TopicDescription) -> Markup {
     form.section("change-configs", "Change a config", &action, &fields, &html! { button { "Change" } })
 }
 
-/// Changes a config and returns the address of the topic's page.
+/// Changes a config and returns the URL of the topic's page.
 pub(crate) async fn alter(client: &Client, topic: &str, fields: &Parameters) -> Result<String, FieldError> {
     let key = field(fields, "key").to_owned();
     let change = match field(fields, "value") {
@@ -93,7 +93,7 @@ pub(super) fn delete_records_form(view: View<'_>, topic: &TopicDescription) -> M
     form.section("delete-records", "Delete records", &format!("/topics/{}/start", topic.name), &fields, &button)
 }
 
-/// Deletes the records of a partition before an offset, and returns the address of the topic's page.
+/// Deletes the records of a partition before an offset, and returns the URL of the topic's page.
 pub(crate) async fn delete_records(client: &Client, topic: &str, fields: &Parameters) -> Result<String, FieldError> {
     let partition =
         whole(fields, "partition")?.ok_or_else(|| FieldError::new("partition", "no partition is selected"))?;
@@ -122,7 +122,7 @@ pub(super) fn delete_form(view: View<'_>, topic: &TopicDescription) -> Markup {
     form.section("delete-topic", "Delete the topic", &action, &confirmation(form, topic), &button)
 }
 
-/// Deletes a topic and returns the address of the list.
+/// Deletes a topic and returns the URL of the list.
 pub(crate) async fn delete(client: &Client, topic: &str, fields: &Parameters) -> Result<String, FieldError> {
     check_confirmation(topic, fields)?;
     client.admin().delete_topic(topic).await.map_err(refused(""))?;

@@ -11,10 +11,10 @@ use crate::console::components::table::{numbers, table, text};
 use crate::console::view::{Shown, View};
 use crate::console::{groups, records};
 
-/// The most topics or groups that are described at once.
+/// Maximum number of topics or groups that are described at once.
 pub(super) const LOOKUPS_MAX: usize = 16;
 
-/// The most groups that are checked for the topic.
+/// Maximum number of groups that are checked for the topic.
 const GROUPS_MAX: usize = 200;
 
 pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {

@@ -13,7 +13,7 @@ use crate::console::components::number::number;
 /// How long the page waits for a broker to describe topics.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The most topics that one broker describes at once.
+/// Maximum number of topics that one broker describes at once.
 const LOOKUPS_MAX: usize = 8;
 
 /// Replicas by topic, partition and broker.

@@ -1,4 +1,5 @@
-//! The recent throughput of a topic. It has no counters: the page looks up offsets by timestamp and subtracts them.
+//! The recent throughput of a topic. There are no per-topic counters to read, so the page looks up offsets by timestamp
+//! and subtracts them.
 
 use std::time::Duration;
 

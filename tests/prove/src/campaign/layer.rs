@@ -1,4 +1,4 @@
-//! The test methods of a campaign. Each continues where the last campaign ended.
+//! The test methods of a campaign (a long run of randomized tests). Seeded methods resume after the last seed used.
 
 use std::error::Error;
 use std::process::{Command, Output};
@@ -32,7 +32,8 @@ pub(crate) enum Layer {
     StorageSeeds,
     /// Fuzzes all code that parses untrusted bytes, guided by coverage.
     Fuzz,
-    /// Fuzzes the fastest targets without AddressSanitizer and with less coverage data, for more inputs.
+    /// Fuzzes the fastest targets without AddressSanitizer and with less coverage data, to try more inputs in the same
+    /// time.
     FastFuzz,
 }
 
@@ -84,7 +85,7 @@ fn prove(arguments: &[&str]) -> Result<Round, Box<dyn Error>> {
     let mut command = Command::new(std::env::current_exe()?.with_file_name("prove"));
     let output = command.args(arguments).output()?;
     let said = said(&output);
-    // "3 brokers, 62 s, 12 leader changes, 3 kill, 4 pause"
+    // Parse the summary line, such as "3 brokers, 62 s, 12 leader changes, 3 kill, 4 pause".
     let line = said.lines().find(|line| line.contains(" brokers, ")).unwrap_or_default();
     let done = line.split(", ").skip(2).filter_map(|part| part.split_once(' '));
     let done = done.filter_map(|(count, what)| Some((what.to_owned(), count.parse().ok()?)));

@@ -53,7 +53,7 @@ fn run(arguments: &Arguments) -> Result<bool, Box<dyn Error>> {
     let mut is_kept = true;
     'layers: for layer in layers {
         let (begun, mut entry) = (Instant::now(), Entry::new(today()?, commit()?, &layer.name()));
-        // A violation ends the method, so that it can be investigated first.
+        // Stop this test method at its first violation, which should be investigated before it runs again.
         while begun.elapsed() < each && entry.found.is_empty() {
             let time_left = each.saturating_sub(begun.elapsed());
             let round = layer.round(ledger.total(&layer.name(), "seeds") + entry.count("seeds"), time_left)?;

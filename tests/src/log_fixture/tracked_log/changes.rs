@@ -1,7 +1,7 @@
 //! Changes of a log.
 //!
-//! Each change first extends the model by all possible results, and reduces it to the actual result when the log
-//! returns.
+//! Before each change, the model is widened to allow every possible outcome, in case the change fails midway. When the
+//! log returns, the model is narrowed to the actual outcome.
 
 use tidelog_log::environment::Environment;
 use tidelog_log::{AppendError, LogWriter, SegmentName, WriteError, retention};
@@ -31,7 +31,8 @@ impl TrackedLog {
                 assert_eq!(appended.end_offset, self.model.end_offset());
                 frames.len()
             }
-            // The state of the other entries is unknown: the log may have rolled segments before the disk was full.
+            // Only the first `appended` entries were written. The log may also have rolled segments before the disk
+            // filled.
             Err(AppendError::DiskFull { appended, .. }) => *appended,
             Err(AppendError::Chain { .. } | AppendError::ForeignFrame { .. } | AppendError::Frame { .. }) => {
                 panic!("refused: {outcome:?}")

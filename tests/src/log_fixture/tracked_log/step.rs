@@ -18,15 +18,16 @@ pub(crate) enum Step {
     SyncDuringAppends(usize),
     Roll,
     Checkpoint,
-    /// Commits all durable entries, and passes the committed mark to the log.
+    /// Commits all durable entries, and passes the commit index to the log.
     Commit,
-    /// Commits some durable entries, and may pass the committed mark to the log.
+    /// Commits some durable entries, and may pass the commit index to the log.
     CommitSome,
-    /// Truncates a random suffix after the committed mark.
+    /// Truncates a random number of uncommitted entries.
     Truncate,
     /// Advances the start to a random committed position.
     AdvanceStart,
-    /// Advances the Raft start index to the committed mark, and keeps the offsets: earlier entries may be compacted.
+    /// Advances the Raft start index to the committed end, which allows compaction below it. The log start offset
+    /// stays.
     AdvanceRaftStart,
     /// Resets the log to an empty one that starts a little later.
     Reset,

@@ -11,14 +11,14 @@ pub(super) struct Renumbered {
     pub(super) old_start: Option<u64>,
     /// The number of records, which is the new log end offset.
     pub(super) records: u64,
-    /// Committed offsets that have no new offset yet, in ascending order.
+    /// Old committed offsets that the restore has not reached yet, so their new offsets are still unknown.
     waiting: BTreeSet<u64>,
     /// New offsets by old committed offset.
     committed: BTreeMap<u64, u64>,
 }
 
 impl Renumbered {
-    /// Starts with the old committed offsets.
+    /// Creates the mapping for one partition. `committed` lists the old committed offsets to convert.
     pub(super) fn new(committed: impl IntoIterator<Item = u64>) -> Self {
         Self { waiting: committed.into_iter().collect(), ..Self::default() }
     }
@@ -33,7 +33,7 @@ impl Renumbered {
         self.records += 1;
     }
 
-    /// Returns the new offset of the next record that the group reads.
+    /// Converts an old committed offset to the new offset at which the group resumes.
     pub(super) fn new_offset(&self, committed: u64) -> u64 {
         // Offsets after the last record become the new log end offset.
         self.committed.get(&committed).copied().unwrap_or(self.records)

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use crate::session::{ANSWER_TIMEOUT, http};
 use crate::terminal::ByteCount;
 
-/// Maximum size of the response. With a thousand topics it has half a mebibyte.
+/// Maximum size of the response. For comparison, the metrics of a thousand topics take about 0.5 MiB.
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The reason why the metrics of a broker are missing.
@@ -47,8 +47,8 @@ async fn address(listen: SocketAddr, host: &str) -> Result<String, MetricsError>
     if listen.ip().is_unspecified() {
         return Ok(format!("{host}:{}", listen.port()));
     }
-    // Another broker of this machine may listen at the same loopback address. A socket can be bound to `ip` only if
-    // this machine has that address.
+    // A loopback address is only usable if the broker runs on this machine; otherwise it could reach a different, local
+    // broker. Binding a socket to the broker's `ip` tests this: it succeeds only for a local address.
     let ip = host.trim_matches(['[', ']']);
     let is_here = ip.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) || UdpSocket::bind((ip, 0)).await.is_ok();
     if listen.ip().is_loopback() && !is_here {
@@ -57,7 +57,8 @@ async fn address(listen: SocketAddr, host: &str) -> Result<String, MetricsError>
     Ok(listen.to_string())
 }
 
-/// Extracts the page from a response. A truncated page ends with a complete line and a note.
+/// Extracts the metrics from an HTTP response. If the response was truncated, cuts them at the last complete line and
+/// adds a note.
 fn read(address: &str, answer: &[u8]) -> Result<String, MetricsError> {
     let text = String::from_utf8_lossy(answer);
     let (head, page) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));

@@ -39,7 +39,7 @@ impl Screen {
         let before = tcgetattr(io::stdin()).ok();
         if let Some(mut keys) = before.clone() {
             keys.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
-            // Without this, `q` would need the enter key.
+            // Turn off line buffering, so that `q` works without the enter key.
             let _ = tcsetattr(io::stdin(), OptionalActions::Now, &keys);
             let quit = Arc::clone(&quit);
             // The thread waits for keys until the process ends.
@@ -82,7 +82,7 @@ impl Drop for Screen {
 
 fn write(text: &str) {
     let mut stdout = io::stdout().lock();
-    // A closed terminal ends the command by a signal.
+    // Ignore write errors: if the terminal is closed, a signal ends the command.
     drop(stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()));
 }
 
