@@ -38,7 +38,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let environment: Arc<dyn Environment> = Arc::new(RealEnvironment::new());
     let _held = DataDir::open(environment.as_ref(), &data_dir)?;
     let dir = IDENTITY.dir(&data_dir);
-    // The segments are so small that the files fill several of them and their indexes have entries.
+    // Small segments, so that the input fills several of them and their indexes get entries.
     let segment_bytes = (texts.concat().len() as u64 / 8).clamp(1536, 64 * 1024 * 1024);
     let config = LogConfig { segment_bytes, index_interval_bytes: 512, ..LogConfig::default() };
     let mut log = Log::open(Arc::clone(&environment), &dir, IDENTITY, config)?;

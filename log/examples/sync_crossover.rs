@@ -1,4 +1,4 @@
-//! Measures the number of dirty files from which one `syncfs` is cheaper than one `fdatasync` per file. The default of
+//! Measures how many files must be dirty before one `syncfs` is cheaper than one `fdatasync` per file. The default of
 //! `syncfs_files_min` is based on the result.
 //!
 //! ```text

@@ -17,17 +17,17 @@ const HAS_CLEAN_END: u8 = 1;
 const STARTS_ANEW: u8 = 2;
 const PAYLOAD_BYTES: usize = 16 + 4 + 7 * 8 + 1;
 
-/// The checkpoint of a log. It never claims more than the log holds: the log is synced before its checkpoint is
-/// written.
+/// The checkpoint of a log. The log is synced before its checkpoint is written, so every entry that the checkpoint
+/// calls durable is on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     /// The partition that the log belongs to.
     pub identity: LogIdentity,
-    /// Every entry below this index is durable. Lowered before a truncation below it.
+    /// Every entry below this index is durable. A truncation below this index must lower it first.
     pub durable_end: RaftIndex,
-    /// First offset that is kept. Never falls, and is durable before anything below it is deleted.
+    /// First offset that is kept. It never decreases, and a new value is durable before any record below it is deleted.
     pub log_start_offset: Offset,
-    /// Entries from this index on are complete; those below may be deleted or compacted. Never falls.
+    /// The first entry that Raft can read. Earlier entries may be deleted or compacted. It never decreases.
     pub raft_start: RaftIndex,
     /// First dirty offset: all records below it have been compacted.
     pub compacted_to: Offset,
@@ -59,8 +59,8 @@ impl Checkpoint {
         }
     }
 
-    /// Returns this checkpoint for a log that continues segments imported from another replica, whose log starts at
-    /// `log_start_offset`.
+    /// Returns a copy of this checkpoint that includes segments imported from another replica. `log_start_offset` is
+    /// the log start offset of that replica.
     pub(crate) fn with_import(self, log_start_offset: Offset) -> Self {
         Self { log_start_offset, compacted_to: log_start_offset, ..self }
     }
@@ -92,7 +92,7 @@ impl Checkpoint {
             .map(Some)
     }
 
-    /// Reads the checkpoint at `path` of any partition, for offline tools.
+    /// Reads the checkpoint at `path` without checking which partition it belongs to. Used by offline tools.
     pub(crate) fn read_any(environment: &dyn Environment, path: &Path) -> Result<Option<Self>, SmallFileError> {
         let Some(payload) = small_file::read(environment, path, SmallFileKind::Checkpoint)? else { return Ok(None) };
         let damaged = || SmallFileError::Damaged { path: path.to_owned(), fault: SmallFileFault::Content };

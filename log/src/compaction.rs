@@ -55,7 +55,7 @@ pub struct CompactionPlan {
 #[derive(Debug)]
 pub struct Compaction {
     outputs: Vec<Output>,
-    /// First dirty offset once the outputs are installed.
+    /// The first uncompacted offset once the rewritten segments are installed.
     compacted_to: Offset,
     stats: CompactionStats,
     turn: CompactionTurn,
@@ -72,11 +72,12 @@ impl Compaction {
 impl LogWriter {
     /// Plans a round of compaction if one is due.
     ///
-    /// Only sealed segments below the Raft start index and the committed end whose last entry is older than
-    /// `min_compaction_lag_ms` are compacted. A round is due when the uncompacted share of their bytes reaches
-    /// `min_cleanable_dirty_ratio`, or when an uncompacted record is `segment_ms` old. Only one round can exist at a
-    /// time: the next one is planned after the previous plan or its result was installed or dropped. The caller must
-    /// check the clean-up policy.
+    /// A segment is eligible if it is sealed, committed and below the Raft start index, and if its last entry is older
+    /// than `min_compaction_lag_ms`.
+    ///
+    /// A round is due when the uncompacted share of the eligible bytes reaches `min_cleanable_dirty_ratio`, or when an
+    /// uncompacted record is `segment_ms` old. Only one round can exist at a time: the next one is planned after the
+    /// previous plan or its result was installed or dropped. The caller must check the clean-up policy.
     #[must_use]
     pub fn plan_compaction(&mut self, now_ms: i64, decode_limits: DecodeLimits) -> Option<CompactionPlan> {
         let turn = self.compaction_turns.start()?;
@@ -99,12 +100,13 @@ impl LogWriter {
     }
 }
 
-/// Maximum average rate at which a log is rewritten only because of the age of its records.
+/// Limits the rounds that are due only to the age of records: a large log waits longer between such rounds, so that
+/// they rewrite at most this many bytes per second on average.
 const LATE_BYTES_PER_SECOND: u64 = 8 * 1024 * 1024;
 
 /// Returns whether uncompacted records are so old that a round is due, however few they are.
 fn is_late(since_ms: i64, now_ms: i64, all_bytes: u64, config: &LogConfig) -> bool {
-    // A time in the future comes from a clock that was ahead.
+    // A time in the future comes from a clock that was ahead. The real age is unknown, so the records count as overdue.
     let age_ms = if since_ms > now_ms { u64::MAX } else { now_ms.abs_diff(since_ms) };
     age_ms >= config.segment_ms.max(all_bytes.saturating_mul(1000) / LATE_BYTES_PER_SECOND)
 }

@@ -18,7 +18,8 @@ pub(crate) const ALLOCATION_BYTES_MIN: u64 = 64 * 1024;
 pub struct LogConfig {
     /// A segment rolls before it would exceed this size. A larger frame gets its own segment.
     pub segment_bytes: u64,
-    /// A segment rolls when a new entry is this much younger than the segment's first entry, by append time.
+    /// A segment rolls when a new entry's append time is this much later than the append time of the segment's first
+    /// entry.
     pub segment_ms: u64,
     /// Log bytes between two index entries.
     pub index_interval_bytes: u32,

@@ -25,7 +25,7 @@ pub struct Damage {
 }
 
 impl Damage {
-    /// Describes a fault at `position_bytes`, where the successor of `chain` is expected.
+    /// Describes a fault at `position_bytes`. `chain` holds the Raft index and the offset that were expected there.
     pub(crate) fn at(path: PathBuf, position_bytes: u64, chain: &FrameChain, fault: Fault) -> Box<Self> {
         Box::new(Self { path, position_bytes, index: chain.next_index, offset: chain.next_offset, fault })
     }
@@ -46,7 +46,7 @@ pub enum Fault {
     /// An intact frame in a format of a later release.
     #[error("written by a later release: {0}")]
     LaterRelease(FrameError),
-    /// An intact frame that does not follow its predecessor.
+    /// An intact frame whose index, offset, term or another field is inconsistent with the previous frame.
     #[error("chain: {0}")]
     Chain(ChainError),
     /// The log ends before the last durable entry.

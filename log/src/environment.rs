@@ -189,7 +189,7 @@ pub trait StorageFile: fmt::Debug + Send + Sync {
     /// `StorageFull` if there is no space. The length is then unchanged.
     fn allocate(&self, range: Range<u64>) -> io::Result<()>;
 
-    /// Truncates or extends the file. A mapped part that a reader may access is never truncated.
+    /// Truncates or extends the file. The caller must not truncate bytes that a reader may access through a mapping.
     ///
     /// # Errors
     /// I/O errors.
@@ -272,7 +272,7 @@ pub trait Filesystem: fmt::Debug + Send + Sync {
 /// A held file lock. Dropping it releases the lock.
 pub trait FileLock: fmt::Debug + Send + Sync {}
 
-/// Work in steps, so that a simulation can run the same code with a seeded scheduler.
+/// Background work that is split into steps, so that a simulation can interleave tasks in an order chosen by its seed.
 pub trait Task: Send {
     /// Does a bounded amount of work.
     fn step(&mut self) -> Step;
@@ -283,7 +283,7 @@ pub trait Task: Send {
 pub enum Step {
     /// Step again immediately.
     Again,
-    /// Step again after [`TaskHandle::wake`], including a call during this step.
+    /// Step again after [`TaskHandle::wake`], even if that call arrived while this step was running.
     Wait,
     /// Do not step again. The thread ends.
     Done,

@@ -60,7 +60,8 @@ fn entries(log: &Log) -> Vec<u64> {
     frames.iter().map(|frame| u64::from_le_bytes(frame.payload().unwrap()[..].try_into().unwrap())).collect()
 }
 
-/// Every replica writes the first entry of its group itself, without a time.
+/// The first entry of a Raft group has no append time, because each replica writes it locally. It must not make the
+/// segment look old.
 #[test]
 fn entry_without_a_time_does_not_age_a_segment() {
     let machine = SimulatedEnvironment::new(1);
@@ -141,8 +142,8 @@ fn segments_before_the_start_are_deleted_and_rejected_by_reads() {
     assert_eq!(entries(&open(&machine.crash(1))).first(), Some(&25));
 }
 
-/// A frame of a newer version after the durable end was mistaken for a torn tail and truncated. After a downgrade, this
-/// lost entries that the newer release had acknowledged.
+/// Regression test: a frame of a newer version after the durable end was mistaken for a torn tail and truncated. After
+/// a downgrade, this lost entries that the newer release had acknowledged.
 #[test]
 fn intact_frame_of_a_newer_version_is_rejected_and_a_torn_one_is_truncated() {
     for is_sound in [true, false] {
@@ -180,7 +181,8 @@ fn reading_an_intact_frame_of_a_newer_version_is_not_damage() {
     assert!(matches!(&error, ReadError::Damaged(damage) if damage.fault.is_of_later_release()), "{error}");
 }
 
-/// The batch was accepted and acknowledged, and the next opening truncated the log there as a torn write.
+/// Regression test: such a batch was accepted and acknowledged. Recovery then took it for a torn write and truncated
+/// the log there.
 #[test]
 fn batch_with_a_wrong_checksum_is_rejected() {
     let machine = SimulatedEnvironment::new(7);
@@ -194,7 +196,7 @@ fn batch_with_a_wrong_checksum_is_rejected() {
     log.writer.append(&[sound]).unwrap();
 }
 
-/// The indexes were truncated before the damage to the log was found.
+/// Regression test: recovery truncated the index files before it found the damage and refused to open the log.
 #[test]
 fn failed_opening_changes_no_file() {
     let machine = SimulatedEnvironment::new(8);
@@ -208,7 +210,7 @@ fn failed_opening_changes_no_file() {
     assert_eq!(contents(), before);
 }
 
-/// The indexes of a segment with missing frames were removed before the gap was found.
+/// Regression test: recovery removed the index files of a segment before it found that frames were missing.
 #[test]
 fn failed_opening_removes_no_file() {
     let machine = SimulatedEnvironment::new(9);
@@ -224,7 +226,8 @@ fn failed_opening_removes_no_file() {
     assert_eq!(machine.files(), before);
 }
 
-/// None of these entries counted as committed, so the scrubber skipped them.
+/// Regression test: after the log was opened, the entries below the Raft start index did not count as committed, so the
+/// scrubber skipped them.
 #[test]
 fn segments_below_the_raft_start_are_scrubbed_after_opening() {
     let machine = SimulatedEnvironment::new(10);
@@ -232,7 +235,7 @@ fn segments_below_the_raft_start_are_scrubbed_after_opening() {
     append(&mut log, 0..100);
     log.writer.roll().unwrap();
     log.reader.advance_committed(RaftIndex::new(100)).unwrap();
-    // The log start offset stays, as in a compacted log.
+    // Advance only the Raft start index and leave the log start offset at 0, as in a compacted log.
     let record = record(&log, 0);
     log.writer.append(&[record]).unwrap();
     log.writer.roll().unwrap();

@@ -19,7 +19,7 @@ use rustix::param::page_size;
 
 use crate::environment::Mapping;
 
-/// Pages per `mincore` call: half a mebibyte at any position takes one call.
+/// Pages per `mincore` call: enough to check 512 KiB in one call, however the range is aligned.
 const PAGES_ASKED: usize = 256;
 
 /// A read-only, shared mapping of a file's first bytes.
@@ -31,7 +31,7 @@ pub(crate) struct MappedFile {
     /// The part of the mapping that is known to be below the end of the file. It never falls, since no file is
     /// truncated while a reader has it mapped.
     file_bytes: AtomicU64,
-    /// Set if the mapping was larger than the file, to learn the file's current length.
+    /// The file, kept only if the mapping was longer than it. Used to check how far the file has grown since.
     growing: Option<Arc<File>>,
 }
 
@@ -57,7 +57,7 @@ impl MappedFile {
         if range.end > self.file_bytes.load(Ordering::Relaxed) && range.end > self.refresh_file_bytes()? {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        // Both are at most the length of the mapping, which was a usize.
+        // `start` and the length cannot exceed the length of the mapping, so both fit a `usize`.
         let start = usize::try_from(range.start).map_err(|_| io::ErrorKind::UnexpectedEof)?;
         let len = usize::try_from(len).map_err(|_| io::ErrorKind::UnexpectedEof)?;
         Ok((start, len))
@@ -68,7 +68,7 @@ impl MappedFile {
         self.map.as_ptr().wrapping_add(start)
     }
 
-    /// Updates how far the file covers the mapping.
+    /// Reads the file's current length, and updates how much of the mapping may be accessed.
     fn refresh_file_bytes(&self) -> io::Result<u64> {
         let Some(file) = &self.growing else { return Ok(self.len_bytes()) };
         let file_bytes = file.metadata()?.len().min(self.len_bytes());
@@ -139,8 +139,8 @@ pub(crate) fn write_out(file: &File, range: &Range<u64>) -> io::Result<()> {
 /// # Errors
 /// I/O errors, also if the file system does not support leases.
 pub(crate) fn take_alone(file: &File) -> io::Result<bool> {
-    // The number on Linux. The kernel signals the lease holder when the file is opened. The default signal would end
-    // this process.
+    // The Linux `fcntl` command that selects the signal a lease holder receives when the file is opened. The default
+    // signal, SIGIO, would kill this process.
     const F_SETSIG: libc::c_int = 10;
     control(file, F_SETSIG, libc::SIGURG)?;
     match control(file, libc::F_SETLEASE, libc::F_WRLCK) {

@@ -81,7 +81,7 @@ impl LogReader {
         self.shared.view.load().end.offset
     }
 
-    /// Returns the first index from which on all entries are kept. Entries below it may be deleted or compacted.
+    /// Returns the first index that Raft can read. Earlier entries may be deleted or compacted.
     #[must_use]
     pub fn raft_start(&self) -> RaftIndex {
         self.shared.view.load().raft_start
@@ -131,8 +131,8 @@ impl LogReader {
         self.shared.report(damage);
     }
 
-    /// Marks every entry below `end` as committed, so that it is never truncated. The mark never falls, and never
-    /// passes the written end.
+    /// Marks every entry below `end` as committed, so that it is never truncated. The committed end never decreases,
+    /// and is capped at the end of the log.
     ///
     /// # Errors
     /// The position of the entry could not be read.
@@ -157,8 +157,9 @@ impl LogReader {
         Ok(())
     }
 
-    /// Reads whole batches, starting with the one that contains `from`: up to `max_bytes` but at least one, and none
-    /// that starts at or after `limit`, for example the high watermark. Skips internal entries.
+    /// Reads whole batches, starting with the one that contains `from`, and skips internal entries. Stops before the
+    /// first batch that starts at or after `limit`, for example the high watermark. Returns at most `max_bytes`, except
+    /// that the first batch may be larger.
     ///
     /// # Errors
     /// [`ReadError::OffsetOutOfRange`] if `from` is below the log start or above the log end; damage and I/O errors,
@@ -207,7 +208,8 @@ impl LogReader {
             };
             match read() {
                 Err(error) if found.batches.is_empty() => Err(error),
-                // Batches before the damage are returned. The read that starts at the damage reports it.
+                // If an error follows intact batches, return those batches. The next read starts at the damage and
+                // reports it.
                 Ok(()) | Err(_) => Ok((found, next)),
             }
         })?;
@@ -258,7 +260,8 @@ impl LogReader {
             };
             match read() {
                 Err(error) if frames.is_empty() => Err(error),
-                // Entries before the damage are returned. The read that starts at the damage reports it.
+                // If an error follows intact entries, return those entries. The next read starts at the damage and
+                // reports it.
                 Ok(()) | Err(_) => Ok(frames),
             }
         })
@@ -321,7 +324,8 @@ impl LogReader {
         read: impl Fn(&LogView, CommittedEnd) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         loop {
-            // The committed end is loaded before the view: entries below it never change in later views.
+            // Load the committed end first. Committed entries never change, so it is valid for any view that is loaded
+            // later.
             let stable = **self.shared.stable.load();
             let view = self.shared.view.load_full();
             let outcome = read(&view, stable);
@@ -380,7 +384,7 @@ fn read_segment(
 ) -> Result<bool, ReadError> {
     while let Some(meta) = cursor.peek()? {
         if meta.base_offset >= limit {
-            // The limit may be within the previous batch.
+            // The previous batch may extend past `limit`, and `next_offset` must not move back into it.
             found.next_offset = found.next_offset.max(limit);
             return Ok(true);
         }

@@ -1,4 +1,5 @@
-//! Opening a log. Sealed segments are trusted by their summary; the others are read and checked completely.
+//! Opening a log. A sealed segment is not read if its index header has a valid summary of it. Other segments are read
+//! and checked completely.
 
 mod active_segment;
 mod error;
@@ -114,7 +115,8 @@ impl Opening {
         let environment = self.context.environment.as_ref();
         environment.create_dir_all(&self.context.dir).map_err(|error| self.io_error(error))?;
         let checkpoint = Checkpoint::read(environment, &self.context.dir, self.context.identity)?;
-        // Without a checkpoint the log is not opened, and an interrupted installation of a compaction stays as it is.
+        // If the checkpoint is missing, an existing log will be refused. Leave an interrupted compaction untouched in
+        // that case.
         if checkpoint.is_some() {
             finish_install(&self.context)?;
         }
@@ -141,7 +143,8 @@ impl Opening {
         };
         self.remove_left_over(&names)?;
         segments.push(active.for_readers(&self.context, last, &config));
-        // No entry above the start counts as committed until `advance_committed`.
+        // Only entries below the Raft start index are known to be committed, until the caller calls
+        // `advance_committed`.
         let before_start = names.iter().rev().find(|name| name.base_index <= checkpoint.raft_start);
         let stable = CommittedEnd {
             index: checkpoint.raft_start,
@@ -249,8 +252,8 @@ impl Opening {
         Err(OpenError::Damaged(Damage::at(self.context.path(first, LOG_ENDING), 0, &start, fault)))
     }
 
-    /// Returns the summary of a sealed segment from its index header, or from all of its frames if the header is
-    /// doubtful.
+    /// Returns the summary of a sealed segment from its index header. Reads all frames instead if that header is
+    /// invalid, or does not match the file's length or the start of the next segment.
     fn sealed_summary(
         &mut self,
         checkpoint: &Checkpoint,

@@ -80,7 +80,7 @@ impl LogWriter {
         let damaged = &repaired.output.sources[0];
         match self.segments.iter().position(|segment| Arc::ptr_eq(segment, damaged)) {
             Some(number) => self.swap_in(number, &repaired.output),
-            // The next opening of the log deletes the rebuilt files.
+            // The segment was deleted meanwhile. The unused rebuilt files are removed when the log is next opened.
             None => Ok(()),
         }
     }
@@ -127,7 +127,8 @@ pub enum RepairError {
     /// The segment was deleted, or the entry is not written yet.
     #[error("the segment is not part of the log")]
     Gone,
-    /// The segment was compacted, so that it differs on every replica.
+    /// The segment was compacted. Replicas compact independently, so no other replica is known to hold the same
+    /// entries.
     #[error("the segment was compacted, so no other replica has an identical copy")]
     Compacted,
     /// Another compaction or repair of the log is running.

@@ -54,9 +54,12 @@ pub fn new_start(
 }
 
 impl ActiveSegment {
-    /// Returns whether the idle segment must roll at `now_ms`, because clean-up only handles sealed segments: all of
-    /// its records are deleted, it alone exceeds `retention_bytes`, or it has waited for compaction for `segment_ms`. A
-    /// segment without records never rolls, so an idle log rolls once.
+    /// Returns whether the active segment must roll at `now_ms`, so that clean-up, which only handles sealed segments,
+    /// can process it.
+    ///
+    /// It must roll if all of its records are deleted, or if it alone exceeds `retention_bytes`. It must also roll
+    /// after `segment_ms` if the log is compacted or its append times are in the future. A segment without records
+    /// never rolls, so an idle log rolls only once.
     #[must_use]
     pub fn is_due(&self, log_start_offset: Offset, config: &LogConfig, now_ms: i64) -> bool {
         if self.end_offset <= self.base_offset {
@@ -71,9 +74,9 @@ impl ActiveSegment {
 }
 
 impl LogReader {
-    /// Returns the offset from which on retention keeps records at `now_ms`, or `None` if it deletes nothing. Includes
-    /// the active segment if its last record is older than `retention_ms`. That record is read from disk; if it cannot
-    /// be read, the active segment is kept.
+    /// Returns the first offset that retention keeps at `now_ms`, or `None` if it deletes nothing. Includes the active
+    /// segment if its last record is older than `retention_ms`. That record is read from disk; if it cannot be read,
+    /// the active segment is kept.
     #[must_use]
     pub fn retention_start(&self, config: &LogConfig, now_ms: i64) -> Option<Offset> {
         let start = new_start(&self.segments_at(now_ms), config, now_ms, self.committed_end());
@@ -84,7 +87,7 @@ impl LogReader {
         if active.end_offset <= active.base_offset || !active.first_append_time_ms.is_none_or(is_old) {
             return start;
         }
-        // Damage is reported by the reader, and must not prevent the deletion of older segments.
+        // Ignore a read error: the reader reports damage itself, and older segments must still be deleted.
         let last_ms = self.last_record_append_time_ms().ok().flatten();
         let is_expired = last_ms.is_some_and(|last_ms| is_old(self.written_by_ms(last_ms, now_ms)));
         if is_expired { Some(active.end_offset) } else { start }

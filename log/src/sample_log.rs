@@ -47,7 +47,7 @@ pub(crate) fn open(machine: &SimulatedEnvironment, config: LogConfig) -> Result<
     Log::open(Arc::new(machine.clone()), Path::new(DIR), IDENTITY, config)
 }
 
-/// Returns the stamp of the next entry. It commits nothing.
+/// Returns the term, index and time for the next entry, with a commit lag that marks no entry as committed.
 pub(crate) fn stamp(log: &Log, now_ms: i64) -> FrameStamp {
     FrameStamp {
         term: RaftTerm::new(1),
@@ -120,7 +120,7 @@ pub(crate) fn set_later_version(frame: &mut [u8], is_sound: bool) {
     }
 }
 
-/// Runs `act` and returns every way to crash during it: the number of each operation, with each point.
+/// Runs `act` and returns every way to crash during it: each of its disk operations, paired with each `CrashPoint`.
 pub(crate) fn crashes_during<T>(machine: &SimulatedEnvironment, act: impl FnOnce() -> T) -> Vec<(u64, CrashPoint)> {
     let first = machine.operations();
     drop(act());

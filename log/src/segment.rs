@@ -156,7 +156,8 @@ pub(crate) struct Segment {
     mapping: RwLock<Option<Arc<dyn Mapping>>>,
     /// The lock is held while the files are checked and rebuilt, so that this happens once.
     indexes: Mutex<LoadedIndexes>,
-    /// Smallest length to map, so that an active segment is mapped once.
+    /// Minimum length of the mapping. An active segment is mapped at its full size, so that it needs no remapping as it
+    /// grows.
     map_bytes: u64,
 }
 
@@ -247,7 +248,7 @@ impl Segment {
     }
 
     /// Returns the indexes. Those of a sealed segment are checked on first use, and rebuilt from the log if they are
-    /// doubtful.
+    /// missing or invalid.
     pub(crate) fn indexes(&self) -> Result<Arc<SegmentIndexes>, scan::ScanError> {
         let io_error = |error| scan::ScanError::io(self.log_path(), error);
         let mut loaded = self.loaded_indexes();
@@ -293,7 +294,8 @@ impl Segment {
             Some(file) => return Ok(Arc::clone(file)),
             None => self.context.environment.open_file(&self.log_path(), OpenMode::Read),
         };
-        // A file is pinned before it is replaced. So if it is pinned now, `opened` may be the new file or an error.
+        // Check again: compaction stores an open handle in `self.file` before it replaces the file. If it did so just
+        // now, `opened` may be the replacement or an error, so prefer the stored handle.
         match self.file.get() {
             Some(file) => Ok(Arc::clone(file)),
             None => opened,
@@ -328,8 +330,8 @@ impl Segment {
     }
 }
 
-/// Removes the files of a segment, the log first, so that indexes without a log can be detected. Missing files are
-/// ignored.
+/// Removes the files of a segment, the `.log` file first, so that recovery recognizes the index files as leftovers
+/// after a crash. Missing files are ignored.
 pub(crate) fn remove_files(environment: &dyn Environment, dir: &Path, name: SegmentName) -> io::Result<()> {
     SEGMENT_ENDINGS.iter().try_for_each(|ending| remove_if_there(environment, &name.path(dir, ending)))
 }

@@ -13,7 +13,7 @@ use crate::environment::{Environment, OpenMode, open_if_there};
 use crate::identity::TEMPORARY_ENDING;
 
 const MAGIC: &[u8; 8] = b"TLSMALL1";
-/// The version of every kind.
+/// The format version, which is the same for all kinds of small files.
 const VERSION: u16 = 1;
 const HEADER_BYTES: usize = 16;
 const CRC_BYTES: usize = 4;
@@ -32,7 +32,7 @@ pub enum SmallFileKind {
     GroupState = 3,
     /// The broker that a data directory belongs to.
     DirectoryIdentity = 4,
-    /// The number of starts of a data directory.
+    /// How often a broker has started with this data directory.
     BootCounter = 5,
     /// The addresses of the cluster's brokers.
     AddressBook = 6,

@@ -16,7 +16,7 @@ pub(crate) struct LogView {
     /// All segments, sorted by base index; the last is the active one. Never empty.
     pub(crate) segments: Arc<[Arc<Segment>]>,
     pub(crate) log_start_offset: Offset,
-    /// Entries from this index on are complete.
+    /// The first entry that Raft can read. Earlier entries may be deleted or compacted.
     pub(crate) raft_start: RaftIndex,
     /// The end of the written part, which may not be durable yet.
     pub(crate) end: LogEnd,
@@ -49,7 +49,7 @@ impl LogView {
         self.segments.partition_point(|segment| segment.base_index() <= index).saturating_sub(1)
     }
 
-    /// Returns the length of the published part of a segment.
+    /// Returns how many bytes of a segment are visible to readers of this view.
     pub(crate) fn segment_bytes(&self, number: usize) -> u64 {
         self.segments
             .get(number)
@@ -87,7 +87,7 @@ pub(crate) struct SharedLog {
     pub(crate) context: Arc<SegmentContext>,
     /// Written by the writer only.
     pub(crate) view: ArcSwap<LogView>,
-    /// Never falls. Written by `LogReader::advance_committed`.
+    /// The committed end, which never decreases. Written by `LogReader::advance_committed`.
     pub(crate) stable: ArcSwap<CommittedEnd>,
     /// Held while the committed end rises or a suffix is truncated, so that committed entries are never truncated.
     pub(crate) moving: Mutex<()>,

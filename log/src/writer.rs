@@ -46,14 +46,14 @@ pub struct LogWriter {
     pub(crate) context: Arc<SegmentContext>,
     config: LogConfig,
     pub(crate) shared: Arc<SharedLog>,
-    /// Equal to the published view.
+    /// The segments, the same as in the view that readers see.
     pub(crate) segments: Vec<Arc<Segment>>,
     active: ActiveSegment,
     /// Equal to the checkpoint on disk.
     pub(crate) checkpoint: Checkpoint,
     /// Every entry below this index is durable.
     durable_end: RaftIndex,
-    /// Equal to the published view.
+    /// The number of truncations, the same as in the view that readers see.
     truncations: u64,
     staging: Staging,
     pub(crate) compaction_turns: CompactionTurns,
@@ -237,7 +237,8 @@ impl LogWriter {
         self.replace_checkpoint(Checkpoint { durable_end: self.durable_end, clean_end, ..self.checkpoint })
     }
 
-    /// Poisons the log after a failure outside of the writer.
+    /// Makes every later write fail. Called after an error that the writer did not see itself, such as a failed
+    /// `syncfs`.
     pub fn poison(&mut self) {
         self.poisoned = true;
     }
@@ -302,7 +303,7 @@ impl LogWriter {
 }
 
 impl ActiveSegment {
-    /// Starts at the end of the existing frames, none of which needs a write-out.
+    /// Creates the state for appending after the existing frames, which count as already written to the disk.
     pub(crate) fn new(
         file: Arc<dyn StorageFile>,
         indexes: Arc<SegmentIndexes>,
@@ -313,8 +314,8 @@ impl ActiveSegment {
         Self { file, indexes, tail, allocated_bytes, written_out_bytes }
     }
 
-    /// Creates the files of an empty segment. `previous` is the end of the segment before it, which becomes read-only
-    /// once the new one has its name.
+    /// Creates the files of an empty segment. `previous` is the end of the segment before it. That segment must not be
+    /// written once the new `.log` file exists.
     fn create(context: &SegmentContext, name: SegmentName, previous: FrameChain) -> io::Result<Self> {
         let indexes = Arc::new(SegmentIndexes::create(context, name)?);
         let file = create_file(context, name)?;

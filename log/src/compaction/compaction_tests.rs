@@ -77,8 +77,8 @@ fn compact(log: &mut Log, machine: &SimulatedEnvironment) -> Option<CompactionSt
     sample_log::compact(log, machine).unwrap()
 }
 
-/// Checks a log against everything that was appended: it must have no foreign records, the last record of every key
-/// (unless it is a tombstone), and every record without a key.
+/// Checks a log against everything that was appended: it must have the last record of every key (unless it is a
+/// tombstone), every record without a key, and no record that was never appended.
 fn check(found: &Records, model: &Records) {
     let mut last = BTreeMap::new();
     for (offset, (key, value)) in model {
@@ -241,7 +241,8 @@ fn let_a_day_pass(machine: &SimulatedEnvironment) {
     machine.advance(Duration::from_millis(DAY_MS.unsigned_abs() + 1));
 }
 
-/// The old value was kept because its output could not be installed, but the tombstone after it was removed.
+/// Regression test: retention prevented a rewritten segment from being installed, so an old value stayed in the log.
+/// Compaction still removed the value's tombstone, and the deleted value reappeared.
 #[test]
 fn retention_during_a_round_never_restores_a_deleted_value() {
     let machine = SimulatedEnvironment::new(1);
@@ -264,7 +265,8 @@ fn retention_during_a_round_never_restores_a_deleted_value() {
     assert!(!read_all(&log).contains_key(&2), "the tombstone has expired");
 }
 
-/// A value in a transaction is kept, so its tombstone must be kept too.
+/// Compaction never removes a value written in a transaction, so it must also keep the tombstone that deletes the
+/// value.
 #[test]
 fn tombstone_after_a_transaction_is_kept() {
     let machine = SimulatedEnvironment::new(2);
@@ -284,7 +286,7 @@ fn tombstone_after_a_transaction_is_kept() {
     assert!(read_all(&log).contains_key(&0) && read_all(&log).contains_key(&1), "{:?}", read_all(&log));
 }
 
-/// The second round overwrote the files of the first, and the log could not be opened again.
+/// Regression test: a second, concurrent round overwrote the files of the first, and the log could not be reopened.
 #[test]
 fn only_one_round_runs_at_a_time() {
     let machine = SimulatedEnvironment::new(3);
@@ -333,7 +335,8 @@ fn try_open(machine: &SimulatedEnvironment) -> Result<Log, OpenError> {
     sample_log::open(machine, LogConfig::default())
 }
 
-/// The installation was finished before the log was rejected for its missing checkpoint. Found by fuzzing.
+/// Regression test, found by fuzzing: recovery installed the compacted segment, and only then rejected the log for its
+/// missing checkpoint.
 #[test]
 fn interrupted_installation_is_not_finished_without_a_checkpoint() {
     let (machine, segments) = swapping();
@@ -344,7 +347,7 @@ fn interrupted_installation_is_not_finished_without_a_checkpoint() {
     }
 }
 
-/// This was reported as a retriable I/O error. Found by fuzzing.
+/// Regression test, found by fuzzing: the wrong length was reported as a retriable I/O error instead of damage.
 #[test]
 fn compacted_segment_with_a_wrong_length_is_damage_and_is_not_installed() {
     let (machine, segments) = swapping();

@@ -27,11 +27,11 @@ use crate::segment::{Segment, SegmentContext, remove_files};
 use crate::writer::{LogWriter, WriteError};
 
 impl LogWriter {
-    /// Replaces the source segments by the rewritten ones. Readers of the sources keep them.
+    /// Replaces the source segments by the rewritten ones (the outputs). Reads in progress continue on the old files.
     ///
-    /// An output whose sources were deleted by retention is discarded. If only some of them were deleted, a value may
-    /// remain whose tombstone the round removed. Then all later outputs are discarded too, and the round counts as not
-    /// done.
+    /// An output is discarded if retention has deleted any of its sources meanwhile. If some of those sources remain,
+    /// they may hold a value whose tombstone is missing from a later output. To keep that value deleted, all later
+    /// outputs are then discarded too, and the round counts as not done.
     ///
     /// # Errors
     /// A full disk or an unreadable source: the remaining outputs are discarded, and the log stays usable. A file that
@@ -53,7 +53,8 @@ impl LogWriter {
                 }
             };
             if let Err(error) = outcome {
-                // If the log is poisoned, the manifest may be on disk. The next opening then needs the outputs.
+                // After a failed write (a poisoned log), the manifest may be on disk. Keep the rewritten files in that
+                // case, because recovery needs them to finish the installation.
                 if !self.is_poisoned() {
                     remove_all_waiting(&self.context, outputs_left(output, outputs));
                 }
@@ -74,7 +75,8 @@ impl LogWriter {
         }
     }
 
-    /// Replaces the sources of one output, starting with segment number `first`. Readers keep the sources.
+    /// Installs one rewritten segment in place of its sources, which start at segment number `first`. Opens the files
+    /// of the sources first, so that reads in progress can continue on them.
     fn install(&mut self, first: usize, output: &Output) -> Result<(), WriteError> {
         for source in &output.sources {
             source.pin()?;
@@ -82,7 +84,8 @@ impl LogWriter {
         self.swap_in(first, output)
     }
 
-    /// Like [`LogWriter::install`], but does not pin the sources. Their readers may have to retry with the new view.
+    /// Like [`LogWriter::install`], but does not keep the files of the replaced segments open. Readers of those
+    /// segments may have to retry with the new view.
     pub(crate) fn swap_in(&mut self, first: usize, output: &Output) -> Result<(), WriteError> {
         let context = Arc::clone(&self.context);
         let sources = &output.sources;
@@ -125,7 +128,7 @@ fn outputs_left(output: Output, rest: impl Iterator<Item = Output>) -> impl Iter
     iter::once(output).chain(rest).map(|output| output.name)
 }
 
-/// The remaining source segments of an output.
+/// Which of the segments that a rewritten segment replaces are still in the log.
 enum Sources {
     /// All sources are still in the log, starting with this segment number.
     InPlace(usize),
@@ -158,7 +161,8 @@ pub(crate) fn finish_install(context: &SegmentContext) -> Result<(), OpenError> 
     Ok(())
 }
 
-/// Checks that an output that is not installed yet has the length in the manifest, before its sources are deleted.
+/// Checks that the rewritten segment, if not installed yet, has the length recorded in the manifest. This runs before
+/// the segments that it replaces are deleted.
 fn check_waiting(context: &SegmentContext, manifest: &Manifest) -> Result<(), OpenError> {
     let name = manifest.sources[0];
     let path = context.path(name, COMPACTED_ENDING);
@@ -173,7 +177,7 @@ fn check_waiting(context: &SegmentContext, manifest: &Manifest) -> Result<(), Op
     Err(OpenError::Damaged(Damage::at(path, found.min(manifest.log_bytes), &start, fault)))
 }
 
-/// Installs the output of a manifest. Idempotent: some steps may already be done.
+/// Installs the rewritten segment that a manifest describes. Idempotent: some steps may already be done.
 fn apply(context: &SegmentContext, manifest: &Manifest) -> io::Result<()> {
     let environment = context.environment.as_ref();
     install_waiting(context, manifest.sources[0])?;

@@ -42,8 +42,8 @@ impl KeyTable {
         Self { slots, used: 0, hash_key }
     }
 
-    /// Returns whether `records` more keys fit. An empty table grows for a single batch that is too large for it, so
-    /// that every round makes progress.
+    /// Returns whether `records` more keys fit. If one batch has more keys than the empty table can hold, the table
+    /// grows, so that every round makes progress.
     pub(super) fn make_room(&mut self, records: u32) -> bool {
         let wanted = self.used + records as usize;
         if wanted <= self.slots.len() * FILL_PERCENT_MAX / 100 {

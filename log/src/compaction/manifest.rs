@@ -1,4 +1,4 @@
-//! The durable manifest that decides the installation of a rewritten segment.
+//! The manifest of a compaction. Once it is durable, the rewritten segment will be installed, even after a crash.
 
 use std::path::PathBuf;
 
@@ -13,12 +13,13 @@ pub(super) const MANIFEST_FILE: &str = "compaction";
 
 const NAME_BYTES: usize = 16;
 
-/// An installation in progress. The output takes the name of the first source, and all sources are deleted.
+/// Describes a rewritten segment that is being installed. It replaces all source segments and takes the name of the
+/// first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Manifest {
     /// The names of the replaced segments, oldest first. Never empty.
     pub(crate) sources: Vec<SegmentName>,
-    /// Length of the output.
+    /// Length of the rewritten segment file.
     pub(crate) log_bytes: u64,
 }
 

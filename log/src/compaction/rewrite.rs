@@ -62,7 +62,7 @@ pub(super) fn is_compactable(header: &BatchHeader<'_>) -> bool {
     !header.is_control() && !header.is_transactional()
 }
 
-/// The second half of a round: writes the outputs.
+/// The second phase of a compaction round: writes the surviving records to new segment files.
 pub(super) struct Rewrite<'a> {
     config: &'a LogConfig,
     decode_limits: DecodeLimits,
@@ -72,8 +72,8 @@ pub(super) struct Rewrite<'a> {
     staging: Staging,
     outputs: Vec<Output>,
     stats: CompactionStats,
-    /// A record of a transaction was read. It is kept, so every later tombstone must be kept too, or the value would
-    /// reappear.
+    /// Whether this round has seen a transactional record. Such records are never removed, so every later tombstone
+    /// must be kept too, or a deleted value would reappear.
     met_transaction: bool,
 }
 
@@ -93,7 +93,8 @@ impl<'a> Rewrite<'a> {
         (self.outputs, self.stats)
     }
 
-    /// Rewrites the first of `segments`, and following ones that fit into the same output. Returns their number.
+    /// Rewrites the first of `segments`, merged with as many following ones as can share its new file. Returns the
+    /// number of segments rewritten.
     pub(super) fn next_group(&mut self, segments: &[Arc<Segment>]) -> Result<usize, CompactionError> {
         let first = &segments[0];
         let before = self.stats;
@@ -121,8 +122,8 @@ impl<'a> Rewrite<'a> {
         Ok(sources)
     }
 
-    /// Returns whether `segment` can be merged into the output of `sources`: it must fit, and the tombstones in all of
-    /// these segments must have expired, because each segment has its own time of expiry.
+    /// Returns whether `segment` can be merged with `sources` into one rewritten segment. It must fit, and the
+    /// tombstones of all these segments must have expired: a merged segment could not keep their separate expiry times.
     fn joins(&self, writing: &Writing, sources: &[Arc<Segment>], segment: &Arc<Segment>) -> bool {
         let Some(summary) = segment.summary else { return false };
         let fits = writing.segment.end_bytes() + summary.log_bytes <= self.config.segment_bytes
@@ -141,8 +142,8 @@ impl<'a> Rewrite<'a> {
         fits && is_settled(segment) && sources.iter().all(is_settled)
     }
 
-    /// Returns the start of the retention time of an output's tombstones: the time when the whole output was compacted
-    /// for the first time.
+    /// Returns the time from which `delete_retention_ms` counts for the segment that replaces `sources`: when all of
+    /// them had been compacted once. `None` if a part is still uncompacted.
     fn tombstones_since(&self, sources: &[Arc<Segment>]) -> Option<i64> {
         let since = |segment: &Arc<Segment>| {
             let summary = segment.summary?;
@@ -194,15 +195,17 @@ impl<'a> Rewrite<'a> {
         })?;
         self.stats.superseded_records += superseded;
         self.stats.expired_tombstones += expired;
-        // An empty batch that preserved the end of a segment is obsolete once another frame follows it.
+        // An earlier round may have left an empty batch to preserve a segment's end offset. That batch is obsolete once
+        // another frame follows it.
         Ok(if header.record_count() == 0 { Retained::None } else { retained })
     }
 }
 
-/// An output that is being written.
+/// A rewritten segment whose file is not complete yet.
 struct Writing {
     segment: NewSegment,
-    /// The last frame, if it was dropped completely. If no other frame follows, it must be written without records.
+    /// The most recent frame, if compaction dropped all of it. If it turns out to be the segment's last frame, it is
+    /// written without records to preserve the end offset.
     dropped: Option<Frame>,
 }
 
@@ -224,7 +227,8 @@ impl Writing {
         Ok(self.segment.write(staging, &frame)?)
     }
 
-    /// Writes the frame that preserves the end of the segment if necessary, and makes the output durable.
+    /// Makes the rewritten segment durable. If its last frame was dropped, first writes that frame without records to
+    /// preserve the end offset.
     fn finish(
         mut self,
         staging: &mut Staging,

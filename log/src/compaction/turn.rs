@@ -2,21 +2,21 @@
 
 use std::sync::{Arc, Weak};
 
-/// Exclusive permission to write new segments into the log's directory. The next turn can start when all clones are
-/// dropped.
+/// Exclusive permission to write new segments into the log's directory. The next compaction, repair or import can start
+/// when all clones are dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct CompactionTurn {
     _held: Arc<()>,
 }
 
-/// Starts the turns of one log.
+/// Allows one compaction, repair or import of a log at a time.
 #[derive(Debug, Default)]
 pub(crate) struct CompactionTurns {
     held: Weak<()>,
 }
 
 impl CompactionTurns {
-    /// Starts a turn. Returns `None` during another turn.
+    /// Takes the exclusive permission to write new segments. Returns `None` if it is already taken.
     pub(crate) fn start(&mut self) -> Option<CompactionTurn> {
         if self.held.strong_count() > 0 {
             return None;

@@ -29,7 +29,7 @@ use thread::TaskThread;
 pub struct RealEnvironment {
     /// Start of [`Environment::monotonic`].
     start: Instant,
-    /// Shared by clones, so that there is only one thread.
+    /// Frees the blocks of removed files. Shared by clones, so that they use a single background thread.
     removal: Arc<Removal>,
 }
 
@@ -57,7 +57,7 @@ impl Environment for RealEnvironment {
     }
 
     fn random_u64(&self) -> u64 {
-        // Each state has a random key from the operating system. A hash with a secret key is unpredictable.
+        // Each `RandomState` has a random key from the operating system. A hash with a secret key is unpredictable.
         RandomState::new().hash_one(0)
     }
 

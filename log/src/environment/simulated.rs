@@ -93,7 +93,7 @@ impl SimulatedEnvironment {
         Self { machine: Arc::new(Machine::boot(disk, rng, now_ms)) }
     }
 
-    // The end of a run.
+    // Ways to end a run of the machine.
 
     /// Cuts the power and returns the machine after the next boot. `seed` decides which unsynced data survives. This
     /// run has ended, but can be crashed again with other seeds for other outcomes.
@@ -183,8 +183,8 @@ impl SimulatedEnvironment {
         self.machine.lock().faults.down
     }
 
-    /// Makes some of the next requests of a kind fail with EIO: `0..1` is the next one, `2..5` are three after the next
-    /// two.
+    /// Makes requests of one kind fail with EIO. `which` counts from the next request: `0..1` fails the next one, and
+    /// `2..5` lets two succeed and fails the following three.
     pub fn fail(&self, target: FaultTarget, which: Range<u64>) {
         self.machine.lock().faults.fail(target, &which);
     }

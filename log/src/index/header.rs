@@ -48,7 +48,7 @@ pub struct SegmentSummary {
 }
 
 impl SegmentSummary {
-    /// Returns the chain that the first frame of the next segment must follow.
+    /// Returns the offset, index, term and append time from which the next segment must continue.
     pub(crate) fn end(&self) -> FrameChain {
         FrameChain {
             next_offset: self.end_offset,

@@ -45,8 +45,8 @@ pub(crate) fn cursor_at_index<'a>(
     Ok(Some(cursor))
 }
 
-/// Returns the position of the entry `index` in segment number `number`, or of the next entry if it is missing. The
-/// index contains the end of every large frame, so that it is found without reading the segment.
+/// Returns the position of the entry `index` in segment number `number`, or of the next entry if it is missing. If the
+/// offset index points exactly at that entry, as it does after a large frame, the segment is not read.
 pub(crate) fn position_of_index(
     view: &LogView,
     stable: CommittedEnd,
@@ -62,7 +62,7 @@ pub(crate) fn position_of_index(
     Ok(cursor.map_or(0, |cursor| cursor.place().0))
 }
 
-/// Finds the last index entry of a segment at or before the log entry `index`.
+/// Finds the last entry of the segment's offset index that points at or before Raft index `index`.
 fn entry_before(segment: &Segment, index: RaftIndex) -> Result<Option<OffsetEntry>, ScanError> {
     let found = segment
         .indexes()?

@@ -119,8 +119,8 @@ fn is_sound(entry: &[u8; ENTRY_BYTES]) -> bool {
 /// A sparse index of one segment, with a single writer and any number of concurrent readers.
 #[derive(Debug)]
 pub(crate) struct SparseIndex<E> {
-    /// Receives the entries. Not set before [`SparseIndex::create_file`], nor for a read-only index, which needs only
-    /// its mapping.
+    /// The file that entries are written to. Unset before [`SparseIndex::create_file`], and for a read-only index,
+    /// which needs only its mapping.
     file: OnceLock<Arc<dyn StorageFile>>,
     /// Locked by readers for a binary search, never during their I/O.
     entries: RwLock<Entries<E>>,
@@ -208,8 +208,8 @@ impl<E: IndexEntry> SparseIndex<E> {
         if is_page && self.file.get().is_some() { self.write_pending() } else { Ok(()) }
     }
 
-    /// Writes the buffered entries. On a full disk they stay in memory. Their number is then bounded, because no frames
-    /// can be appended either.
+    /// Writes the buffered entries. On a full disk they stay in memory. The buffer cannot keep growing then, because a
+    /// full disk also stops appends.
     ///
     /// # Errors
     /// An I/O error other than a full disk.
@@ -245,7 +245,7 @@ impl<E: IndexEntry> SparseIndex<E> {
         }
         let mut entries = self.entries.write();
         if !self.is_mapped(&entries) {
-            // Twice the size, so that a growing index is mapped a few times instead of once per page.
+            // Map twice the current size, so that a growing index is mapped a few times instead of once per page.
             entries.mapping = Some(self.file()?.map(file_bytes(entries.written) * 2)?);
         }
         search(&entries, limit, key)
@@ -299,7 +299,7 @@ impl<E: IndexEntry> SparseIndex<E> {
         file.sync_data()
     }
 
-    /// Returns the memory of the buffered entries.
+    /// Returns how many bytes of memory the buffered entries use.
     #[cfg(test)]
     pub(crate) fn pending_bytes(&self) -> usize {
         let entries = self.entries.read();
@@ -397,7 +397,7 @@ fn search<E: IndexEntry>(entries: &Entries<E>, limit: i64, key: impl Fn(&E) -> i
     };
     let Some(last) = entries.len().checked_sub(1) else { return Ok(None) };
     let (first_key, last_key) = (key_at(0)?, key_at(last)?);
-    // Number of entries between a key and the limit, if keys rise evenly.
+    // Estimates how many entries lie between `key` and `limit`, assuming that keys rise evenly.
     let entries_from = |key: i64| {
         let entries = u128::from(limit.abs_diff(key)) * last as u128 / u128::from(last_key.abs_diff(first_key).max(1));
         usize::try_from(entries).unwrap_or(usize::MAX)
@@ -421,8 +421,8 @@ fn search<E: IndexEntry>(entries: &Entries<E>, limit: i64, key: impl Fn(&E) -> i
             at.saturating_sub(entries_from(key)).clamp(low, high - 1)
         };
     }
-    // The probes did not verify checksums. The result is valid if the entries left and right of it are intact and in
-    // order.
+    // The search did not verify the checksums of the entries it probed. Checking the two entries around `limit` is
+    // enough: if they are intact and enclose `limit`, the result is correct.
     if low <= last && key(&sound_at(low)?) <= limit {
         return Err(changed());
     }
@@ -503,7 +503,7 @@ mod tests {
 
     #[test]
     fn search_probes_few_entries_if_keys_rise_evenly_and_logarithmically_many_otherwise() {
-        // The first, the last and the two entries at the result are always probed.
+        // Every search probes four entries at least: the first, the last, and the two around the result.
         let even: Vec<i64> = (0..20_000).map(|number| 1_700_000_000_000 + number * 37).collect();
         assert!(probes_max(&even) <= 7, "{}", probes_max(&even));
         let uneven: Vec<i64> = (0..20_000).map(|number| number * number * number).collect();

@@ -17,7 +17,7 @@ use crate::environment::{Environment, OpenMode, StorageFile, open_if_there};
 /// Bytes per write.
 const WRITE_BYTES: usize = 1024 * 1024;
 
-/// The treatment of an existing target file.
+/// What an export does if the target file already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overwrite {
     /// The export fails.
@@ -75,7 +75,7 @@ pub fn export(
         Ok(exported)
     });
     if outcome.is_err() {
-        // The original error is returned.
+        // Ignore a failed clean-up: the caller needs the error that stopped the export.
         drop(environment.remove_file(&temporary));
     }
     outcome

@@ -56,7 +56,7 @@ fn export_starts_at_the_log_start_offset() {
     let mut sample = Sample::new(1);
     sample.append_batches(15);
     sample.drop_first_segment().unwrap();
-    // In the middle of a batch, which is exported as a whole.
+    // Move the log start into the middle of a batch. The export must still contain that whole batch.
     let start = Offset::new(sample.log.reader.log_start_offset().get() + 4);
     sample.log.writer.advance_start(start, sample.log.reader.raft_start()).unwrap();
     let exported = export_on(&sample.machine, Overwrite::Refuse).unwrap();

@@ -95,7 +95,8 @@ impl FileWindow {
         }
     }
 
-    /// Returns the buffered bytes from `position_bytes` on, if they are sufficient or reach the end of the file.
+    /// Returns the buffered bytes from `position_bytes` on, if there are at least `needed_bytes` or they reach the end
+    /// of the file.
     fn held(&self, position_bytes: u64, needed_bytes: u64) -> Option<Bytes> {
         let skip = usize::try_from(position_bytes.checked_sub(self.start_bytes)?).ok()?;
         let held = self.window.get(skip..)?.len() as u64;

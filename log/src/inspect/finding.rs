@@ -18,7 +18,7 @@ use crate::small_file::SmallFileFault;
 pub struct Finding {
     /// The file, or the directory if a file is missing.
     pub path: PathBuf,
-    /// Position in the file where it starts.
+    /// Position in the file at which the affected bytes start.
     pub position_bytes: u64,
     /// The affected Raft index, if any: for a damaged frame, the index expected there.
     pub index: Option<RaftIndex>,
@@ -65,7 +65,7 @@ pub enum Reason {
         /// The other partition.
         found: LogIdentity,
     },
-    /// The log does not end where it was closed according to the checkpoint.
+    /// The log's end differs from the end that the checkpoint recorded at the clean shutdown.
     #[error("the log was closed at byte {position_bytes} of {last_segment}.log, but that is not its end")]
     CleanEnd {
         /// The last segment according to the checkpoint.
@@ -73,7 +73,7 @@ pub enum Reason {
         /// Its end according to the checkpoint.
         position_bytes: u64,
     },
-    /// The log ends before its own start.
+    /// The log ends before the start offset or start index recorded in its checkpoint.
     #[error("the log ends here but starts at offset {log_start_offset} and raft index {raft_start}")]
     EndsBeforeStart {
         /// First offset that is kept, according to the checkpoint.
@@ -149,7 +149,8 @@ impl Reason {
         }
     }
 
-    /// Returns whether records may be lost or wrong. Damaged indexes can be rebuilt from them.
+    /// Returns whether records may be lost or wrong. This is false for a damaged index, which can be rebuilt from its
+    /// segment.
     #[must_use]
     pub fn concerns_records(&self) -> bool {
         self.severity() == Severity::Damage && !matches!(self, Self::Index(_))
@@ -162,7 +163,8 @@ impl Finding {
         Self { path, position_bytes, index: None, offset: None, reason }
     }
 
-    /// Creates a finding about a position in a segment, where the successor of `chain` is expected.
+    /// Creates a finding about a position in a segment. `chain` holds the Raft index and the offset that were expected
+    /// there.
     pub(super) fn at(path: PathBuf, position_bytes: u64, chain: &FrameChain, reason: Reason) -> Self {
         Self { path, position_bytes, index: Some(chain.next_index), offset: Some(chain.next_offset), reason }
     }

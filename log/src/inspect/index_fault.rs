@@ -69,7 +69,7 @@ pub enum IndexFault {
         number: u64,
         /// The entry.
         stored: IndexFileEntry,
-        /// The entry for the frame.
+        /// The correct entry, computed from the frame.
         expected: IndexFileEntry,
     },
     /// The checksum of an entry does not match.

@@ -19,7 +19,8 @@ use crate::segment::SegmentContext;
 use crate::segment::builder::waiting_ending;
 use crate::small_file::SmallFileError;
 
-/// Maximum number of listings, in case the checkpoint changes meanwhile.
+/// How often the directory is listed at most. A listing is repeated if a running broker changes the checkpoint
+/// meanwhile.
 const ATTEMPTS_MAX: usize = 5;
 
 /// The content of a log's directory.
@@ -49,7 +50,7 @@ pub(super) enum FileRole {
 }
 
 impl LogFiles {
-    /// Lists the log in `dir` and reads its small files.
+    /// Lists the log in `dir` and reads its metadata files, such as the checkpoint.
     ///
     /// # Errors
     /// The directory could not be listed, or has no log.

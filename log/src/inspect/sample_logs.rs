@@ -49,8 +49,8 @@ impl Sample {
         sample.machine
     }
 
-    /// Returns a log that was not closed: one segment with entries below and above the durable end of the checkpoint.
-    /// Some of the latter are known to be committed by a later entry.
+    /// Returns a log with one segment that was not shut down cleanly. Some entries were appended after the last
+    /// checkpoint, and one of those records that the entries before it are committed.
     pub(super) fn unclosed() -> SimulatedEnvironment {
         let mut sample = Self::new(2);
         sample.append_no_op();
@@ -117,7 +117,7 @@ impl Sample {
         let mut builder = BatchBuilder::new(Compression::None);
         builder.push(&NewRecord { value: Some(b"value"), ..NewRecord::default() }).unwrap();
         let mut bytes = builder.finish().unwrap().bytes().to_vec();
-        // The length of the record.
+        // Corrupt the length field of the record.
         bytes[61] = 0x7e;
         let changed = RecordBatch::parse(bytes.clone().into()).unwrap();
         let Err(BatchError::Checksum { computed, .. }) = changed.verify_crc() else { panic!("a byte was changed") };

@@ -128,7 +128,7 @@ impl SegmentWalk {
         Ok(())
     }
 
-    /// Returns the committed end according to the intact frames after the damage at this position.
+    /// Returns the first uncommitted index, according to the intact frames that follow the damage at this position.
     ///
     /// # Errors
     /// I/O errors.

@@ -148,7 +148,7 @@ fn open_verdict(machine: &SimulatedEnvironment) -> Result<Option<(u64, Fault)>, 
     }
 }
 
-/// Returns the result of a verification in the same terms.
+/// Verifies the log, and returns the result in the form of `open_verdict`, so that the two can be compared.
 fn verify_verdict(machine: &SimulatedEnvironment) -> Result<Option<(u64, Fault)>, Option<u64>> {
     let (_, findings) = verify_on(machine);
     let mut torn = None;
@@ -292,7 +292,7 @@ fn verification_writes_nothing() {
 fn bad_sector_is_reported_and_the_rest_is_checked() {
     let sound = Sample::closed();
     let (expected, _) = verify_on(&sound);
-    // The first two reads are of the checkpoint. Only the second is used.
+    // Skip the first two reads, which both read the checkpoint, and fail each later read in turn.
     for read in 2.. {
         let machine = sound.duplicate();
         machine.fail(FaultTarget::Read, read..read + 1);

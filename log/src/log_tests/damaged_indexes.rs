@@ -32,8 +32,8 @@ fn offset_at(log: &Log, timestamp: u64) -> Result<u64, ReadError> {
     Ok(found.map_or(u64::MAX, |found| found.offset.get()))
 }
 
-/// Flips the bits of some index entries one by one. Reads must return the right record nevertheless, and a detected
-/// index must be rebuilt.
+/// Flips the bits of some index entries one by one. Reads must return the right record nevertheless, and the index must
+/// be rebuilt when a read detects the damage.
 fn flip_bits(ending: &str, find: fn(&Log, u64) -> Result<u64, ReadError>) {
     let machine = SimulatedEnvironment::new(1);
     let log = sealed(&machine);
@@ -60,7 +60,7 @@ fn is_sound(index: &[u8]) -> bool {
     crc == crc32fast::hash(&index[128..])
 }
 
-/// Records were silently skipped.
+/// Regression test: a damaged index entry made reads skip records without an error.
 #[test]
 fn flipped_bit_of_a_loaded_offset_index_never_changes_a_result() {
     flip_bits("index", offset_read);
@@ -71,7 +71,7 @@ fn flipped_bit_of_a_loaded_time_index_never_changes_a_result() {
     flip_bits("timeindex", offset_at);
 }
 
-/// The whole segment was unreadable.
+/// Regression test: a segment was unreadable if its rebuilt index could not be written to the full disk.
 #[test]
 fn index_is_rebuilt_in_memory_on_a_full_disk() {
     let machine = SimulatedEnvironment::new(2);
@@ -85,7 +85,8 @@ fn index_is_rebuilt_in_memory_on_a_full_disk() {
     assert_eq!((offset_read(&log, 300).unwrap(), offset_at(&log, 300).unwrap()), (300, 300));
 }
 
-/// The checksum was computed from the file, so it permanently covered the damaged entry.
+/// Regression test: sealing computed the index checksum from the already damaged file, so the index passed every later
+/// check.
 #[test]
 fn index_damaged_before_it_is_sealed_is_rebuilt() {
     for (ending, find) in [("index", offset_read as fn(&Log, u64) -> _), ("timeindex", offset_at)] {
@@ -103,8 +104,8 @@ fn index_damaged_before_it_is_sealed_is_rebuilt() {
     }
 }
 
-/// A follower could not truncate entries that its leader did not have, and a damaged checksum in an entry was copied to
-/// the summary.
+/// Regression test: with a damaged index, a follower could not truncate entries that its leader did not have. Also, a
+/// damaged checksum from an index entry ended up in the segment's summary.
 #[test]
 fn truncation_works_with_a_damaged_index() {
     for position in (128..128 + 16 * 240).step_by(5) {
@@ -122,7 +123,7 @@ fn truncation_works_with_a_damaged_index() {
     }
 }
 
-/// The whole index stayed in memory while the segment was active.
+/// Regression test: after recovery, the whole index stayed in memory for as long as the segment was active.
 #[test]
 fn recovery_writes_the_whole_index_to_disk() {
     let machine = SimulatedEnvironment::new(5);
@@ -134,7 +135,7 @@ fn recovery_writes_the_whole_index_to_disk() {
     assert_eq!((indexes.offsets.pending_bytes(), indexes.times.pending_bytes()), (0, 0));
 }
 
-/// The index was trusted after a clean shutdown, and the next append panicked. Found by fuzzing.
+/// Regression test: such an index was trusted after a clean shutdown, and the next append panicked. Found by fuzzing.
 #[test]
 fn sealed_index_that_points_past_its_segment_is_rebuilt() {
     let machine = SimulatedEnvironment::new(6);

@@ -14,7 +14,8 @@ fn append_and_lose_power(machine: &SimulatedEnvironment, seed: u64, end: u64) {
     assert_eq!(entries(&log), (0..found + 43).collect::<Vec<_>>(), "seed {seed}");
 }
 
-/// The next process trusted the cached pages, and a power loss left a hole before the entries that it acknowledged.
+/// Regression test: after a failed sync, the restarted process trusted pages that were only in the page cache. A power
+/// loss then left a hole before entries that this process had acknowledged.
 #[test]
 fn opening_rewrites_entries_after_a_failed_sync() {
     for seed in 0..100 {
@@ -41,7 +42,8 @@ fn log_can_be_opened_again_after_a_sync_failed_during_opening() {
     }
 }
 
-/// The zeros of the truncation were in the page cache only, and the truncated entries reappeared after new ones.
+/// Regression test: a truncation overwrites entries with zeros. After a failed sync, those zeros were only in the page
+/// cache, so the truncated entries reappeared behind newer ones.
 #[test]
 fn opening_rewrites_the_zeros_of_a_truncation_whose_sync_failed() {
     for seed in 0..100 {

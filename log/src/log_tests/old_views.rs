@@ -21,7 +21,8 @@ fn three_segments(machine: &SimulatedEnvironment) -> Log {
     open_large(machine)
 }
 
-/// A reader rebuilt the index of a segment that had been truncated and recreated, and replaced the writer's files.
+/// Regression test: a reader rebuilt the index of a segment that had been truncated and recreated, and replaced the
+/// writer's files.
 #[test]
 fn readers_do_not_rebuild_the_index_of_a_truncated_segment() {
     let machine = SimulatedEnvironment::new(1);
@@ -40,7 +41,7 @@ fn readers_do_not_rebuild_the_index_of_a_truncated_segment() {
     assert_eq!(summary.log_crc, crc32fast::hash(&contents));
 }
 
-/// The reader recreated index files without a segment.
+/// Regression test: a reader recreated the index files of a segment that had been deleted.
 #[test]
 fn readers_do_not_rebuild_the_index_of_a_deleted_segment() {
     let machine = SimulatedEnvironment::new(2);
@@ -53,7 +54,8 @@ fn readers_do_not_rebuild_the_index_of_a_deleted_segment() {
     assert_eq!(machine.files(), files);
 }
 
-/// Returns a log whose first segment was sealed with 1000 entries and then truncated to 10, and the view before.
+/// Returns a log whose first segment was sealed with 1000 entries and then truncated to 10, and a reader's view from
+/// before the truncation.
 fn truncated(machine: &SimulatedEnvironment) -> (Log, Arc<LogView>) {
     let mut log = open_large(machine);
     append(&mut log, 0..1000);
@@ -65,7 +67,7 @@ fn truncated(machine: &SimulatedEnvironment) -> (Log, Arc<LogView>) {
     (log, old)
 }
 
-/// The index file was truncated while a reader had it mapped, which raises SIGBUS on a real machine.
+/// Regression test: the index file was truncated while a reader had it mapped, which raises SIGBUS on a real machine.
 #[test]
 fn readers_keep_the_index_of_a_truncated_sealed_segment() {
     let machine = SimulatedEnvironment::new(3);
@@ -79,8 +81,8 @@ fn readers_keep_the_index_of_a_truncated_sealed_segment() {
     assert!(last.relative_index > 990, "{last:?}");
 }
 
-/// A reader found the zeros of the truncation and doubted the old index, and a second reader rebuilt it over the
-/// writer's files.
+/// Regression test: a reader found zeros in place of truncated entries and marked the old index as suspect. A second
+/// reader then rebuilt that index, overwriting the writer's files.
 #[test]
 fn readers_do_not_rebuild_the_index_of_a_truncated_sealed_segment() {
     let machine = SimulatedEnvironment::new(5);
@@ -95,8 +97,8 @@ fn readers_do_not_rebuild_the_index_of_a_truncated_sealed_segment() {
     assert_eq!(summary.end_index, RaftIndex::new(1010), "the sealed index is the writer's");
 }
 
-/// The search found index entries from after the truncation, which point past the end of the reader's view, and
-/// returned an empty result.
+/// Regression test: a read used index entries written after the truncation. They pointed past the end of the reader's
+/// view, so the read returned nothing.
 #[test]
 fn read_is_restarted_after_a_concurrent_truncation() {
     let machine = SimulatedEnvironment::new(4);

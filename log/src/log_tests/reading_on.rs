@@ -31,7 +31,8 @@ fn sequential_read_returns_every_batch_of_every_segment() {
     }
 }
 
-/// A read that continues at the limit must return the batch that contains the limit again.
+/// If the limit of a read lies inside a batch, the next read from the saved position must return the same as a fresh
+/// lookup of its offset.
 #[test]
 fn place_within_a_batch_is_looked_up() {
     let machine = SimulatedEnvironment::new(1);
@@ -55,7 +56,7 @@ fn place_is_looked_up_again_after_a_truncation() {
     log.reader.read_on(&mut place, Offset::new(8), u64::MAX).unwrap();
     assert!(log.reader.has_in_memory(&place, 1));
     log.writer.truncate_suffix(RaftIndex::new(4)).unwrap();
-    // The length differs from that of a record, so that later frames have other positions.
+    // This entry has another length than the entries with records, which shifts the positions of later frames.
     let (stamp, end) = (record(&log, 0).stamp(), log.writer.end_offset());
     log.writer.append(&[Frame::internal(IDENTITY.seed(), FrameType::NoOp, stamp, end, b"").unwrap()]).unwrap();
     append_records(&mut log, 10);

@@ -15,8 +15,9 @@ use crate::view::{CommittedEnd, LogView};
 /// Bytes that are read to learn the length of a frame.
 const HEADERS_BYTES: u64 = (FRAME_HEADER_BYTES + BATCH_HEADER_BYTES) as u64;
 
-/// The position of a sequential reader, for [`LogReader::read_on`](crate::LogReader::read_on). It keeps no file open
-/// and stays valid like an offset, whatever happens to the log.
+/// The position of a sequential reader, for [`LogReader::read_on`](crate::LogReader::read_on). It is an offset with a
+/// cached byte position, and keeps no file open. If the log changes so that the byte position is stale, the next read
+/// looks up the offset again.
 #[derive(Clone, Debug)]
 pub struct ReadPlace {
     offset: Offset,
@@ -57,7 +58,8 @@ impl ReadPlace {
         Self { offset: chain.next_offset, frame: Some(frame) }
     }
 
-    /// Returns a cursor at this position, if it belongs to `offset` and segment number `number`.
+    /// Returns a cursor at the cached byte position. `None` unless that position is still valid for `offset` in segment
+    /// number `number`.
     pub(super) fn cursor<'a>(
         &self,
         view: &'a LogView,

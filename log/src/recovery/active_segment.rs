@@ -21,7 +21,7 @@ use crate::segment::scan::{Scanned, check_header, read_through, rest_is_unwritte
 use crate::segment::tail::SegmentTail;
 use crate::writer::ActiveSegment;
 
-/// Bytes per write when entries are written again.
+/// Bytes per write when recovery rewrites entries that may be only in the page cache.
 const WRITE_AGAIN_BYTES: usize = 256 * 1024;
 
 impl Opening {
@@ -88,7 +88,8 @@ impl Opening {
             fault => fault,
         }
         .map_err(|fault| OpenError::Damaged(damaged(tail.position_bytes, &tail.chain, fault)))?;
-        // From here on, only I/O errors prevent opening.
+        // All checks for damage have passed, so files may be changed now. Only an I/O error can still fail the
+        // recovery.
         self.report.torn_tail = torn_by.map(|fault| *damaged(tail.position_bytes, &tail.chain, fault));
         let last_durable = match checkpoint.durable_end.distance_from(name.base_index) {
             None => None,
@@ -105,8 +106,9 @@ impl Opening {
         Ok(ActiveSegment::new(file, Arc::new(indexes), tail, allocated_bytes))
     }
 
-    /// Classifies the bytes after the last intact frame: unwritten (`None`), a torn write, or, as `Err`, damage to
-    /// something durable.
+    /// Classifies the bytes after the last intact frame. The inner result is `Ok(None)` if they were never written, and
+    /// `Ok(Some(_))` for a torn write. It is `Err` if they must not be truncated: a damaged durable entry, or a frame
+    /// of a later release.
     fn torn_by(
         &self,
         checkpoint: &Checkpoint,
@@ -129,10 +131,11 @@ impl Opening {
     }
 }
 
-/// Makes the `volatile` part of a segment durable and zeros the rest of the file, however the previous process ended.
+/// Rewrites and syncs `volatile`, the byte range of a segment that may not be on disk, and zeros the file after it.
 ///
-/// Its writes may be in the page cache only. After a failed sync, the kernel even marks such pages as clean, so that no
-/// later sync writes them. So everything above the durable end of the checkpoint is written again.
+/// The writes of the previous process may be in the page cache only. After a failed sync, the kernel even marks such
+/// pages as clean, so that no later sync writes them. So everything above the durable end of the checkpoint is written
+/// again.
 fn write_again(file: &dyn StorageFile, bytes: Bytes, volatile: Range<u64>, allocated_bytes: u64) -> io::Result<()> {
     let expected_crc = part_of(&bytes, &volatile).map(crc32fast::hash);
     // The slice must be dropped before its bytes are overwritten.

@@ -18,7 +18,7 @@ pub enum OpenError {
     /// Durable entries are damaged or missing. They are never truncated or skipped: the log must be repaired.
     #[error("{0}")]
     Damaged(Box<Damage>),
-    /// A small file could not be read or is damaged.
+    /// A metadata file, such as the checkpoint, could not be read or is damaged.
     #[error("{0}")]
     SmallFile(SmallFileError),
     /// There are segments but no checkpoint, so the durable end is unknown.

@@ -17,7 +17,8 @@ const FRAME_BYTES_MIN: u64 = FRAME_HEADER_BYTES as u64 + 8;
 /// Maximum body size up to which frames without a batch are always verified.
 const CHEAP_BODY_BYTES: u32 = 4096;
 
-/// Maximum bytes of larger bodies that are verified per skipped byte.
+/// Bounds the cost of the search: each byte searched allows the checksums of this many more bytes of large frame bodies
+/// to be verified.
 const CHECKED_PER_BYTE: u64 = 16;
 
 /// Position of `type | version | flags` in a frame header: after the checksum.
@@ -48,7 +49,7 @@ pub(crate) struct LaterFrames<'a, B> {
     bytes: &'a mut B,
     /// The damaged position.
     start_bytes: u64,
-    /// The index expected there.
+    /// The Raft index expected at the damaged position.
     next_index: RaftIndex,
     density: Density,
     /// Where the search continues.
@@ -67,8 +68,8 @@ pub(crate) struct LaterFrame {
 }
 
 impl<'a, B: SegmentBytes> LaterFrames<'a, B> {
-    /// Starts at a damaged position where the entry `next_index` is expected. Frames with an index that is implausible
-    /// at their distance are ignored.
+    /// Starts at a damaged position where the entry `next_index` is expected. A frame is ignored if its index is
+    /// implausible, for example if the entries before it could not fit between the damage and the frame.
     pub(crate) fn new(
         seed: FrameSeed,
         bytes: &'a mut B,
@@ -119,7 +120,8 @@ impl<'a, B: SegmentBytes> LaterFrames<'a, B> {
     }
 
     /// Returns whether the body of a frame without a batch may be read to verify its checksum. Records may be full of
-    /// bytes that look like headers of large frames, so the total is limited.
+    /// bytes that look like headers of large frames, and verifying them all would take too long, so the total is
+    /// limited.
     fn is_affordable(&mut self, candidate: u64, header: &FrameHeader) -> bool {
         if header.frame_type.carries_batch() || header.body_bytes <= CHEAP_BODY_BYTES {
             return true;
@@ -167,7 +169,7 @@ pub(crate) fn is_about_body(error: &FrameError) -> bool {
     matches!(error, FrameError::Batch(_) | FrameError::LengthMismatch { .. } | FrameError::BaseOffset(_))
 }
 
-/// Returns the largest committed end that an intact frame after `position_bytes` contains, or `None` if there is none.
+/// Returns the largest committed end recorded in any intact frame after `position_bytes`, or `None` if there is none.
 /// The committed end of a frame is the first index that the leader did not know to be committed when it wrote the
 /// frame.
 ///
@@ -206,7 +208,7 @@ pub(crate) fn is_of_newer_release(
     if !matches!(fault, Fault::Frame(error) if error.is_unknown()) {
         return Ok(false);
     }
-    // The position of the body length in every version.
+    // Every version of the frame header stores the body length at the same position.
     let start = bytes.at(position_bytes, FRAME_HEADER_BYTES as u64)?;
     let Some([l0, l1, l2, l3]) = start.get(8..12) else { return Ok(false) };
     let body_bytes = u32::from_le_bytes([*l0, *l1, *l2, *l3]).min(MAX_FRAME_BODY_BYTES);
@@ -270,7 +272,7 @@ mod tests {
         let mut bytes = claim.repeat(400_000);
         bytes.extend(no_op(6, 1));
         let end = bytes.len();
-        // The rest is past the end of every claimed frame.
+        // Pad the file, so that the length in each fake frame header stays within it.
         bytes.resize(end + 1024, 0);
         assert_eq!(committed_end(seed(), bytes, 5), Some(6));
     }

@@ -43,7 +43,8 @@ impl LogReader {
     /// Returns a source of the committed entries in `wanted`.
     #[must_use]
     pub fn source(&self, wanted: Range<RaftIndex>) -> LogSource {
-        // The committed end is loaded before the view: entries below it never change in later views.
+        // Load the committed end first. Committed entries never change, so it is valid for any view that is loaded
+        // later.
         let stable = **self.shared.stable.load();
         let view = self.shared.view.load_full();
         let number = view.segment_of_index(wanted.start);

@@ -19,7 +19,7 @@ use crate::segment::scan::{check_header, density_of};
 use crate::view::SharedLog;
 
 /// Reads the sealed segments of an open log repeatedly, in steps of a chosen size, and verifies all checksums,
-/// including that of the whole segment. The log stays fully usable meanwhile.
+/// including the checksum over each whole segment. The log stays fully usable meanwhile.
 ///
 /// Only segments below the committed end are read, because the others may still change. They are read by system calls
 /// instead of a mapping, so that a bad sector causes an error here instead of a signal elsewhere. Pages in the page
@@ -114,7 +114,8 @@ impl Scrubber {
 
     /// Returns the next sealed segment below the committed end.
     fn next_segment(&mut self) -> Option<Current> {
-        // The committed end is loaded before the view: entries below it never change in later views.
+        // Load the committed end first. Committed entries never change, so it is valid for any view that is loaded
+        // later.
         let stable = **self.shared.stable.load();
         let view = self.shared.view.load();
         let is_next = |segment: &&Arc<Segment>| segment.base_index() >= self.next_index;
@@ -185,13 +186,13 @@ impl Current {
         (0, FrameChain::starting_at(self.segment.base_offset(), self.segment.base_index()))
     }
 
-    /// Returns the current position, and the chain that the frame there must follow.
+    /// Returns the current byte position, and the index and offset expected there.
     fn place(&self) -> (u64, FrameChain) {
         self.walk.as_ref().map_or_else(|| self.start(), |walk| (walk.tail().position_bytes, walk.tail().chain))
     }
 
     fn damage(&self, fault: Fault) -> Box<Damage> {
-        // If only the checksum is wrong, the damage is to the segment as a whole.
+        // A wrong checksum over the whole segment does not locate the damage, so report it at the segment's start.
         let is_everywhere = matches!(fault, Fault::SealedChecksum { .. });
         let (position_bytes, chain) = if is_everywhere { self.start() } else { self.place() };
         Damage::at(self.segment.log_path(), position_bytes, &chain, fault)

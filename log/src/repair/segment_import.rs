@@ -1,7 +1,8 @@
 //! Import of a compacted log's segments from another replica. A Raft snapshot does not contain their records.
 //!
-//! The segments are written next to the log's own under temporary names. When all are durable, the takeover file lists
-//! them. A reset of the log then installs them before its new start, even if the process crashes in between.
+//! The segments are written next to the log's own under temporary names. When all are durable, their names are written
+//! to the file `takeover`. A reset of the log then installs them in front of its new active segment, even if the
+//! process crashes in between.
 
 use std::sync::Arc;
 
@@ -83,10 +84,12 @@ impl SegmentImport {
                 Some(writing) => writing,
                 None => {
                     if self.segments.is_empty() && !part.is_compacted {
-                        // The other replica has advanced its log start meanwhile.
+                        // If the first frame starts later than expected, the other replica has advanced its log start
+                        // since the import began.
                         self.log_start_offset = self.log_start_offset.max(meta.base_offset);
                     }
-                    // Compaction may have removed the first records of the other log.
+                    // Compaction may have removed the other replica's first records, but the first segment must still
+                    // cover the log start offset.
                     let first = (meta.base_offset.min(self.log_start_offset), meta.stamp.index);
                     let is_first = self.segments.is_empty();
                     let (base_offset, base_index) = if is_first { first } else { self.end.next() };

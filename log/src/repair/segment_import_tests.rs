@@ -1,4 +1,4 @@
-//! A log can be replaced by that of another replica, compacted or not.
+//! A log can be replaced by the log of another replica, compacted or not.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;

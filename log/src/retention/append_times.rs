@@ -20,7 +20,8 @@ pub struct ActiveSegment {
     pub end_offset: Offset,
     /// When its first entry was appended; `None` if that is unknown.
     pub first_append_time_ms: Option<i64>,
-    /// Whether its append times are in the future, so that no append rolls the segment by its age.
+    /// Whether its append times are in the future. They then stop advancing, so appends never trigger a roll by
+    /// `segment_ms`.
     pub is_ahead: bool,
     /// Length of its header and frames.
     pub log_bytes: u64,
@@ -32,10 +33,11 @@ impl SegmentContext {
         self.environment.modified_ms(&self.path(name, LOG_ENDING)).filter(|modified_ms| *modified_ms <= now_ms)
     }
 
-    /// Replaces last append times in the future by estimates, which are never too early while the clock is right.
-    /// `segments` are the sealed segments of a log, oldest first.
+    /// Replaces each segment's last append time by an estimate if it is in the future. If the local clock is correct,
+    /// the estimate is never earlier than the real time of the append. `segments` are the sealed segments of a log,
+    /// oldest first.
     pub(crate) fn correct_append_times(&self, segments: &mut [SegmentInfo], now_ms: i64) {
-        // A segment was written before the segments after it.
+        // If a file has no usable modification time, use the time of the next segment, which was written later.
         let mut later_ms = now_ms;
         for segment in segments.iter_mut().rev() {
             let Some(summary) = &mut segment.summary else { continue };
@@ -48,8 +50,8 @@ impl SegmentContext {
 }
 
 impl LogReader {
-    /// Lists the segments like [`LogReader::segments`], with estimates for last append times in the future, which come
-    /// from the file system.
+    /// Lists the segments like [`LogReader::segments`]. A last append time in the future is replaced by an estimate
+    /// from the file's modification time.
     #[must_use]
     pub fn segments_at(&self, now_ms: i64) -> Vec<SegmentInfo> {
         let mut segments = self.segments();
@@ -66,7 +68,8 @@ impl LogReader {
         let base_offset = view.segments.last().map_or(view.end.offset, |segment| segment.base_offset());
         let is_ahead = view.end.first_append_time_ms.is_some_and(|first_ms| first_ms > now_ms);
         let first_append_time_ms = if is_ahead {
-            // The previous segment was sealed when this one was created.
+            // The previous segment was sealed when this one was created, so its modification time approximates this
+            // segment's start.
             let before = view.segments.len().checked_sub(2).and_then(|number| view.segments.get(number));
             before.and_then(|before| self.shared.context.modified_ms(before.name, now_ms))
         } else {

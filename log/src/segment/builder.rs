@@ -15,12 +15,13 @@ use crate::segment::tail::SegmentTail;
 use crate::segment::{SegmentContext, SegmentIndexes};
 use crate::writer::write_buffer::Staging;
 
-/// Extension of its offset index until it is installed.
+/// Temporary extension of the offset index of a segment that is not installed yet.
 const WAITING_OFFSET_INDEX_ENDING: &str = "compacted-index";
-/// Extension of its time index until it is installed.
+/// Temporary extension of the time index of a segment that is not installed yet.
 const WAITING_TIME_INDEX_ENDING: &str = "compacted-timeindex";
 
-/// Temporary extensions and the final ones. The log comes first: indexes are used only if they match it.
+/// Pairs of temporary and final extension, in the order of renaming. The `.log` file can go first, because an old index
+/// that does not match it is ignored.
 const RENAMES: [(&str, &str); 3] = [
     (COMPACTED_ENDING, LOG_ENDING),
     (WAITING_OFFSET_INDEX_ENDING, OFFSET_INDEX_ENDING),
@@ -66,7 +67,7 @@ impl NewSegment {
         self.tail.position_bytes
     }
 
-    /// Returns the chain that the next frame must follow.
+    /// Returns the offset, index, term and append time from which the next frame must continue.
     pub(crate) fn chain(&self) -> &FrameChain {
         &self.tail.chain
     }

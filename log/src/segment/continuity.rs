@@ -49,7 +49,7 @@ pub(crate) enum Density {
     Rising,
 }
 
-/// The end of a run of frames, which the next frame must follow.
+/// The offset, index, term and append time at the end of a sequence of frames. The next frame is checked against them.
 ///
 /// Invariant: indexes and offsets never fall, and have no gaps unless entries were compacted. Terms and append times
 /// never fall.

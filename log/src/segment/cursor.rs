@@ -12,7 +12,7 @@ use crate::view::CommittedEnd;
 /// Bytes per read during a search.
 pub(crate) const SEEK_BYTES: u64 = 16 * 1024;
 
-/// Bytes per slice of the mapping, whose cost does not depend on its length.
+/// Bytes per slice of the mapping. It can be large, because taking a slice copies nothing.
 const SLICE_BYTES: u64 = 1024 * 1024;
 
 /// A position between two frames of a segment.
@@ -25,7 +25,7 @@ pub(crate) struct FrameCursor<'a> {
     chain: FrameChain,
     /// Whether compaction may have left gaps. If not, a misplaced frame is detected.
     density: Density,
-    /// The position comes from an index entry that no frame has confirmed yet.
+    /// Whether the position comes from an index entry and has not been checked against the frame there yet.
     is_from_index: bool,
     /// Bytes read from the segment, starting at `chunk_start_bytes`.
     chunk: Bytes,
@@ -67,7 +67,7 @@ impl<'a> FrameCursor<'a> {
         self.step_bytes = bytes.max(SEEK_BYTES);
     }
 
-    /// Returns the position of the next frame and the chain that it must follow.
+    /// Returns the byte position of the next frame, and the index and offset expected there.
     pub(crate) fn place(&self) -> (u64, FrameChain) {
         (self.position_bytes, self.chain)
     }
@@ -78,8 +78,8 @@ impl<'a> FrameCursor<'a> {
     /// An I/O error, or damage at this position.
     pub(crate) fn peek(&mut self) -> Result<Option<FrameMeta>, ScanError> {
         if self.position_bytes >= self.end_bytes {
-            // The index of an active segment may be ahead of the view. The index of a sealed segment never points past
-            // the end.
+            // An index entry that points past the last frame is damage only in a sealed segment. The active segment may
+            // have grown since this reader took its view.
             if self.is_from_index && self.segment.summary.is_some() {
                 return Err(self.damaged(Fault::IndexPosition { end_bytes: self.end_bytes }));
             }

@@ -56,8 +56,8 @@ fn assert_damaged_at<T>(outcome: Result<T, ReadError>, index: u64) {
     }
 }
 
-/// A frame that the disk wrote to the wrong position was mistaken for a gap, which only compaction leaves. It was
-/// returned, and the frames that it overwrote were skipped. Found by fuzzing.
+/// Regression test, found by fuzzing: a frame that the disk wrote to the wrong position looked like the first frame
+/// after a compaction gap. The read returned it and skipped the frames that it had overwritten.
 #[test]
 fn misplaced_frame_is_reported_as_damage() {
     for place in [0, 1] {
@@ -71,7 +71,7 @@ fn misplaced_frame_is_reported_as_damage() {
     }
 }
 
-/// A batch was skipped because of a damaged last offset, and the next one was returned.
+/// Regression test: a batch was skipped because of a damaged last offset, and the next one was returned.
 #[test]
 fn batch_with_a_damaged_last_offset_is_not_skipped() {
     let shortened = |number| {
@@ -85,7 +85,7 @@ fn batch_with_a_damaged_last_offset_is_not_skipped() {
     assert_damaged_at(shortened(4).reader.read(Offset::new(14), Offset::MAX, 1), 4);
 }
 
-/// A batch was skipped because of a damaged largest timestamp, and the next one was returned.
+/// Regression test: a batch was skipped because of a damaged largest timestamp, and the next one was returned.
 #[test]
 fn batch_with_a_damaged_largest_timestamp_is_not_skipped() {
     let log = damaged(|image, frame_bytes| image[body_at(1, frame_bytes) + MAX_TIMESTAMP_AT + 7] = 0);
@@ -94,7 +94,7 @@ fn batch_with_a_damaged_largest_timestamp_is_not_skipped() {
     assert_eq!(found.map(|found| found.offset), Some(Offset::new(1)));
 }
 
-/// A read that found damage after intact batches returned none of them. Found by fuzzing.
+/// Regression test: a read that found damage after intact batches returned none of them. Found by fuzzing.
 #[test]
 fn batches_before_damage_are_returned() {
     let log = damaged(|image, frame_bytes| image[body_at(3, frame_bytes)] ^= 1);

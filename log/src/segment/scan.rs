@@ -33,7 +33,7 @@ impl ScanError {
     }
 }
 
-/// The end of a scan and its reason.
+/// Where a scan stopped, and why.
 #[derive(Debug)]
 pub(crate) struct Scanned {
     /// The end of the last intact frame.
@@ -146,7 +146,7 @@ pub(crate) fn scan_sealed(
 /// Rebuilds the indexes of a sealed segment from its frames, and writes them to disk if there is room.
 ///
 /// # Errors
-/// An I/O error, damage, or a file other than the sealed one.
+/// An I/O error, damage, or a file that does not match `summary`.
 pub(crate) fn rebuild_indexes(segment: &Segment, summary: &SegmentSummary) -> Result<SegmentIndexes, ScanError> {
     let context = &segment.context;
     let io_error = |error| ScanError::io(segment.log_path(), error);

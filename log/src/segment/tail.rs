@@ -42,7 +42,7 @@ impl SegmentTail {
         }
     }
 
-    /// Starts at the end of a summary. `last_entry` is the last entry of its offset index.
+    /// Starts at the end of the segment that `summary` describes. `last_entry` is the last entry of its offset index.
     pub(crate) fn at_end(header: SegmentHeader, summary: &SegmentSummary, last_entry: Option<OffsetEntry>) -> Self {
         let is_empty = summary.end_index == header.base_index;
         Self {
@@ -59,8 +59,9 @@ impl SegmentTail {
         }
     }
 
-    /// Returns the tail at the frame of an index entry. Its term and append time come from an earlier frame and become
-    /// exact with the next [`SegmentTail::advance`]. Its checksum is wrong until [`SegmentTail::cut_from`].
+    /// Returns the segment's state just before the frame that an index entry points to. The term and append time are
+    /// placeholders from `before` until the next [`SegmentTail::advance`]. The checksum is wrong until
+    /// [`SegmentTail::cut_from`] is called.
     pub(crate) fn at_entry(&self, entry: OffsetEntry, time: Option<TimeEntry>, before: FrameChain) -> Self {
         Self {
             chain: FrameChain {
@@ -75,8 +76,8 @@ impl SegmentTail {
         }
     }
 
-    /// Computes the checksum of this tail of a segment that ended at `whole`. `rest_crc` is the checksum of the bytes
-    /// between them.
+    /// Sets the checksum for a segment that is truncated at this position. `whole` is the segment's state before the
+    /// truncation, and `rest_crc` is the checksum of the removed bytes.
     pub(crate) fn cut_from(&mut self, whole: &Self, rest_crc: u32) {
         self.log_crc = crc_before(whole.log_crc, rest_crc, whole.position_bytes - self.position_bytes);
     }
@@ -146,11 +147,10 @@ impl SegmentTail {
     }
 }
 
-/// Computes the crc32 of some bytes from the crc32 of the same bytes followed by `rest_bytes` more, and the crc32 of
-/// those alone.
+/// Computes crc32(A) from `whole_crc` = crc32(A followed by B) and `rest_crc` = crc32(B), where B is `rest_bytes` long.
 ///
-/// Appending bytes multiplies a checksum by a power of x modulo a polynomial, where x has the order 2^32 - 1. To undo
-/// it, the complement to that order is appended.
+/// Appending bytes multiplies a checksum by a power of x modulo a polynomial, where x has the order 2^32 - 1. So the
+/// multiplication is undone by appending further bytes until their total number is a multiple of 2^32 - 1.
 fn crc_before(whole_crc: u32, rest_crc: u32, rest_bytes: u64) -> u32 {
     const ORDER: u64 = u32::MAX as u64;
     let inverse_bytes = ORDER - rest_bytes % ORDER;

@@ -22,14 +22,14 @@ const SYNC_BYTES_MIN: u64 = 1024 * 1024;
 /// Under constant load, a due checkpoint waits for this many group commits, because it costs two syncs.
 const ROUNDS_PER_CHECKPOINT: u32 = 8;
 
-/// Appends with `Durability::Written` are synced along with other appends. A group commit accepts them only up to this
-/// many write-out pieces in total, and skips logs that have more.
+/// Limits how much data of appends with `Durability::Written` is added to one group commit, in multiples of
+/// `write_out_bytes`. A log with a larger backlog is skipped, so that it does not delay appends that wait for the sync.
 const PIECES_PER_ROUND: u64 = 8;
 
 /// All logs of a storage thread, and the next group commit.
 ///
-/// Invariants: a log with parked work gets no other work, see [`Effects::turns_ended`]; a log with an append that waits
-/// for a sync is in the next group commit or in the current one.
+/// Work that cannot run yet is parked, and its log gets no other work meanwhile, see [`Effects::turns_ended`]. If an
+/// append waits for a sync, its log is always in the next group commit or in the current one.
 pub(super) struct GroupCommit {
     config: StorageConfig,
     logs: BTreeMap<LogKey, OwnedLog>,
@@ -48,11 +48,12 @@ pub(super) struct GroupCommit {
     /// Logs that need a checkpoint, and since when, oldest first. Each is listed once, see `OwnedLog::changed`.
     changed: VecDeque<(LogKey, Duration)>,
     rounds_since_checkpoint: u32,
-    /// Logs with a piece to write out, each once. None of them has a write-out in flight.
+    /// Logs with at least `write_out_bytes` to write to the disk ahead of their next sync. Each is listed once, and
+    /// none has a write-out in flight.
     write_outs: VecDeque<LogKey>,
-    /// Parked work that can be done now.
+    /// Requests that had to wait for their log's I/O and can run now.
     unparked: VecDeque<(LogKey, Work)>,
-    /// Shared by all logs, most of which are idle.
+    /// The write buffer. All logs share it, so that idle logs need no buffer of their own.
     staging: Staging,
     /// Completions to run, in this order.
     due: Vec<ReadyCompletion>,
@@ -113,7 +114,7 @@ impl GroupCommit {
         self.ready_bytes + self.round_bytes < self.config.round_bytes_max
     }
 
-    /// Returns parked work that can be done now. It precedes all work that has not started.
+    /// Returns work that had to wait for its log's I/O and can run now. It must run before new work from the queues.
     pub(super) fn take_unparked(&mut self) -> Option<(LogKey, Work)> {
         self.unparked.pop_front()
     }
@@ -122,7 +123,7 @@ impl GroupCommit {
         !self.unparked.is_empty()
     }
 
-    /// Executes one log's work, or parks it until the log allows it.
+    /// Executes one log's work, or sets it aside (parks it) if it has to wait for that log's I/O.
     pub(super) fn execute(&mut self, key: LogKey, work: Work, now: Duration) {
         let held_back_bytes_max = self.held_back_bytes_max();
         let log = self.logs.get_mut(&key).expect("work is given to logs that were added and not closed");
@@ -185,7 +186,8 @@ impl GroupCommit {
     ///    commit waits if more can be added (`may_wait`) and the disk has nothing else to do.
     /// 3. a piece to write out, for when there is nothing to sync
     pub(super) fn prepare_jobs(&mut self, ready: &mut ReadyJobs, may_wait: bool, now: Duration) {
-        // If the group commit waited for more appends, a write-out would run before it.
+        // Do not wait for more appends while a write-out is pending: the write-out would take the disk first and delay
+        // the sync.
         let may_wait = may_wait && ready.write_out.is_none() && self.write_outs.is_empty();
         self.note_ready(ready);
         let is_checkpoint_first = self.round.is_empty() || self.rounds_since_checkpoint >= ROUNDS_PER_CHECKPOINT;
@@ -196,7 +198,8 @@ impl GroupCommit {
             match &mut ready.sync {
                 None => ready.sync = self.begin_round(),
                 Some(SyncJob::Round(round)) => self.add_to(round),
-                // The group commit waits for a checkpoint or a write-out, since both are short.
+                // Another job is already queued. Checkpoints and write-outs are short, so the group commit waits for
+                // it.
                 Some(SyncJob::Checkpoint { .. } | SyncJob::WriteOut { .. }) => {}
             }
         }
@@ -210,7 +213,7 @@ impl GroupCommit {
         written_bytes >= SYNC_BYTES_MIN || !self.has_room()
     }
 
-    /// Checks whether the ready job was taken: later writes then belong to another job.
+    /// Resets `ready_bytes` if a thread has taken the prepared sync job, since later writes belong to the next job.
     pub(super) fn note_ready(&mut self, ready: &ReadyJobs) {
         if ready.sync.is_none() {
             self.ready_bytes = 0;
@@ -241,12 +244,14 @@ impl GroupCommit {
         }
     }
 
-    /// Returns how many bytes one log may be ahead of the disk: its share of the limit.
+    /// Returns how many appended bytes of one log may still be unwritten to the disk: the log's share of the configured
+    /// limit.
     fn held_back_bytes_max(&self) -> u64 {
         self.config.held_back_bytes_max / (self.write_outs.len() as u64 + 1)
     }
 
-    /// Prepares a piece to write out.
+    /// Prepares a write-out: a job that writes part of one log's unsynced data to the disk, so that its next sync is
+    /// short.
     fn prepare_write_out(&mut self, ready: &mut Option<SyncJob>) {
         while ready.is_none()
             && let Some(key) = self.write_outs.pop_front()
@@ -274,10 +279,12 @@ impl GroupCommit {
             let Some(log) = self.logs.get_mut(&key) else { continue };
             log.changed = log.is_volatile();
             if log.changed {
-                // No append waits for a sync of this log, so the log has to join a group commit here. The checkpoint
-                // now has the current durable end, and the next checkpoint, an interval later, covers the rest. A log
-                // that is far ahead of the disk is written out in pieces and synced when it has caught up, or at the
-                // end of its segment.
+                // The log has unsynced appends, but none of them asked for a sync, so add it to a group commit here.
+                // This checkpoint records only what is durable already; the next one, an interval later, covers the
+                // rest.
+                //
+                // A log with a large backlog is not added. Its data is written out in pieces, and synced once the
+                // backlog is small or the segment rolls.
                 let bytes = log.unflushed_bytes();
                 if bytes <= bytes_max {
                     room_bytes = room_bytes.saturating_sub(bytes);
@@ -345,7 +352,7 @@ impl GroupCommit {
         }
     }
 
-    /// Updates the queues and parked work after a change to a log.
+    /// Reports a poisoned log to the queues, and releases the log's waiting work if it can run now.
     fn settle(&mut self, key: LogKey) {
         let held_back_bytes_max = self.held_back_bytes_max();
         let Some(log) = self.logs.get_mut(&key) else { return };

@@ -12,11 +12,11 @@ use super::sync_times::SyncTimes;
 pub struct StorageMetrics {
     /// Bytes of written frames.
     pub written_bytes: Counter,
-    /// Seconds per write to one log in its turn.
+    /// Seconds taken to write one run of queued appends to a log.
     pub write_seconds: Histogram,
     /// Seconds per sync or write-out, successful or not.
     pub sync_seconds: Histogram,
-    /// The durations of the same syncs, to read the 99th percentile since the last call.
+    /// The same durations as in `sync_seconds`, in a form from which the broker can read a recent 99th percentile.
     pub sync_times: SyncTimes,
 }
 

@@ -27,7 +27,7 @@ pub(super) struct OwnedLog {
     pub(super) changed: bool,
     /// Whether the log is in the list of logs to write out, or has a write-out in flight.
     pub(super) in_write_outs: bool,
-    /// The error that poisoned the log, until it was reported.
+    /// The write or sync error that made the log unusable. Kept until it is reported to a request.
     failure: Option<WriteError>,
     /// Work that waits until nothing of this log is in flight. No other work starts before it.
     parked: Option<Work>,
@@ -41,7 +41,8 @@ struct Waiter {
 }
 
 impl OwnedLog {
-    /// Takes a writer and syncs earlier appends: a later sync might not report a write-back that fails before it.
+    /// Takes over a writer and syncs its earlier appends now, because a later sync might not report that their
+    /// write-back failed.
     pub(super) fn new(mut writer: LogWriter, write_out_bytes: u64) -> Self {
         let failure = writer.sync().err();
         Self {
@@ -86,19 +87,22 @@ impl OwnedLog {
         self.writer.unflushed_bytes()
     }
 
-    /// Returns whether the log has a piece to write out.
+    /// Returns whether enough unsynced data has accumulated to write a piece of it to the disk ahead of the next sync.
     pub(super) fn wants_write_out(&self) -> bool {
         !self.is_poisoned() && !self.wants_sync() && self.writer.unflushed_bytes() >= self.write_out_bytes
     }
 
     // Work, in the order of its submission.
 
-    /// Returns whether `work` can be done now. `held_back_bytes_max` is how far this log may be ahead of the disk.
+    /// Returns whether `work` can be done now. `held_back_bytes_max` limits the bytes that this log has appended but
+    /// not written to the disk.
     ///
-    /// Work other than appends needs exclusive access to the log. An append that rolls seals and syncs the old segment.
-    /// A concurrent sync of that segment could hide a failure, because the kernel reports a failed write-back to only
-    /// one of the two syncs. Rolls, closes and most exclusive work also sync on this thread, which blocks all logs. So
-    /// they wait until little is left to write out.
+    /// Work other than appends needs exclusive access to the log. So does an append that causes a roll, because it
+    /// syncs the old segment. A concurrent sync of that segment could hide a failure, because the kernel reports a
+    /// failed write-back to only one of the two syncs.
+    ///
+    /// Rolls, closes and most exclusive work also sync on this thread, which blocks all logs. So they wait until little
+    /// is left to write out.
     pub(super) fn can_do(&self, work: &Work, held_back_bytes_max: u64) -> bool {
         let is_alone = self.jobs == 0 && self.waiters.is_empty();
         let is_written_out = !self.in_write_outs || self.writer.unflushed_bytes() < self.write_out_bytes;
@@ -122,7 +126,7 @@ impl OwnedLog {
         self.parked.is_some()
     }
 
-    /// Returns the parked work if it can be done now.
+    /// Returns the work that was waiting for this log's I/O, if it can run now.
     pub(super) fn unpark(&mut self, held_back_bytes_max: u64) -> Option<Work> {
         let can_do = self.parked.as_ref().is_some_and(|work| self.can_do(work, held_back_bytes_max));
         if can_do { self.parked.take() } else { None }
@@ -217,7 +221,7 @@ impl OwnedLog {
         self.note_failure(outcome, due);
     }
 
-    /// Starts a write-out, if the log still has a whole piece.
+    /// Starts to write `write_out_bytes` of unsynced data to the disk. Returns `None` if less is left.
     pub(super) fn begin_write_out(&mut self) -> Option<PendingWriteOut> {
         let pending = self.writer.begin_write_out(self.write_out_bytes)?;
         self.jobs += 1;
@@ -230,14 +234,15 @@ impl OwnedLog {
         self.note_failure(outcome, due);
     }
 
-    /// Starts a checkpoint, if it would change.
+    /// Starts to write a checkpoint, unless the one on disk is up to date.
     pub(super) fn begin_checkpoint(&mut self) -> Option<PendingCheckpoint> {
         let pending = self.writer.begin_checkpoint()?;
         self.jobs += 1;
         Some(pending)
     }
 
-    /// Returns whether the checkpoint is up to date: the log has not grown meanwhile, and the disk had room.
+    /// Applies the outcome of a checkpoint write. Returns whether the checkpoint is up to date: the log has not grown
+    /// meanwhile, and the disk had room.
     pub(super) fn finish_checkpoint(
         &mut self,
         pending: &PendingCheckpoint,
@@ -251,7 +256,7 @@ impl OwnedLog {
         is_done
     }
 
-    /// Poisons the log after a failure outside of it.
+    /// Marks the log as failed after an error that its writer did not see, such as a failed `syncfs`.
     pub(super) fn poison(&mut self, due: &mut Vec<ReadyCompletion>) {
         self.writer.poison();
         self.complete_settled(due);
@@ -264,7 +269,8 @@ impl OwnedLog {
         self.complete_settled(due);
     }
 
-    /// Makes completions ready, oldest first, up to the first without an outcome. All appends to a poisoned log fail.
+    /// Moves the completions of finished appends to `due`, oldest first, and stops at the first append that still waits
+    /// for a sync. If the log is poisoned, all waiting appends fail.
     fn complete_settled(&mut self, due: &mut Vec<ReadyCompletion>) {
         if self.is_poisoned() {
             for waiter in self.waiters.iter_mut().filter(|waiter| waiter.outcome.is_ok()) {

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use super::request::{Request, SubmitError};
 use super::work::{Effects, LogKey, Work};
 
-/// A log may use at most this fraction of the queue, so that a busy or stuck one leaves room for the others.
+/// A log may use at most 1 / `LOG_SHARE` of the queue, so that a busy or stuck one leaves room for the others.
 const LOG_SHARE: usize = 4;
 
-/// Bytes of appends per turn: enough for large writes, and written in a fraction of a millisecond.
+/// Bytes of appends taken from one log before the next log is served: enough for large writes, yet written in a
+/// fraction of a millisecond.
 const TURN_BYTES: u64 = 1024 * 1024;
 
 /// The queued requests of all logs.
@@ -31,16 +32,16 @@ struct LogQueue {
     requests: VecDeque<Request>,
     bytes: u64,
     state: LogQueueState,
-    /// Whether the log is in `ready` or has its turn.
+    /// Whether the log is waiting in `ready` or is being served.
     scheduled: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LogQueueState {
     Open,
-    /// Only a close is accepted.
+    /// A write or sync of the log has failed. Only a request to close it is accepted.
     Poisoned,
-    /// A close was accepted, so nothing else is.
+    /// A request to close the log was accepted. All later requests are rejected.
     Closed,
 }
 
@@ -89,7 +90,7 @@ impl Queues {
             && log.bytes < self.bytes_max.div_ceil(LOG_SHARE as u64)
             && self.requests < self.requests_max
             && log.requests.len() < self.requests_max.div_ceil(LOG_SHARE);
-        // A log is closed only once, so closes need no limit.
+        // A close is accepted even if the queue is full: there is at most one per log.
         if !has_room && !is_close {
             return Err(SubmitError::Full(request));
         }

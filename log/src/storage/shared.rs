@@ -34,8 +34,8 @@ pub(super) struct State {
     pub(super) queues: Queues,
     /// New logs that `commit` does not have yet.
     pub(super) arriving: Vec<(LogKey, Box<LogWriter>)>,
-    /// All logs, while no thread writes to them. A thread that takes them checks for more work before it puts them
-    /// back.
+    /// The state of all logs; `None` while a thread has taken it to write. That thread checks for more work before it
+    /// puts the state back.
     pub(super) commit: Option<Box<GroupCommit>>,
     /// The next jobs for the disk.
     pub(super) ready: ReadyJobs,
@@ -45,7 +45,7 @@ pub(super) struct State {
     pub(super) finished: Vec<SyncJob>,
     /// One of the threads has ended, and the other must end too.
     pub(super) has_ended: bool,
-    /// The logs that could not be closed; `None` until all were tried.
+    /// The logs that could not be closed; `None` until the shutdown has tried to close every log.
     pub(super) closed: Option<Vec<(LogIdentity, WriteError)>>,
 }
 
@@ -81,8 +81,8 @@ impl Shared {
         self.state.lock()
     }
 
-    /// Unlocks the state after work was added, and wakes a thread if no thread has the logs. A thread that has them
-    /// will find the work itself.
+    /// Unlocks the state after work was added, and wakes a thread unless one is already writing. A writing thread
+    /// checks for new work before it stops.
     pub(super) fn announce(&self, state: MutexGuard<'_, State>) {
         let is_awaited = state.commit.is_some();
         let free = state.syncing.map_or(TaskId::First, TaskId::other);

@@ -37,7 +37,7 @@ pub(super) struct TaskParts {
 /// The next step of a task.
 enum Part {
     Wait,
-    /// This task holds the logs.
+    /// Process the input. This task has taken the `GroupCommit`, so only it can write to the logs.
     Write(Box<GroupCommit>, Input),
     Sync(SyncJob),
     Done,
@@ -56,7 +56,8 @@ impl StorageTask {
         Self { id, parts, part: Part::Wait }
     }
 
-    /// Returns the next step of a task without work: a sync, or else writing, unless the other task has the logs.
+    /// Selects the next step of an idle task: run a ready disk job if it can, otherwise write. If the other task is
+    /// already writing, this one waits.
     fn next(&self, mut state: MutexGuard<'_, State>) -> Part {
         if state.has_ended {
             return Part::Done;
@@ -100,7 +101,7 @@ impl StorageTask {
         for job in input.finished {
             commit.finish_job(job, self.parts.environment.monotonic());
         }
-        // Before other work, which may complete requests of the same log.
+        // Run these completions first to keep their order: the work below may complete later requests of the same log.
         run_due(&mut commit);
         for (key, work) in commit.take_unparked().into_iter().chain(input.work) {
             self.execute(&mut commit, key, work);
@@ -117,15 +118,16 @@ impl StorageTask {
         }
     }
 
-    /// Returns the next step of the task that holds the logs, after preparing the next jobs for the disk. It writes
-    /// while there is work, and leaves the jobs to the other task. Otherwise it returns the logs and runs a job itself.
+    /// Prepares the next disk jobs and selects the next step of the writing task. While there is more to write, the
+    /// task continues and leaves the jobs to the other task. Otherwise it puts `commit` back and runs a job itself.
     fn after_write(&self, mut commit: Box<GroupCommit>) -> Part {
         let now = self.parts.environment.monotonic();
         let mut state = self.parts.shared.lock();
         if state.has_ended {
             return Part::Done;
         }
-        // Checked before this log's turn ends, so that a steady stream of appends does not delay the log's sync.
+        // Check this before the log that was just served is queued again. Otherwise its own steady stream of appends
+        // would always count as more to write, and delay its sync.
         let more_to_write = state.queues.has_ready() || commit.has_unparked();
         state.queues.note(commit.take_effects());
         if state.queues.is_stopping() {
@@ -204,7 +206,7 @@ impl State {
 }
 
 impl Input {
-    /// Takes the available work, including one log's turn.
+    /// Takes the available work, including the queued requests of the next log to be served.
     fn take(state: &mut State, commit: &mut GroupCommit) -> Self {
         commit.note_ready(&state.ready);
         // A new log must be added before its first request.

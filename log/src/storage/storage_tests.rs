@@ -207,7 +207,7 @@ fn on_a_full_disk_each_append_has_the_same_outcome_as_alone() {
     let machine = SimulatedEnvironment::new(10);
     let (_storage, logs) = start(&machine, &config(), 1, 4096);
     let (handle, reader) = &logs[0];
-    // Fills one page, and needs another one for the next segment.
+    // These frames fill the one page of the first segment, so the next segment needs new disk space.
     let padded = |indexes: std::ops::Range<u64>| -> Vec<_> {
         indexes.map(|index| frame(handle.identity(), index, index, 900)).collect()
     };
@@ -283,7 +283,7 @@ fn busy_log_does_not_delay_others() {
     logs[1].0.append(frames(&logs[1].0, 0..1), Durability::Synced, record.note(100)).unwrap();
     machine.run_until_idle();
     let place = record.take().iter().position(|(number, _)| *number == 100).unwrap();
-    // The number of appends that fit into one group commit.
+    // The bound is the number of appends that fit into one group commit.
     assert!(place <= 13, "it waited for {place} appends of the other log");
 }
 
@@ -405,7 +405,7 @@ fn real_threads_and_disks_behave_the_same() {
         let identity = identity(partition);
         Log::open(Arc::clone(&environment), &identity.dir(dir.path()), identity, config).unwrap()
     };
-    // Writes out every append that needs no sync immediately.
+    // With this configuration, every append that needs no sync is written to the disk immediately.
     let config = StorageConfig { syncfs_files_min: Some(4), write_out_bytes: 1, ..StorageConfig::default() };
     let storage = Storage::start(Arc::clone(&environment), dir.path(), config).unwrap();
     let handles: Vec<_> = (0..LOGS).map(|partition| storage.add(open(partition).writer).unwrap()).collect();

@@ -55,7 +55,7 @@ pub(super) enum SyncJob {
         pending: PendingCheckpoint,
         outcome: io::Result<()>,
     },
-    /// Writes out appends that need no sync.
+    /// Writes unsynced appends to the disk early, so that a later sync has less to write.
     WriteOut {
         key: LogKey,
         pending: PendingWriteOut,

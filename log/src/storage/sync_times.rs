@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Steps between a time and its double. Reported times are at most an eighth too short.
+/// Number of buckets (steps) for each doubling of the duration. Reported times are at most an eighth too short.
 const STEPS: usize = 8;
 
-/// Doublings from 8 µs on, up to more than an hour.
+/// Number of doublings that the buckets cover: from 8 µs to more than an hour.
 const DOUBLINGS: usize = 30;
 
 /// Counts syncs by their duration. Clones share their counts.
@@ -41,17 +41,17 @@ impl SyncTimes {
     }
 }
 
-/// Returns the step of a duration.
+/// Returns the number of the bucket that counts a duration.
 fn step(took: Duration) -> usize {
     let first = STEPS as u64;
     let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(first);
     let doublings = (micros / first).ilog2() as usize;
-    // Below twice `STEPS`: the leading bits.
+    // The leading bits of the duration, a number in `STEPS..2 * STEPS`, select the bucket within this doubling.
     let leading = usize::try_from(micros >> doublings).unwrap_or(STEPS);
     (doublings * STEPS + leading - STEPS).min(STEPS * DOUBLINGS - 1)
 }
 
-/// Returns the shortest duration of a step.
+/// Returns the shortest duration that falls into bucket number `step`.
 fn shortest(step: usize) -> Duration {
     Duration::from_micros(((STEPS + step % STEPS) as u64) << (step / STEPS))
 }

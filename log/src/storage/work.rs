@@ -7,7 +7,7 @@ use crate::writer::{AppendError, Appended, WriteError};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LogKey(pub(super) u64);
 
-/// The requests of one turn.
+/// The requests that are taken from one log's queue before the next log is served.
 pub(super) enum Work {
     /// At least one append.
     Appends(Vec<Append>),
@@ -26,7 +26,8 @@ pub(super) struct Effects {
     pub(super) removed: Vec<LogKey>,
 }
 
-/// A completion with its outcome. It runs after the disk has its next job.
+/// A completion with its outcome. It is run only after the next disk job was handed off, so that the disk does not idle
+/// meanwhile.
 pub(super) enum ReadyCompletion {
     Append(Completion<Appended, AppendError>, Result<Appended, AppendError>),
     Close(Completion<(), WriteError>, Result<(), WriteError>),

@@ -1,9 +1,10 @@
 //! Appending frames.
 //!
-//! Blocks are allocated before they are written, because a hole in a mapped file on a full disk raises a signal at the
-//! reader. The steps start at 64 KiB and double, so that small partitions do not fill a disk. The files of old segments
-//! are not reused: frames start at any byte, and writing a part of a page that is not in memory reads it first, which
-//! halves the speed of small batches.
+//! Blocks are allocated before they are written, because a hole in a mapped file on a full disk raises SIGBUS in the
+//! reader. Allocations start at 64 KiB and double, so that small partitions do not fill a disk.
+//!
+//! The files of old segments are not reused: frames start at any byte, and writing a part of a page that is not in
+//! memory reads it first, which halves the speed of small batches.
 
 use std::io;
 

@@ -14,9 +14,9 @@ use crate::segment::{Segment, remove_files};
 use crate::view::CommittedEnd;
 
 impl LogWriter {
-    /// Deletes all entries and restarts the log at `start`, after the segments that a
-    /// [`SegmentImport`](crate::SegmentImport) has prepared. Durable when it returns: a crash leaves either the old log
-    /// or the new one.
+    /// Deletes all entries and restarts the log at `start`. If a [`SegmentImport`](crate::SegmentImport) has prepared
+    /// segments that end at `start`, they become the log's older segments. Durable when it returns: a crash leaves
+    /// either the old log or the new one.
     ///
     /// No sync of this log may be in flight. Data that readers hold stays valid.
     ///
@@ -41,7 +41,7 @@ impl LogWriter {
         let takeover = self.poison_on_error(takeover)?.filter(|takeover| takeover.start == start);
         let checkpoint = takeover.as_ref().map_or(empty, |takeover| empty.with_import(takeover.log_start_offset));
         self.replace_checkpoint(Checkpoint { starts_anew: true, ..checkpoint })?;
-        // Until the imported segments are in place, the checkpoint must not claim them.
+        // Until the imported segments are in place, the checkpoint in memory must describe an empty log.
         self.checkpoint = empty;
         let outcome = self.replace_segments(start).and_then(|()| match &takeover {
             Some(takeover) => self.take_over(takeover),
@@ -59,7 +59,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Inserts the segments of another replica before the only segment.
+    /// Inserts the imported segments in front of the empty active segment that the reset has created.
     fn take_over(&mut self, takeover: &Takeover) -> io::Result<()> {
         takeover.apply(&self.context)?;
         let sealed = |name: &SegmentName| {

@@ -31,7 +31,7 @@ impl LogWriter {
                 committed_end,
             });
         }
-        // A crash must not lose entries before the start: the log would end before it starts.
+        // Sync first: if a crash lost entries below the new start, the log would end before its recorded start.
         self.sync()?;
         let moved = Checkpoint {
             log_start_offset: self.checkpoint.log_start_offset.max(log_start_offset),
@@ -47,7 +47,7 @@ impl LogWriter {
         self.delete_before_start()
     }
 
-    /// Deletes the segments before the durable start.
+    /// Deletes the segments below the log start that the checkpoint records.
     pub(crate) fn delete_before_start(&mut self) -> Result<(), WriteError> {
         let kept = self.first_kept();
         if kept == 0 {
@@ -75,8 +75,8 @@ impl LogWriter {
         self.segments.iter().take_while(lies_before).count()
     }
 
-    /// Returns an offset that is certainly committed: the end if everything is committed, else the start of the segment
-    /// with the committed end.
+    /// Returns an offset below which all records are committed: the log end offset if everything is committed,
+    /// otherwise the offset at the first uncommitted entry.
     fn committed_offset_at_most(&self) -> Result<Offset, ScanError> {
         let stable = **self.shared.stable.load();
         if stable.index >= self.end_index() {

@@ -56,7 +56,8 @@ impl LogWriter {
         self.poison_on_error(outcome)
     }
 
-    /// Makes segment `number` the active one and ends it at the cut. Returns the segments after it and its old end.
+    /// Makes segment `number` the active one and ends it at the truncation point. Returns the later segments, which are
+    /// to be deleted, and the segment's previous end in bytes.
     fn publish_cut(&mut self, number: usize, cut: Cut) -> io::Result<(Vec<Arc<Segment>>, u64)> {
         let mut old_end_bytes = self.shared.view.load().segment_bytes(number);
         let dropped: Vec<Arc<Segment>> = self.segments.drain(number + 1..).collect();
@@ -70,8 +71,8 @@ impl LogWriter {
             self.active.written_out_bytes = self.active.written_out_bytes.min(cut.tail.position_bytes);
             self.active.tail = cut.tail;
         }
-        // Readers stop at the new end before any byte changes. Readers that are copying detect the truncation by the
-        // changed count.
+        // Publish the new end before any byte is erased. A read that is already in progress detects the truncation by
+        // this counter and retries.
         self.truncations += 1;
         self.publish();
         Ok((dropped, old_end_bytes))
@@ -91,7 +92,7 @@ impl LogWriter {
         self.active.file.sync_data()
     }
 
-    /// Reopens a sealed segment for writing and ends it at the cut.
+    /// Reopens a sealed segment for writing and ends it at the truncation point.
     fn reopen(&mut self, number: usize, cut: Cut) -> io::Result<()> {
         let name = self.segments[number].name;
         let path = self.context.path(name, LOG_ENDING);
@@ -106,7 +107,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Returns the tail of segment `number` before entry `from` was added.
+    /// Reconstructs the state that segment `number` had before entry `from` was appended.
     fn tail_before(&self, number: usize, from: RaftIndex) -> Result<Cut, ScanError> {
         let segment = &self.segments[number];
         let indexes = segment.indexes()?;
@@ -117,7 +118,8 @@ impl LogWriter {
             Some(summary) => SegmentTail::at_end(header, &summary, None),
             None => self.active.tail.clone(),
         };
-        // Strictly before `from`, so that at least one frame is read and term and append time are exact.
+        // Find an index entry strictly before `from`. The index stores no term or append time, so at least one frame
+        // must be read to get them.
         let find = || match indexes.offsets.last_up_to(before_from, |entry| entry.relative_index.into())? {
             Some((at, entry)) => Ok(indexes.times.get(at)?.map(|time| (at, entry, time))),
             None => Ok(None),
@@ -125,7 +127,7 @@ impl LogWriter {
         let before = self.chain_before(number);
         let from_index = sound_entry(segment, find()).map_err(io_error)?.and_then(|(at, entry, time)| {
             let tail = whole.at_entry(entry, Some(time), before);
-            // If no frame confirms the index entry, the segment is read from its start.
+            // If the frames do not match the index entry, fall back to reading the segment from its start.
             self.walked_to(from, segment, tail, &whole).ok().map(|tail| (tail, at + 1))
         });
         let (mut tail, index_entries) = match from_index {
@@ -136,7 +138,7 @@ impl LogWriter {
         Ok(Cut { tail, indexes, index_entries })
     }
 
-    /// Advances a tail over the frames below entry `from`, within a segment that ends at `whole`.
+    /// Reads frames and advances `tail` up to entry `from`. `whole` is the segment's state before the truncation.
     fn walked_to(
         &self,
         from: RaftIndex,
@@ -169,7 +171,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Returns the chain that the first frame of segment `number` follows.
+    /// Returns the offset, index, term and append time from which segment `number` continues.
     fn chain_before(&self, number: usize) -> FrameChain {
         let name = self.segments[number].name;
         let previous = number.checked_sub(1).and_then(|previous| self.segments[previous].summary);
@@ -177,7 +179,7 @@ impl LogWriter {
     }
 }
 
-/// The rest of a segment after a truncation.
+/// The part of a segment that remains after a truncation.
 struct Cut {
     tail: SegmentTail,
     /// The segment's indexes before the truncation.

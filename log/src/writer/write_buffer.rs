@@ -7,18 +7,20 @@ use crate::environment::StorageFile;
 /// Most bytes buffered at once, up to the end of a page.
 const WRITE_BYTES_MAX: usize = 256 * 1024;
 
-/// Copies are many times slower on common processors, in user space and in the kernel, if source and destination differ
-/// by slightly more than a multiple of this.
+/// Size of a memory page. On common processors, a copy is many times slower if its source and destination addresses
+/// differ by slightly more than a multiple of this size. That also applies to copies in the kernel.
 const PAGE_BYTES: usize = 4096;
 
-/// Smallest excess over such a multiple that is not slow.
+/// A copy is fast again once the distance between its addresses exceeds a multiple of `PAGE_BYTES` by at least this
+/// much.
 const DISTANCE_BYTES_MIN: usize = 64;
 
 /// Smallest run of whole pages that is written without a copy. Below it, the extra call costs more than the copy.
 const DIRECT_BYTES_MIN: usize = 64 * 1024;
 
 /// Collects pieces in memory and writes them to the file. The bytes have the same position within a page in memory and
-/// in the file, which makes the copy into the page cache fastest. Only the ends of large pieces are copied.
+/// in the file, which makes the copy into the page cache fastest. Of a large piece, only the partial pages at both ends
+/// are buffered; its whole pages are written directly.
 #[derive(Debug)]
 pub(crate) struct Staging {
     buffer: Vec<u8>,
@@ -102,7 +104,8 @@ fn direct_part(position_bytes: u64, piece: &[u8]) -> (usize, usize) {
     let Some(pages) = piece.get(head..head + whole_pages).filter(|pages| pages.len() >= DIRECT_BYTES_MIN) else {
         return (0, 0);
     };
-    // Distance from a page boundary in memory to the page boundary of the file.
+    // Distance from the address of `pages`, which start on a page boundary of the file, to the next page boundary in
+    // memory.
     let distance = pages.as_ptr().align_offset(PAGE_BYTES);
     if distance > 0 && distance < DISTANCE_BYTES_MIN { (0, 0) } else { (head, whole_pages) }
 }
@@ -119,7 +122,7 @@ mod tests {
         const LENS: [usize; 10] = [40, 70_000, 1, 0, 65_536, 40, 300_000, 4096, 131_071, 600_000];
         let dir = tempfile::tempdir().unwrap();
         let bytes: Vec<u8> = (0_u32..1_400_000).map(|number| (number % 251) as u8).collect();
-        // Positions within a page of memory and of the file, near and far apart.
+        // Try alignments in memory and in the file that differ by a little and by a lot.
         for (number, (skip, position_bytes)) in
             [(0, 0), (1, 0), (17, 64), (100, 4095), (16, 300_001)].iter().enumerate()
         {

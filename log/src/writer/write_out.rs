@@ -7,7 +7,8 @@ use std::sync::Arc;
 use super::{LogWriter, WriteError};
 use crate::environment::StorageFile;
 
-/// A piece of the active segment that is written out outside the writer, so that the writer can continue.
+/// A piece of the active segment to write to the disk ahead of a sync. Another thread can do so while the writer
+/// continues.
 #[derive(Debug)]
 pub(crate) struct PendingWriteOut {
     file: Arc<dyn StorageFile>,
@@ -30,7 +31,8 @@ impl LogWriter {
         self.active.tail.position_bytes.saturating_sub(self.active.written_out_bytes)
     }
 
-    /// Prepares the write-out of the next `bytes` of them. Returns `None` if there are fewer.
+    /// Prepares to write the next `bytes` unflushed bytes of the active segment to the disk. Returns `None` if there
+    /// are fewer.
     pub(crate) fn begin_write_out(&mut self, bytes: u64) -> Option<PendingWriteOut> {
         if self.poisoned || self.unflushed_bytes() < bytes {
             return None;

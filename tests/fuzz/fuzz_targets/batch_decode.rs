@@ -72,15 +72,15 @@ fn check_same(header: [u8; BATCH_HEADER_BYTES], codec: u8, compressed: &[u8], pl
             }
             compressed
         }
-        // The headers differ in the codec only.
+        // The two headers differ only in the codec, so either both are valid or neither is.
         (Err(_), Err(_)) => return,
         (compressed, uncompressed) => panic!("only one of the headers is valid: {compressed:?} {uncompressed:?}"),
     };
     check_batch(compressed.into_bytes(), choices);
 }
 
-/// Checks why our decoder refuses bytes that another one reads: only for their size, or for rules on LZ4 blocks that
-/// other decoders omit.
+/// Checks that our decoder has a valid reason to refuse bytes that another decoder accepts: their size, or a rule on
+/// LZ4 blocks that other decoders do not enforce.
 fn check_refusal(error: DecompressError, plain: &[u8], codec: u8) {
     let is_large = matches!(error, DecompressError::OutputLimit { .. }) && !plain.is_empty();
     assert!(is_large || (codec == LZ4 && matches!(error, DecompressError::Lz4(_))), "{error}");

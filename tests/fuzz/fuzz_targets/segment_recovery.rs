@@ -1,9 +1,9 @@
 //! Damages a segment file of a log that was closed, or whose process crashed.
 //!
-//! For the last segment after a crash, the expected result follows from the damage alone: the intact frames before it,
-//! or a refusal if a later entry was durable or committed. Reads of any other damaged segment return the original data
-//! or a refusal. If forged frames are valid, opening and reading have to terminate, and a second opening has to return
-//! the same data.
+//! If the last segment is damaged after a crash, recovery must keep the intact frames before the damage, or refuse to
+//! open the log if a durable or committed entry would be lost. Reads of any other damaged segment return the original
+//! data or a refusal. If forged frames are valid, opening and reading have to terminate, and a second opening has to
+//! return the same data.
 
 #![no_main]
 #![forbid(unsafe_code)]
@@ -180,7 +180,8 @@ fn recovered(sample: &SampleLog, segment: &SegmentFile, image: &[u8]) -> Expecte
     let committed_end = standing.filter_map(|(_, frame)| mark(frame)).max();
     let durable_end = committed_end.max(Some(sample.durable_end));
     let must_refuse = durable_end > Some(next_index);
-    // Recovery also finds copies of frames at other positions, which may hold a later durable mark.
+    // Recovery also finds frames that an edit copied to other positions. Such a copy may mark more entries as
+    // committed, and so make recovery refuse the log.
     let copies = sample.segments.iter().flat_map(|segment| &segment.frames);
     let marks_somewhere = copies.filter_map(|(_, frame)| mark(frame)).max();
     let may_refuse = must_refuse || (has_copies(segment, image) && marks_somewhere > Some(next_index));

@@ -56,7 +56,8 @@ impl StateMachine for MetadataState {
     fn command(bytes: &Bytes) -> Option<Self::Command> {
         let command = MetadataCommand::decode(bytes).ok()?;
         match command {
-            // Only a later release understands this command. The current one refuses such a snapshot.
+            // Skip commands that set a cluster version of a later release: this release would refuse to restore the
+            // resulting snapshot.
             MetadataCommand::FormatCluster { cluster_version, .. }
             | MetadataCommand::SetClusterVersion { cluster_version }
                 if cluster_version > ClusterVersion::NEWEST =>
@@ -96,8 +97,8 @@ impl StateMachine for CoordinatorState {
     }
 }
 
-/// Applies commands to a state with the last index `last`. In the input, each command follows its length and the number
-/// of other log entries before it.
+/// Applies commands to a state whose last applied index is `last`. For each command, the input holds its length, the
+/// number of Raft indexes to skip, and its bytes.
 fn follow<S: StateMachine>(state: S, last: u64, input: &mut Input<'_>) {
     let restored_after = input.byte();
     let (mut always_there, mut came_later) = (state, None);

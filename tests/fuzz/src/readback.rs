@@ -28,10 +28,10 @@ pub struct Content {
 pub enum Trust {
     /// The damage does not matter: all data is there.
     Exact,
-    /// Bytes changed, but their checksums are invalid: reads return the original data, or an error. This many entries
-    /// from the Raft start index on precede the damage, and are readable.
+    /// Bytes changed, but their checksums are invalid: reads return the original data, or an error. The number counts
+    /// the entries between the Raft start index and the damage, which must be readable.
     Damaged(usize),
-    /// Forged bytes have valid checksums: reads have to end, and return whole batches.
+    /// Forged bytes have valid checksums: reads have to terminate, and return whole batches.
     Forged,
 }
 

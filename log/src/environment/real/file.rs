@@ -125,7 +125,8 @@ fn read_up_to_end(file: &File, mut buffer: &mut [u8], mut position_bytes: u64) -
     Ok(())
 }
 
-/// Distinguishes a full disk during a sync, which is final, from one during a write, which is retriable.
+/// Reports a full disk during a sync as another error kind than `StorageFull`: callers retry that kind, but a failed
+/// sync must never be retried.
 pub(super) fn failed_sync(error: io::Error) -> io::Error {
     if error.kind() == io::ErrorKind::StorageFull { io::Error::other(error) } else { error }
 }

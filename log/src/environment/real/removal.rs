@@ -21,11 +21,12 @@ const FILE_SYSTEMS: [i64; 3] = [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_M
 /// Bytes freed at once, which takes a few milliseconds.
 const PIECE_BYTES: u64 = 8 * 1024 * 1024;
 
-/// Maximum number of removed files in the queue of the thread, and of files that are still in use. Each needs a
-/// descriptor. The blocks of further files are freed when they are closed.
+/// Limit for each of two lists of removed files: those queued for the background thread, and those that readers still
+/// use. Each file holds a descriptor. Files beyond the limit are just closed, and the kernel frees their blocks.
 const WAITING_MAX: usize = 256;
 
-/// With this many unused files, there are no pauses: removed files must not fill the disk.
+/// Once this many removed files are ready to be freed, the thread stops pausing between pieces, so that they do not
+/// fill the disk.
 const WAITING_TOO_LONG: usize = 16;
 
 /// Interval for checking whether a removed file is still in use.
@@ -34,7 +35,8 @@ const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// Removes file names and frees the blocks in the background.
 #[derive(Debug, Default)]
 pub(super) struct Removal {
-    /// The queue of the thread, which is started for the first large file; `None` if that failed.
+    /// The queue of the background thread, which starts when the first large file is removed. `None` if the thread
+    /// could not be started.
     files: OnceLock<Option<SyncSender<File>>>,
 }
 
@@ -68,7 +70,7 @@ fn open_if_large(path: &Path) -> Option<File> {
         return None;
     }
     let file_system = rustix::fs::statfs(path).ok()?.f_type;
-    // Do not wait for a lease of another process.
+    // Open without blocking, in case another process holds a lease on the file.
     let mut options = OpenOptions::new();
     options.write(true).custom_flags(libc::O_NONBLOCK);
     FILE_SYSTEMS.contains(&file_system).then(|| options.open(path).ok())?
@@ -105,17 +107,19 @@ fn free_all(arriving: &Receiver<File>) {
     }
 }
 
-/// Returns whether a removed file is still open or mapped elsewhere. If not, it cannot be opened again.
+/// Returns whether a removed file is still open or mapped elsewhere. A result of `false` is final, because a file
+/// without a name cannot be opened again.
 fn is_read(file: &File) -> bool {
     // A file that still has another name (a hard link) gets no lease, so [`cut`] does not truncate it.
     file.metadata().is_ok_and(|metadata| metadata.nlink() == 0) && matches!(take_alone(file), Ok(false))
 }
 
-/// Truncates a leased file piece by piece. If it `has_time`, it pauses after each piece for as long as the piece took.
+/// Truncates a file piece by piece while holding its kernel lease. If `has_time` is set, pauses after each piece for as
+/// long as the piece took.
 fn cut(file: &File, has_time: bool) -> io::Result<()> {
     let pieces = file.metadata()?.len().div_ceil(PIECE_BYTES);
     for piece in (0..pieces).rev() {
-        // The file may have been opened just before its name was removed. Then the rest is left as it is.
+        // A reader may have started to open the file just before its name was removed. Stop truncating in that case.
         if !is_alone(file)? {
             break;
         }

@@ -36,7 +36,7 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// Creates an empty disk with a root directory, and one for relative paths.
+    /// Creates an empty disk with a root directory, and a working directory for relative paths.
     pub(super) fn new() -> Self {
         let directories = ["/", ""].map(|path| (PathBuf::from(path), Directory::default()));
         Self {
@@ -267,7 +267,7 @@ impl Disk {
         self.inodes.retain(|id, inode| inode.handles > 0 || named.contains(id));
     }
 
-    // The end of a run.
+    // What happens to the disk when the process ends or the power fails.
 
     /// Closes all files at the end of their process.
     pub(super) fn close_all(&mut self) {

@@ -31,7 +31,7 @@ pub enum FaultTarget {
     Name,
 }
 
-/// The fault for a request.
+/// The fault, if any, to inject into a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Proceed,
@@ -92,7 +92,7 @@ impl Faults {
         }
     }
 
-    /// Returns the fault for a read. Reads change nothing and have no number.
+    /// Returns the fault for a read. Reads do not change the disk, so they do not advance the operation counter.
     ///
     /// # Errors
     /// The power has already failed.

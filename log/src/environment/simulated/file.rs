@@ -82,7 +82,7 @@ impl StorageFile for SimulatedFile {
             },
             |state| {
                 let done = state.fault_rng.index(bytes.len() + 1);
-                // The operation fails anyway, so this error can be ignored.
+                // The simulated write is about to fail anyway, so an error of this partial write can be ignored.
                 let _ = state.disk.write(*inode, &bytes[..done], position_bytes);
             },
         )
@@ -131,7 +131,8 @@ impl StorageFile for SimulatedFile {
         )
     }
 
-    /// Has no effect after a power loss: written-out data may still be lost.
+    /// Makes nothing durable in the simulation: data that was written out but not synced may still be lost in a power
+    /// loss.
     fn write_out(&self, range: Range<u64>) -> io::Result<()> {
         check_range(&range)?;
         let Handle { machine, inode, path } = &self.handle;

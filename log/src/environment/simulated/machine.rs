@@ -116,7 +116,7 @@ impl State {
         self.perform_or(target, text, apply, |_| {})
     }
 
-    /// Like [`State::perform`], for an operation with effects on failure, which `fail` applies.
+    /// Like [`State::perform`], for an operation that changes the disk even when it fails. `fail` makes those changes.
     pub(super) fn perform_or<T>(
         &mut self,
         target: FaultTarget,

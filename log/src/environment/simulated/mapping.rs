@@ -11,7 +11,7 @@ use super::machine::State;
 use super::published::PublishedBytes;
 use crate::environment::Mapping;
 
-/// The first bytes of a file at the time of each call.
+/// A simulated mapping of the start of a file. Each read sees the file's current content.
 #[derive(Debug)]
 pub(super) struct SimulatedMapping {
     handle: Handle,

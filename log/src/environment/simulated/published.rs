@@ -7,7 +7,7 @@
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-/// Minimum number of slices before dropped ones are removed.
+/// The list of slices given to readers is not searched for dropped ones until it has this many entries.
 const SWEEP_MIN: usize = 16;
 
 /// A copy of the published bytes, owned by the slice.
@@ -17,7 +17,7 @@ pub(super) struct PublishedBytes {
     pub(super) content: Vec<u8>,
 }
 
-/// The published ranges of one file.
+/// The ranges of one file that readers have received as slices of a mapping.
 #[derive(Debug, Default)]
 pub(super) struct PublishedRanges {
     handed_out: Vec<Weak<PublishedBytes>>,
@@ -38,7 +38,7 @@ impl PublishedRanges {
         self.end_bytes = self.end_bytes.max(range_of(&bytes.content, bytes.position_bytes).end);
     }
 
-    /// Returns a held range that a write would change.
+    /// Returns a range that a reader still holds and that this write would change, if any.
     pub(super) fn changed_by(&self, written: &[u8], position_bytes: u64) -> Option<Range<u64>> {
         if position_bytes >= self.end_bytes {
             return None;
@@ -52,7 +52,7 @@ impl PublishedRanges {
         })
     }
 
-    /// Returns a held range that would exceed the file.
+    /// Returns a range that a reader still holds and that a truncation to `len_bytes` would cut, if any.
     pub(super) fn cut_by(&self, len_bytes: u64) -> Option<Range<u64>> {
         let mut held = self.handed_out.iter().filter_map(Weak::upgrade);
         held.find_map(|held| Some(range_of(&held.content, held.position_bytes)).filter(|range| range.end > len_bytes))

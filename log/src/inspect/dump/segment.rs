@@ -24,7 +24,7 @@ pub struct SegmentDump {
     path: PathBuf,
     header: SegmentHeader,
     walk: SegmentWalk,
-    /// The item that precedes the next frame.
+    /// An item to return before the next frame is read.
     pending: Option<Pending>,
     is_done: bool,
 }

@@ -1,4 +1,4 @@
-//! Checks the small files, unknown files, and the start of the log.
+//! Checks the checkpoint, the compaction manifest, unknown files, and the start of the log.
 
 use std::path::PathBuf;
 

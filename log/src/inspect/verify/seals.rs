@@ -52,7 +52,8 @@ impl Seals {
         self.offsets.header.or(self.times.header).map(|header| header.summary)
     }
 
-    /// Checks the entries for the frame after `tail`, and that no entry points before it.
+    /// Checks the index entries up to `frame`, which starts where `tail` ends. An entry that points at the frame must
+    /// match it. An unchecked entry that points before the frame is reported, since no frame starts there.
     pub(super) fn check_entries_at(&mut self, tail: &SegmentTail, frame: &FrameMeta) {
         let expected = tail.due_entries(frame, 0);
         while let Some(bytes) = self.offsets.entry(self.number, &mut self.findings) {
@@ -73,8 +74,8 @@ impl Seals {
         }
     }
 
-    /// Runs the checks at the end of the frames. `tail` is `None` if the frames are damaged. If the segment is too
-    /// short for its position in the log, its summary is not checked.
+    /// Runs the remaining checks after the segment's last frame. The summary in the index headers is not checked if
+    /// frames are damaged (`tail` is `None`) or missing at the end (`is_short`).
     pub(super) fn finish(mut self, tail: Option<&SegmentTail>, is_short: bool) -> Vec<Finding> {
         if let Some(tail) = tail.filter(|_| !is_short) {
             if let Some(bytes) = self.offsets.entry(self.number, &mut self.findings) {
@@ -164,7 +165,8 @@ impl Seal {
         self.report(entry_position(number), fault, frame, findings);
     }
 
-    /// Reports a wrong entry. It also explains a wrong checksum. Later entries are not compared.
+    /// Reports a wrong entry and stops comparing later ones. A wrong checksum over all entries is then not reported
+    /// separately.
     fn report(
         &mut self,
         position_bytes: u64,
@@ -187,7 +189,7 @@ impl Seal {
         let (is_compacted, tombstones_since_ms) = (stored.is_compacted, stored.tombstones_since_ms);
         let mut expected = SegmentSummary { is_compacted, tombstones_since_ms, ..tail.summary() };
         if tail.is_empty() {
-            // Undefined for an empty segment.
+            // An empty segment has no last term or append times, so accept whatever is stored.
             expected.last_term = stored.last_term;
             expected.first_append_time_ms = stored.first_append_time_ms;
             expected.last_append_time_ms = stored.last_append_time_ms;

@@ -26,7 +26,7 @@ pub(super) struct Verification<'a> {
     pub(super) files: &'a LogFiles,
     observer: &'a mut dyn Observer,
     verified: Verified,
-    /// The chain that the first frame of the next segment must follow.
+    /// The offset, index, term and append time from which the next segment must continue.
     previous: FrameChain,
     /// The file of the current segment.
     path: PathBuf,
@@ -126,7 +126,7 @@ impl<'a> Verification<'a> {
         self.files.sound_checkpoint().map_or(RaftIndex::ZERO, |checkpoint| checkpoint.durable_end)
     }
 
-    /// Checks a segment that was durable as a whole. See [`Verification::walk`].
+    /// Checks a segment that was synced completely, and so cannot have a torn tail. See [`Verification::walk`].
     fn walk_sealed(&mut self, name: SegmentName, next: Option<SegmentName>, seals: &mut Seals) -> Option<SegmentWalk> {
         let may_be_compacted = || {
             let raft_start = self.files.sound_checkpoint().map(|checkpoint| checkpoint.raft_start);
@@ -134,7 +134,8 @@ impl<'a> Verification<'a> {
         };
         let density = match seals.summary() {
             Some(summary) => density_of(Some(&summary)),
-            // The flag is lost with the index headers.
+            // Only the index headers record whether a segment was compacted. Without them, allow gaps if it may have
+            // been.
             None if may_be_compacted() => Density::Rising,
             None => Density::Dense,
         };
@@ -177,7 +178,7 @@ impl<'a> Verification<'a> {
             let start = FrameChain::starting_at(name.base_offset, name.base_index);
             self.report(Finding::at(self.path.clone(), 0, &start, reason));
         }
-        // The header follows from the name.
+        // The stored header may be damaged, so derive the header from the segment's name.
         let header = context.header(name);
         window.filter(|_| !is_foreign).map(|window| SegmentWalk::new(window, header, density, self.previous))
     }
@@ -217,8 +218,9 @@ impl<'a> Verification<'a> {
         Ok(())
     }
 
-    /// Returns whether a fault is a torn write, by the rule of recovery. `durable_end` is determined at the first
-    /// damage and reused, because all frames after later damage also come after the first damage.
+    /// Returns whether recovery would treat a fault as a torn write. `durable_end` caches what the frames after the
+    /// first damage prove to be durable. That search reaches the end of the segment, so later damage needs no new
+    /// search.
     fn is_torn(&self, walk: &mut SegmentWalk, fault: &Fault, durable_end: &mut Option<RaftIndex>) -> io::Result<bool> {
         let durable_end = match durable_end {
             Some(durable_end) => *durable_end,
@@ -254,7 +256,8 @@ impl<'a> Verification<'a> {
         self.reported_bytes = position_bytes;
     }
 
-    /// Checks that the log reaches `durable_end` and its own start. Returns whether `durable_end` is not reached.
+    /// Reports a finding if the log ends before `durable_end` or before the start in its checkpoint. Returns `true`
+    /// only in the first case.
     fn check_reaches(&mut self, tail: &SegmentTail, durable_end: RaftIndex) -> bool {
         let end = tail.chain;
         if end.next_index < durable_end {

@@ -1,4 +1,4 @@
-//! The end of a log or of the storage threads, and the requests that are still waiting.
+//! What happens to waiting requests when a log is closed or the storage threads stop.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

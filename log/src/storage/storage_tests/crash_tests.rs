@@ -1,6 +1,6 @@
-//! Random requests to a few logs, in a random interleaving with both tasks, until a fault and the end of the machine.
-//! Afterwards every acknowledged entry must exist, every truncated entry must be gone, and there must be no other
-//! entries.
+//! Sends random requests to a few logs, randomly interleaved with the steps of both storage tasks, injects a fault, and
+//! stops the machine. Afterwards every acknowledged entry must exist, every truncated entry must be gone, and there
+//! must be no other entries.
 //!
 //! `TIDELOG_SEED=n cargo test -p tidelog-log crash_tests` runs one case and prints its trace if it fails.
 //! `TIDELOG_SEEDS=n` runs this many cases.
@@ -222,7 +222,7 @@ impl TestedLog {
         assert_eq!(numbers, (0..numbers.len() as u64).collect::<Vec<_>>(), "{context}: completed out of order");
         let ok = |number: usize| record.get(number).is_some_and(|(_, ok)| *ok);
 
-        // By index: the possible entries, and the required ones.
+        // For each Raft index: the values that the recovered log may hold, and the value that it must hold.
         let mut possible: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         let mut certain: BTreeMap<u64, u64> = BTreeMap::new();
         let (mut start_min, mut start_max) = (0, 0);

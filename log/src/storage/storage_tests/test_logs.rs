@@ -42,7 +42,7 @@ pub(super) fn start(
     (storage, handles)
 }
 
-/// Returns an entry without an offset that holds a padded number.
+/// Returns an internal entry, which takes no offset. Its payload is `value` plus padding.
 pub(super) fn frame(identity: LogIdentity, index: u64, value: u64, padding: usize) -> Frame {
     let stamp = FrameStamp {
         term: RaftTerm::new(1),
@@ -56,12 +56,12 @@ pub(super) fn frame(identity: LogIdentity, index: u64, value: u64, padding: usiz
     Frame::internal(identity.seed(), FrameType::NoOp, stamp, Offset::new(0), &payload).unwrap()
 }
 
-/// Returns entries whose numbers are their indexes.
+/// Returns entries that each hold their own index as their value.
 pub(super) fn frames(handle: &LogHandle, indexes: std::ops::Range<u64>) -> Vec<Frame> {
     indexes.map(|index| frame(handle.identity(), index, index, 0)).collect()
 }
 
-/// Returns the index of the first entry and the numbers of all entries.
+/// Returns the index of the first entry and the values stored in all entries.
 pub(super) fn values(reader: &LogReader) -> (u64, Vec<u64>) {
     let start = reader.raft_start();
     let frames = reader.read_entries(start, reader.end_index(), u64::MAX).unwrap();
@@ -163,7 +163,7 @@ pub(super) fn steps(machine: &SimulatedEnvironment, count: u64) {
     }
 }
 
-/// Appends one entry, and whenever one is synced, the entry `in_flight` later, forever.
+/// Appends entry `index`. When that is synced, appends entry `index + in_flight`, and so on until an append fails.
 pub(super) fn append_on(handle: LogHandle, index: u64, in_flight: u64) {
     let frames = frames(&handle, index..index + 1);
     let next = handle.clone();

@@ -31,7 +31,7 @@ fn written_append_becomes_durable_within_the_checkpoint_interval() {
     }
 }
 
-/// Makes every frame a piece to write out.
+/// Returns a configuration in which a single frame is enough to trigger a write-out.
 fn pieces() -> StorageConfig {
     let write_out_bytes = frame(identity(0), 0, 0, 0).frame_bytes() as u64;
     StorageConfig { write_out_bytes, held_back_bytes_max: 8 * write_out_bytes, ..config() }
@@ -83,7 +83,7 @@ fn pieces_are_written_out_under_constant_syncs() {
     let shared = Shared::new(Queues::new(1, 1), GroupCommit::new(config()));
     let mut state = shared.lock();
     let key = state.queues.add().unwrap();
-    // Earlier if the log waits for it.
+    // A write-out runs after eight syncs, or after only one if other work of its log waits for it.
     for (is_awaited, expected) in [(false, 8), (true, 1), (false, 8), (true, 1)] {
         state.ready.write_out = Some(SyncJob::write_out(key, writer.begin_write_out(1).unwrap(), is_awaited));
         let mut rounds = 0;

@@ -17,7 +17,7 @@ use tidelog_proto::ids::{Offset, RaftIndex};
 /// Folders with batches of kafka-python and of Tidelog, in every codec.
 const VECTORS: [&str; 2] = ["../interop/from-kafka-python", "../interop/from-tidelog"];
 
-/// Larger batches are left out, like in the fuzzer's own inputs.
+/// Size limit for the sample batches that are copied into the corpus, to keep the fuzzer's inputs small.
 const VECTOR_BYTES_MAX: u64 = 1024;
 
 /// Options for most batches: wide limits, all records read, every other record kept.
@@ -65,7 +65,7 @@ impl Seeds {
                 }
             }
         }
-        // Numbers of sample batches without compression.
+        // `sample_batch` returns uncompressed batches for these numbers.
         for number in [9, 6, 3] {
             let batch = sample_batch(number);
             assert_eq!(batch.header().compression(), Compression::None);
@@ -147,9 +147,10 @@ impl Seeds {
         Ok(())
     }
 
-    /// Writes the commands of a cluster and of a group, and snapshots between them with the remaining commands.
+    /// Writes inputs for the metadata and the consumer group state machines: one with all sample commands, and one for
+    /// each intermediate snapshot, followed by the remaining commands.
     fn write_commands(&self) -> Result<(), Box<dyn Error>> {
-        // The contents follow the format, the checksum, and a length of one or two bytes.
+        // Strip the snapshot's header: the format, the checksum, and a length of one or two bytes.
         let content = |snapshot: &[u8]| snapshot[if snapshot[9] < 0x80 { 10 } else { 11 }..].to_vec();
         let lives = [(0_u8, sample_commands::metadata()?), (1, sample_commands::coordinator()?)];
         for (machine, commands) in lives {
@@ -207,7 +208,8 @@ const EDITS: [&[u8]; 9] = [
     &[8, 64, 0, 5, 1, 2, 3, 4, 5],
 ];
 
-/// Choices for a log that opens: commit its end, read, truncate, roll, append, and cut the power.
+/// Input bytes that select what happens if the log opens: commit its end, read, truncate, roll, append, and cut the
+/// power.
 const REST: [u8; 40] = [
     0b10110, 200, 0, 3, 0, 20, 0, 4, 0, 9, 0, 0, 4, 30, 0, 0, 2, 10, 0, 40, 0, 0, 0, 50, 0, 0, 8, 15, 0, 3, 10, 0, 1,
     2, 3, 4, 5, 6, 7, 8,

@@ -47,7 +47,7 @@ impl Directory {
         self.change(NameChange::Remove { name: name.to_owned() });
     }
 
-    /// Renames an existing name and replaces the other one.
+    /// Renames the existing file `from` to `to`, replacing any file of that name.
     pub(super) fn rename(&mut self, from: &str, to: &str) {
         self.change(NameChange::Rename { from: from.to_owned(), to: to.to_owned() });
     }
@@ -65,7 +65,8 @@ impl Directory {
         self.abandoned = true;
     }
 
-    /// Makes syncs effective again: the next mount, which no process outlives, repairs a failed journal.
+    /// Makes syncs effective again after a failed one. This simulates a remount between two runs of the process, which
+    /// repairs the file system's journal.
     pub(super) fn recover(&mut self) {
         self.abandoned = false;
     }

@@ -31,7 +31,7 @@ pub(crate) struct Inode {
     pub(crate) modified_ms: i64,
     /// Whether the file has a name.
     pub(super) linked: bool,
-    /// Number of open files and mappings in this run. They keep the blocks of an inode without a name.
+    /// Number of open files and mappings in this run. While there are any, a removed file keeps its blocks.
     pub(crate) handles: usize,
 }
 
@@ -95,7 +95,7 @@ impl Inode {
         self.note_len(len_bytes);
     }
 
-    /// Makes the content and the length durable, except for pages abandoned after a failed sync.
+    /// Makes the content and the length durable, except for pages that a failed sync marked clean without writing them.
     pub(crate) fn sync(&mut self) {
         self.unsynced.retain(|_, page| page.is_abandoned());
         self.earlier_lens.clear();

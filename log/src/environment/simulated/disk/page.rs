@@ -21,7 +21,7 @@ pub(super) type PageState = Option<Arc<[u8; PAGE_BYTES]>>;
 pub(super) struct UnsyncedPage {
     /// Earlier states, oldest first, starting with the durable one. Never empty.
     earlier: Vec<PageState>,
-    /// A sync failed: the page is marked clean, although the disk has the first of `earlier`.
+    /// A sync failed: the page is marked clean, although the disk still holds the old content, `earlier[0]`.
     abandoned: bool,
 }
 
@@ -72,7 +72,7 @@ pub(super) fn flip(state: &mut PageState, within_page: usize, mask: u8) {
     writable(state)[within_page] ^= mask;
 }
 
-/// Returns the writable bytes of a page. Other states keep their content.
+/// Returns the writable bytes of a page. Copies the page first if a saved earlier state shares it.
 pub(super) fn writable(state: &mut PageState) -> &mut [u8; PAGE_BYTES] {
     Arc::make_mut(state.get_or_insert_with(|| Arc::new([0; PAGE_BYTES])))
 }

@@ -17,7 +17,8 @@ enum Outcome {
     AllLost,
     /// All unsynced data survives.
     AllKept,
-    /// Each item is independent: with this probability it has its newest state, otherwise any of them.
+    /// Each page, file length and directory is decided independently: it keeps its newest state with this probability,
+    /// and otherwise gets a random one of its states since the last sync.
     Mixed { newest_percent: u64 },
 }
 
