@@ -42,7 +42,6 @@ impl IndexFile {
     }
 
     /// Returns the number of entries in the file, but no more than a valid header declares.
-    /// length.
     pub(super) fn entry_count(&self) -> u64 {
         let held = self.window.len_bytes().saturating_sub(INDEX_HEADER_BYTES as u64) / ENTRY_BYTES as u64;
         self.header.as_ref().map_or(held, |header| held.min(u64::from(header.entry_count)))
