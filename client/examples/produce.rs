@@ -23,7 +23,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     producer.flush().await?;
     if let Some(delivery) = last {
         let stored = delivery.await?;
-        // Unknown if an earlier try was stored and its acknowledgement lost.
+        // The offset is unknown if an earlier try was stored and its acknowledgement was lost.
         let offset = stored.offset.map_or("unknown".to_owned(), |offset| offset.to_string());
         println!("the last line is in partition {} at offset {offset}", stored.partition);
     }

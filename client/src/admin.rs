@@ -47,8 +47,8 @@ impl Admin {
         Self { cluster }
     }
 
-    /// Calls a broker about one subject, and retries after retriable errors, including those in the answer's body.
-    /// `read` parses the answer.
+    /// Sends a request about one topic, partition, broker or group, or about the cluster. Retries after retriable
+    /// errors, including those in the response body. `read` parses the response.
     async fn about<S: Stub, Q: Clone, T, A>(
         &self,
         subject: Subject,
@@ -79,7 +79,8 @@ impl Admin {
         }
     }
 
-    /// Returns the error of a refused request. For an unknown partition, it distinguishes a missing topic.
+    /// Returns the error of a refused request. `UNKNOWN_TOPIC_OR_PARTITION` is ambiguous, so this refreshes the
+    /// metadata to report whether the topic or only the partition is missing.
     async fn refused(&self, subject: Subject, error: BrokerError) -> AdminError {
         let Subject::Partition(topic, partition) = &subject else { return AdminError::Refused { subject, error } };
         let is_found = error.code == Some(ErrorCode::UnknownTopicOrPartition)
@@ -113,7 +114,7 @@ impl From<FieldError> for Refusal {
     }
 }
 
-/// Checks whether a retry is pointless. An unknown topic was most likely misspelt.
+/// Checks whether a retry is pointless. An unknown topic is not retried, because its name was most likely misspelt.
 fn is_final(error: &BrokerError) -> bool {
     !error.is_retriable() || matches!(error.code, Some(ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId))
 }
@@ -132,7 +133,7 @@ fn done(error: Option<v1::Error>) -> Result<(), Refusal> {
     error.map_or(Ok(()), |error| Err(error.into()))
 }
 
-/// Returns the only result of an answer about one subject.
+/// Returns the single result in the response to a request with a single item.
 fn only<T>(results: Vec<T>) -> Result<T, FieldError> {
     results.into_iter().next().ok_or(FieldError::Missing { field: "results" })
 }

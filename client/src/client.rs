@@ -107,8 +107,8 @@ impl ClientBuilder {
         /// Sets how long a connection with an open stream may be silent before the client checks that the broker is
         /// alive. Default: 4 s.
         ///
-        /// Shortly before, the client sends a call to the broker. It sends an HTTP/2 ping only if the broker does not
-        /// answer, so proxies see few pings.
+        /// Shortly before the interval ends, the client sends a small gRPC call to the broker. It sends an HTTP/2 ping
+        /// only if that call gets no answer, because proxies close connections that ping often.
         keep_alive_interval(connection.keep_alive_interval: Duration);
         /// Sets the timeout of a request, including its retries. Default: 30 s.
         request_timeout(metadata.request_timeout: Duration);

@@ -44,7 +44,7 @@ use tokio::task::JoinHandle;
 use crate::CallError;
 use crate::cluster::Cluster;
 
-/// How long a group member may return records without a pause before other tasks on its thread run.
+/// How long a group member may keep returning records before it yields to the other tasks on its thread.
 const TURN: Duration = Duration::from_millis(50);
 
 /// Reads partitions as a stream of records or batches.
@@ -62,7 +62,7 @@ pub struct Consumer {
     current: Option<Current>,
     /// The membership in a consumer group, if any.
     member: Option<MemberHandle>,
-    /// The time since the start at which other tasks on this thread run next.
+    /// When the consumer next yields to the other tasks on its thread, measured from the consumer's start.
     turn_ends: Duration,
     /// `None` after `close`.
     task: Option<JoinHandle<()>>,
@@ -76,7 +76,7 @@ struct Current {
     records: Option<ConsumedRecords>,
     /// The offset after the last returned record.
     next: Offset,
-    /// Set for group members.
+    /// Keeps the partition assigned while the application processes the batch; `None` without a group.
     hold: Option<PartitionLease>,
 }
 
@@ -137,7 +137,8 @@ impl Consumer {
     pub fn pause(&mut self, topic: &str, partition: u32) -> Result<(), NotAssigned> {
         let slot = self.slot(topic, partition)?;
         let current = self.current.as_mut().filter(|current| current.slot == slot);
-        // The application is still processing the last record.
+        // Drop only the remaining records of the current batch and keep its lease, because the application is still
+        // processing the last returned record.
         let in_batch = current.and_then(|current| current.records.take().map(|_| current.next));
         self.fetching.state.lock().fetcher.pause(slot, in_batch);
         self.fetching.wake.notify_one();
@@ -205,7 +206,7 @@ impl Consumer {
         // Offsets up to the high watermark are in the log. Only higher or unknown offsets are checked with the leader.
         let is_unknown = |it: &&OffsetCommit| match self.high_watermark(&it.topic, it.partition) {
             Ok(known) => known.is_none_or(|known| it.offset > known),
-            // The coordinator refuses partitions of other members.
+            // No check is needed: the commit fails anyway for a partition that is not assigned.
             Err(NotAssigned { .. }) => false,
         };
         let unknown: Vec<OffsetCommit> = offsets.iter().filter(is_unknown).cloned().collect();
@@ -263,8 +264,8 @@ impl Consumer {
         self.fetching.member_wake.notify_one();
     }
 
-    /// Marks the previously returned records as taken, because the application asks for more. Drops the current batch
-    /// if its partition was revoked.
+    /// Notes that the application is done with the records returned so far, which it signals by asking for more. Drops
+    /// the current batch if its partition was revoked.
     fn settle(&mut self) {
         let Some(Current { records, next, hold, .. }) = &self.current else { return };
         if let Some(hold) = hold {
@@ -285,8 +286,9 @@ impl Consumer {
 
     /// Waits until the consumer may return a record.
     ///
-    /// A group member regularly lets other tasks run, such as heartbeats. After a long pause its session may have
-    /// expired, so it waits until the member's task has checked that.
+    /// A group member regularly yields, so that other tasks can run and send its heartbeats. If the session deadline
+    /// has passed, the partitions may belong to other members, so the consumer waits until the membership task has
+    /// extended or ended the session.
     fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<()> {
         ready!(tokio::task::coop::poll_proceed(context)).made_progress();
         if self.member.is_none() {
@@ -296,7 +298,7 @@ impl Consumer {
         if now >= self.fetching.alive_until() {
             self.fetching.state.lock().reader = Some(context.waker().clone());
             self.fetching.member_wake.notify_one();
-            // The session may have been extended in the meantime.
+            // Check again: the session may have been extended before the waker was registered.
             return if now >= self.fetching.alive_until() { Poll::Pending } else { Poll::Ready(()) };
         }
         if now >= self.turn_ends {

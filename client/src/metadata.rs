@@ -102,16 +102,16 @@ impl Metadata {
         Some(follower.unwrap_or(leader))
     }
 
-    /// Returns this snapshot without the brokers at `address`, where another cluster answered; `None` if there were
-    /// none.
+    /// Returns a copy of this snapshot without the brokers at `address`; `None` if no broker has that address. Used
+    /// when a broker of another cluster answers there.
     pub(crate) fn without_broker_at(&self, address: &str) -> Option<Self> {
         let mut metadata = self.clone();
         metadata.brokers.retain(|_, known| **known != *address);
         (metadata.brokers.len() < self.brokers.len()).then_some(metadata)
     }
 
-    /// Returns this snapshot without topics, after all brokers were found to belong to another cluster; `None` if that
-    /// was known before.
+    /// Returns a copy of this snapshot that has no topics and is marked as replaced; `None` if it is already marked.
+    /// Used when all known brokers turn out to belong to another cluster.
     pub(crate) fn replaced(&self, error: &CallError) -> Option<Self> {
         let replaced = || Self { topics: BTreeMap::new(), replaced: Some(error.clone()), ..self.clone() };
         self.replaced.is_none().then(replaced)
@@ -122,8 +122,8 @@ impl Metadata {
         self.replaced.as_ref()
     }
 
-    /// Returns this snapshot merged with the answer of the broker at `address`, and the topics of the answer that have
-    /// an error instead of metadata.
+    /// Merges the response of the broker at `address` into a copy of this snapshot. Returns the copy, and the errors
+    /// that the response reports for single topics.
     pub(crate) fn merged(&self, address: &str, response: v1::MetadataResponse) -> Result<(Self, Errors), CallError> {
         let address = || address.to_owned();
         if !self.cluster_id.is_empty() && response.cluster_id != self.cluster_id {
@@ -197,7 +197,8 @@ impl Metadata {
         topic.refresh_available();
         let mut metadata = self.clone();
         metadata.topics.insert(name.clone(), Arc::new(topic));
-        // A known address is from the full list of brokers, which is more reliable than a hint.
+        // Keep an address that is already known: it came from a metadata response, which is more reliable than the
+        // leader hint in an error.
         metadata.brokers.entry(leader.broker).or_insert_with(|| Arc::from(leader.address.as_str()));
         Some(metadata)
     }

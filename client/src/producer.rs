@@ -96,7 +96,7 @@ impl Producer {
     /// # Errors
     /// If the record is not accepted. It is not sent then.
     pub async fn send(&self, record: Record) -> Result<Delivery, SendError> {
-        // Yields at times. Otherwise a task that only sends would starve the others on its thread.
+        // Yield to the runtime now and then. Otherwise a task that only sends would starve the others on its thread.
         consume_budget().await;
         #[cfg(feature = "opentelemetry")]
         let (record, span) = SendSpan::start(record);
@@ -135,7 +135,7 @@ impl Producer {
             }
         };
         let delivery = self.gathering.append(&topic, record, bytes)?;
-        // The sender task releases the room when the record is done.
+        // Keep the buffer space reserved. The sender task releases it when the record is acknowledged or has failed.
         room.forget();
         Ok(delivery)
     }
@@ -163,7 +163,7 @@ impl Producer {
         done.await.map_err(|_| SendError::Closed)
     }
 
-    /// Returns an unknown topic after looking it up.
+    /// Fetches the metadata of a topic that is not in the cache.
     async fn find_topic(&self, name: &str, deadline: Instant) -> Result<Arc<Topic>, SendError> {
         let name = TopicName::new(name).map_err(|error| SendError::TopicName { topic: name.to_owned(), error })?;
         match timeout_at(deadline, self.cluster.metadata.topic(&name, deadline)).await {

@@ -77,10 +77,11 @@ impl Record {
         self
     }
 
-    /// Sends the record within a trace: brokers with an `otlp_endpoint` report the spans of its batch there.
+    /// Sends the record within a trace: brokers with an `otlp_endpoint` export the spans of the record's batch to that
+    /// collector.
     ///
-    /// A batch has one trace: that of its first record whose trace is sampled. The context is not stored. If consumers
-    /// should continue the trace, add it as a header.
+    /// A batch belongs to only one trace, which it takes from its first sampled record. The context is not stored in
+    /// the log. If consumers should continue the trace, add the context as a header.
     #[must_use]
     pub const fn trace(mut self, context: TraceContext) -> Self {
         self.trace = Some(context);

@@ -456,7 +456,7 @@ async fn a_full_buffer_blocks_the_application_and_loses_no_record() {
 #[tokio::test]
 async fn a_task_that_sends_without_a_pause_does_not_starve_others() {
     let (_client, _script, producer) = start_with(1).await;
-    // Runs on the only thread of this test.
+    // The test has a single thread, so this task runs only if `send` yields.
     let other = tokio::spawn(async {});
     for _ in 0..1_000 {
         drop(producer.send(Record::to(TOPIC).value("v")).await.unwrap());
@@ -485,11 +485,12 @@ async fn concurrent_metadata_requests_are_combined() {
     for delivery in join_all(sends).await {
         delivery.unwrap().await.unwrap();
     }
-    // The first request may have been sent before the others arrived.
+    // Two calls are allowed: the first lookup may have been sent before the others could be combined with it.
     assert!(script.lock().unwrap().metadata_calls - before <= 2);
 }
 
-/// Each client already knows the brokers, but not the topic.
+/// A new client has just fetched metadata, but not for the topic. The lookup of the topic must not wait for the minimum
+/// interval between refreshes.
 #[tokio::test]
 async fn the_first_record_of_a_client_does_not_wait_for_the_next_refresh() {
     let mut fastest = Duration::MAX;

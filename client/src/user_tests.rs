@@ -45,7 +45,7 @@ async fn offsets_are_checked_against_the_log() {
     assert_eq!(admin.check_offsets(&[commit(3)], &BTreeMap::new()).await.unwrap()[0].commit, commit(3));
 }
 
-/// Proxies close connections that ping too often. Calls keep a connection alive as well.
+/// Proxies close connections that ping too often, so the client keeps an idle connection alive with gRPC calls.
 #[tokio::test]
 async fn an_idle_stream_is_kept_alive_by_calls() {
     let (first, script) = start().await;

@@ -64,9 +64,11 @@ impl AdminService {
     }
 }
 
-/// Implements the calls from a table: the call, its request and response, whether the call waits until the node has
-/// joined its cluster (`joined`) or not (`joining`), whether the request is logged (`noted`) or not (`read`), and the
+/// Implements the calls from a table. Each row names the call, its request and response types, two options, and the
 /// function that serves it.
+///
+/// The first option is `joined` if the call waits until the node has joined its cluster, and otherwise `joining`. The
+/// second is `noted` if the request is logged, and otherwise `read`.
 macro_rules! admin_calls {
     ($($call:ident($request:ident) -> $response:ident = $node:ident, $take:ident, $serve:path;)*) => {
         #[tonic::async_trait]
@@ -101,12 +103,13 @@ admin_calls! {
     replace_broker(ReplaceBrokerRequest) -> ReplaceBrokerResponse = joined, noted, brokers::replace::replace_broker;
     remove_broker(RemoveBrokerRequest) -> RemoveBrokerResponse = joined, read, brokers::remove::remove_broker;
     spread_replicas(SpreadReplicasRequest) -> SpreadReplicasResponse = joined, noted, replicas::assign::spread_replicas;
-    // The broker may be unable to join before the partition is recovered.
+    // Served before the broker has joined its cluster, because joining may be impossible until the partition is
+    // recovered.
     recover_partition(RecoverPartitionRequest) -> RecoverPartitionResponse =
         joining, noted, replicas::recover_partition::recover_partition;
     upgrade_cluster(UpgradeClusterRequest) -> UpgradeClusterResponse =
         joined, noted, brokers::upgrade_cluster::upgrade_cluster;
-    // An isolated broker must be able to restore its links.
+    // Served before the broker has joined its cluster, because an isolated broker must be able to restore its links.
     set_link_cuts(SetLinkCutsRequest) -> SetLinkCutsResponse = joining, noted, brokers::set_link_cuts::set_link_cuts;
 }
 
@@ -120,7 +123,7 @@ pub(crate) fn noted<T: fmt::Debug>(request: Request<T>) -> T {
     let caller = request.extensions().get::<Caller>().map(|caller| caller.address.to_string());
     let request = request.into_inner();
     let mut text = Beginning(String::new());
-    // Fails if the request is longer than the limit.
+    // The write fails at the length limit, which truncates the text as intended.
     let _ = write!(text, "{request:?}");
     tracing::info!(caller = caller.unwrap_or_default(), "admin request: {}", text.0);
     request

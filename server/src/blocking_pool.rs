@@ -21,7 +21,7 @@ impl BlockingPool {
         let turn = Arc::clone(&self.tasks).acquire_owned().await.ok()?;
         let task = blocking(move || {
             let done = work();
-            // Held until the work ends, even if the caller stops waiting.
+            // The permit is held until the work ends, even if the caller stops waiting.
             drop(turn);
             done
         });

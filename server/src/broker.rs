@@ -91,11 +91,11 @@ impl Broker {
             let routes = routes.add_service(GroupsService::new(Arc::clone(&node)).into_server());
             let routes = routes.add_service(QueuesService::new(Arc::clone(&node)).into_server());
             let routes = routes.add_service(node.peers().service().into_server());
-            // Other brokers must reach this one before it can join the cluster.
+            // Start serving before joining: other brokers must be able to reach this one for it to join the cluster.
             let process = Process::start(ports, (routes, health), path, environment);
             let broker = Self { process, node, address, http_address, exporter };
             if let Err(error) = broker.node.join().await {
-                // Returns the error of the start, even if the shutdown fails too.
+                // Ignore a failure of the shutdown, and report why the start failed.
                 drop(broker.stop().await);
                 return Err(BrokerError::Start(error));
             }
@@ -163,7 +163,7 @@ impl Broker {
                 exporter.stop().await;
             }
             match ended {
-                // Clients see a cut stream as a lost connection.
+                // Streams aborted at the shutdown timeout are no error: clients handle them like a lost connection.
                 Ended::Drained | Ended::Cut => {}
                 Ended::Failed(error) => return Err(BrokerError::Serve(error)),
             }

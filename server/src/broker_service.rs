@@ -34,7 +34,7 @@ pub struct BrokerService {
 }
 
 impl BrokerService {
-    /// Serves the partitions of `path`, and delegates calls about the cluster to `cluster`.
+    /// Serves the partitions of the data plane (`path`), and delegates calls about the cluster to `cluster`.
     #[must_use]
     pub fn new(path: Arc<DataPlane>, cluster: Arc<dyn ClusterCalls>) -> Self {
         Self { path, cluster }

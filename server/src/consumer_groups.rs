@@ -57,7 +57,8 @@ use crate::data_plane::now_ms;
 /// Interval between two checks for expired sessions, and so the largest delay in detecting them.
 const TICK: Duration = Duration::from_millis(500);
 
-/// Minimum interval between two leadership checks. One check answers all heartbeats that arrived before it.
+/// Minimum interval between two confirmations of this broker's leadership by a quorum. After one confirmation, the
+/// coordinator answers all heartbeats that arrived before it.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Timeout of a leadership check.
@@ -66,7 +67,8 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between two runs that delete expired groups and offsets.
 const TIDY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Earlier states kept to compute the progress of groups. They share unchanged data.
+/// Number of earlier snapshots of the coordinator's state that are kept to compute the progress of groups. They are
+/// cheap, as they share unchanged data.
 const EARLIER_MAX: usize = 2;
 
 /// Delay before a failed change is retried.
@@ -114,7 +116,7 @@ pub(crate) struct Groups {
     retention: Duration,
     /// `None` while this broker does not lead. Locked briefly, and never together with the replicated state.
     sessions: Mutex<Option<Sessions>>,
-    /// Used only by the coordinator's task.
+    /// The cache of compiled topic patterns. Used only by the coordinator's task.
     patterns: Mutex<Patterns>,
     /// Wakes the task after a change of a group.
     wake: Notify,
@@ -133,7 +135,8 @@ impl Groups {
         let mut leadership = self.coordinator.leadership();
         loop {
             let Ok(led) = leadership.wait_for(|leadership| leadership.is_serving).await.map(|led| *led) else { return };
-            // Without a quorum, this broker may no longer be the leader. Members then look for the new leader.
+            // Accept members only after a quorum has confirmed this broker's leadership. Otherwise another broker may
+            // already lead, and the members must look for it.
             if !self.is_certain().await {
                 sleep(RETRY).await;
                 continue;
@@ -152,7 +155,7 @@ impl Groups {
                 () = self.confirm() => {}
                 () = self.tidy() => {}
             }
-            // This ends every member's stream.
+            // Dropping the sessions ends every member's stream.
             *self.sessions.lock() = None;
         }
     }
@@ -211,7 +214,8 @@ impl Groups {
                 self.sessions.lock().iter_mut().for_each(|sessions| sessions.note_assigned(&group_id));
                 return group_id;
             } else {
-                // If the topics of a group did not exist at its start, the group reads them from the first record.
+                // After the group's first assignment, record a partition count of 0 for further topics. All their
+                // partitions then count as added later, so the group reads them from the first record.
                 if self.sessions.lock().as_ref().is_some_and(|sessions| sessions.is_assigned(&group_id)) {
                     partition_counts.values_mut().for_each(|count| *count = 0);
                 }
@@ -255,8 +259,8 @@ impl Groups {
         plan
     }
 
-    /// Confirms this broker's leadership with the other replicas while heartbeats wait; returns once it cannot be
-    /// confirmed.
+    /// Confirms this broker's leadership with a quorum whenever heartbeats wait for a reply. Returns when a
+    /// confirmation fails.
     async fn confirm(&self) {
         loop {
             self.heard.notified().await;
@@ -306,8 +310,8 @@ impl Groups {
                     let gone = group.offsets().map(|(partition, _)| partition).filter(|it| is_missing(&it.topic_id));
                     let gone: Vec<_> = gone.collect();
                     still_missing.extend(gone.iter().map(|partition| partition.topic_id));
-                    // A new topic may be missing in this broker's metadata: delete offsets only if the topic is missing
-                    // in two consecutive runs.
+                    // This broker's metadata may not contain a new topic yet. Offsets are therefore deleted only if
+                    // their topic is missing in two consecutive runs.
                     let partitions: Vec<_> = gone.into_iter().filter(|it| missing.contains(&it.topic_id)).collect();
                     if !partitions.is_empty() {
                         changes.push((group_id.clone(), GroupChange::DeleteOffsets { partitions }));

@@ -45,11 +45,12 @@ pub struct DataPlane {
     pub(crate) config: Arc<BrokerConfig>,
     pub(crate) blocking: BlockingPool,
     broker_bytes: Arc<Semaphore>,
-    /// While set, the broker rejects records. Set by the disk watch.
+    /// While set, the broker rejects records. Set by the task that watches free disk space.
     disk_shortage: ArcSwapOption<DiskShortage>,
     /// The queue of trace spans. Set before the broker serves, if a collector is configured.
     pub(crate) spans: OnceLock<SpanQueue>,
-    /// Forwards plain records to other brokers. Set before the broker serves, if it is part of a cluster.
+    /// Forwards the records of `ProduceRecords` calls to their partitions' leaders. Set before the broker serves, if it
+    /// is part of a cluster.
     pub(crate) forwarder: OnceLock<Forwarder>,
     /// Becomes `true` once all streams must end.
     ending: watch::Sender<bool>,
@@ -72,7 +73,7 @@ impl DataPlane {
         }
     }
 
-    /// Rejects every batch with `DISK_FULL`, or accepts batches again.
+    /// With `Some`, makes the broker reject every batch with `DISK_FULL`. With `None`, it accepts batches again.
     pub fn set_disk_shortage(&self, shortage: Option<DiskShortage>) {
         self.disk_shortage.store(shortage.map(Arc::new));
     }
@@ -99,7 +100,7 @@ impl DataPlane {
         self.ending.subscribe()
     }
 
-    /// Returns the budget of a new connection.
+    /// Returns the budget of unacknowledged produced bytes for a new connection.
     pub(crate) fn in_flight_budget(&self) -> InFlightBudget {
         InFlightBudget::new(self.config.connection_in_flight_bytes_max, Arc::clone(&self.broker_bytes))
     }

@@ -33,7 +33,7 @@ use crate::metrics::process::ProcessMetrics;
 /// have no metrics.
 pub(crate) const NAMES_MAX: usize = 1000;
 
-/// The label that all further topics share. No topic can have this name.
+/// The label shared by all topics beyond the first `NAMES_MAX`. No topic can have this name.
 pub(crate) const OTHER_TOPICS: &str = "(others)";
 
 /// Defines the metrics from one table: field, type, first value, name and description.
@@ -276,14 +276,14 @@ impl Metrics {
         configs.iter().filter_map(|config| Some(self.connections_refused.get(config)?.get())).sum()
     }
 
-    /// Counts a connection that was closed because the limit of this config was reached.
+    /// Counts a connection that was closed because a connection limit was reached. `config` names that limit.
     pub(crate) fn connection_refused(&self, config: &str) {
         self.connections_refused.get_or_create(&Label("config", config.to_owned())).inc();
     }
 
     pub(crate) fn batch_appended(&self, bytes: usize) {
         self.batches_appended.inc();
-        // Exact up to 2^52 bytes.
+        // The conversion to `f64` is exact for any batch size.
         self.batch_bytes.observe(bytes as f64);
     }
 

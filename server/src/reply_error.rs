@@ -24,13 +24,14 @@ pub(crate) fn lookup_error(topology: &ClusterSnapshot, error: &LookupError) -> v
     }
 }
 
-/// When producers should retry after a full disk, in milliseconds. Space rarely becomes free by itself.
+/// How long producers should wait before a retry when the disk is full, in milliseconds. The wait is long, as space
+/// rarely becomes free by itself.
 const DISK_FULL_RETRY_MS: u32 = 1_000;
 
 /// When requests rejected for lack of memory may be retried, in milliseconds.
 const OVERLOADED_RETRY_MS: u32 = 100;
 
-/// Converts the error of a failed append by a producer with this epoch, or of a failed deletion of records.
+/// Converts the error of a failed append or deletion of records. For an append, the epoch is the producer's.
 pub(crate) fn produce_error(
     topology: &ClusterSnapshot,
     leadership: Leadership,
@@ -100,7 +101,8 @@ pub(crate) fn read_error(
     }
 }
 
-/// Returns the error for an offset outside of the log. If this replica is a follower, the leader may still have it.
+/// Returns the error for an offset outside of this replica's log. If this replica is a follower, the leader may still
+/// have the offset.
 pub(crate) fn out_of_range(
     topology: &ClusterSnapshot,
     leadership: Leadership,
@@ -191,7 +193,8 @@ fn offset_range(log_start_offset: Offset, high_watermark: Offset) -> v1::OffsetR
     v1::OffsetRange { log_start_offset: log_start_offset.get(), high_watermark: high_watermark.get() }
 }
 
-/// Returns the sequence expected from a producer with this epoch, or the newer epoch.
+/// Returns the sequence and epoch that the partition expects next from a producer. For a fenced producer, that is
+/// sequence 0 of the epoch that fenced it.
 fn expected_sequence(epoch: Option<ProducerEpoch>, error: &SequenceError) -> Option<v1::ExpectedSequence> {
     let (next_sequence, epoch) = match *error {
         // Every epoch starts with sequence 0.

@@ -27,7 +27,7 @@ pub struct ClusterDescription {
 /// The result of a cluster upgrade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterUpgrade {
-    /// The cluster version before.
+    /// The cluster version before the upgrade.
     pub previous_version: u32,
     /// The cluster version now: the newest that all brokers support.
     pub version: u32,
@@ -61,17 +61,17 @@ pub struct BrokerStatus {
     pub data_dir: Option<DataDirStatus>,
     /// The active alerts.
     pub alerts: Vec<Alert>,
-    /// The number of alerts that the list leaves out.
+    /// The number of further alerts that are not listed in `alerts`.
     pub alerts_left_out: u32,
     /// The latest elections that the broker won, newest first.
     pub elections: Vec<Election>,
     /// Partitions with a replica on the broker that are offline or under-replicated.
     pub troubled_partitions: Vec<TroubledPartition>,
-    /// The number of partitions that the list leaves out.
+    /// The number of further such partitions that are not listed in `troubled_partitions`.
     pub troubled_partitions_left_out: u32,
-    /// The records and bytes since the broker started.
+    /// The records and bytes that were produced and fetched since the broker started.
     pub traffic: Traffic,
-    /// The limit of file descriptors, if partitions are closed because the broker has reached it.
+    /// The broker's file descriptor limit. Set only while partitions cannot be opened because the limit is reached.
     pub exhausted_descriptors_max: Option<u64>,
 }
 

@@ -23,7 +23,7 @@ pub struct GroupListing {
     pub member_count: u32,
     /// The number of partitions with a committed offset.
     pub offset_count: u32,
-    /// The lag some seconds ago; `None` if unknown.
+    /// The lag from the coordinator's last periodic measurement, some seconds old; `None` if unknown.
     pub lag: Option<GroupLag>,
 }
 
@@ -64,7 +64,7 @@ pub struct GroupMember {
     pub rack: Option<String>,
     /// The subscribed topics, ordered by name.
     pub topics: Vec<String>,
-    /// The pattern of further subscribed topics.
+    /// A regular expression: the member also subscribes to all topics that match it.
     pub topic_pattern: Option<String>,
 }
 
@@ -81,8 +81,8 @@ pub struct GroupPartition {
     pub member_id: Option<String>,
     /// The committed offset, if any.
     pub committed: Option<CommittedOffset>,
-    /// The committed offset one or two minutes ago, and its time in milliseconds since the Unix epoch by the
-    /// coordinator's clock; `None` if unknown.
+    /// An earlier sample of the committed offset, one or two minutes old; `None` if unknown. The second value is the
+    /// time of the sample by the coordinator's clock, in milliseconds since the Unix epoch.
     pub earlier: Option<(Offset, i64)>,
 }
 
@@ -119,7 +119,8 @@ impl Admin {
                     (group.group_id, listing)
                 }));
             }
-            // If a group has moved to a coordinator that was listed before, it would be missing.
+            // List again if the coordinators have changed meanwhile. A group that moved to a broker that had already
+            // answered would be missing from the list.
             let now = self.coordinators().await?;
             if now == coordinators {
                 return Ok(listed.into_values().collect());
@@ -128,11 +129,12 @@ impl Admin {
         }
     }
 
-    /// Returns the coordinator of each partition of the coordinators' topic, and its leader epoch.
+    /// Returns the leader of each partition of `__coordinator`, keyed by partition and leader epoch. These leaders are
+    /// the group coordinators.
     async fn coordinators(&self) -> Result<BTreeMap<(PartitionId, LeaderEpoch), BrokerId>, AdminError> {
         let described = match self.describe_topic(COORDINATOR_TOPIC).await {
             Ok(described) => described,
-            // The topic is created for the first group.
+            // `__coordinator` is created on first use. If it does not exist, there are no groups.
             Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::UnknownTopicOrPartition) => {
                 return Ok(BTreeMap::new());
             }

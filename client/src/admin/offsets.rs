@@ -117,7 +117,8 @@ impl Admin {
         stream::iter(checked).buffered(REQUESTS_MAX).try_collect().await
     }
 
-    /// Returns the offset range of the leader's log, and the append time of the first record at or after `reader`.
+    /// Returns the offset range of the leader's log, and the append time of the first record at or after the consumer's
+    /// offset `reader`.
     async fn place_of(
         &self,
         topic: &str,

@@ -158,7 +158,8 @@ impl Admin {
     }
 }
 
-/// Parses a result. A retriable error refuses the whole request, which is then sent again.
+/// Parses the result of one offset lookup. A retriable error becomes the outer error, so that the whole request is sent
+/// again.
 fn read_listed(result: v1::ListOffsetsResult) -> Result<Result<v1::ListedOffset, BrokerError>, Refusal> {
     match result.result {
         None => Err(FieldError::Missing { field: "results.result" }.into()),

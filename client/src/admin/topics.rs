@@ -54,8 +54,8 @@ pub struct CreatedTopic {
     pub partition_count: u32,
     /// The number of replicas of each partition.
     pub replication_factor: u32,
-    /// The number of replicas that each partition gets when there are enough brokers; `None` if it equals the current
-    /// one.
+    /// The replication factor that the topic grows to once enough brokers have joined; `None` if it equals
+    /// `replication_factor`.
     pub replicas_wanted: Option<u32>,
 }
 
@@ -85,8 +85,8 @@ pub struct TopicDescription {
     pub internal: bool,
     /// The target number of replicas of each partition.
     pub replication_factor: u32,
-    /// The number of replicas that each partition gets when there are enough brokers; `None` if it equals the current
-    /// target.
+    /// The replication factor that the topic grows to once enough brokers have joined; `None` if it equals
+    /// `replication_factor`.
     pub replicas_wanted: Option<u32>,
     /// The partitions, ordered by number.
     pub partitions: Vec<PartitionDescription>,
@@ -105,7 +105,7 @@ pub struct PartitionDescription {
     pub leader_epoch: LeaderEpoch,
     /// The assigned brokers, the preferred leader first.
     pub replicas: Vec<BrokerId>,
-    /// Whether replicas are still moving to these brokers.
+    /// Whether a reassignment to the brokers in `replicas` is still in progress.
     pub is_moving: bool,
     /// The replica on the broker that answered; `None` if it has none.
     pub replica: Option<ReplicaDescription>,

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// The time since the start of a producer or consumer, and a random number in `0..1`.
+/// The current time, measured from the start of the producer or consumer, and a random number in `0..1` for jitter. The
+/// state machines take both as input, which keeps them deterministic.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
     pub(crate) now: Duration,
@@ -29,8 +30,8 @@ impl Backoff {
     /// 100 ms up to 1 s, as in Kafka's clients.
     pub const DEFAULT: Self = Self { initial: Duration::from_millis(100), max: Duration::from_secs(1) };
 
-    /// Returns the wait after this many consecutive failures, at least 1. `spread` in `0..1` shifts it by up to 20 % in
-    /// either direction.
+    /// Returns the wait after `failures` consecutive failures (at least 1). `spread` is a random number in `0..1` that
+    /// changes the wait by up to 20 % in either direction.
     #[must_use]
     pub(crate) fn delay(self, failures: u32, spread: f64) -> Duration {
         let doublings = failures.saturating_sub(1).min(DOUBLINGS_MAX);
@@ -38,8 +39,11 @@ impl Backoff {
         exact.mul_f64(1.0 - SPREAD + 2.0 * SPREAD * spread.clamp(0.0, 1.0))
     }
 
-    /// Returns the wait that a broker requested, up to a limit, or else the wait after this many consecutive failures.
-    /// A broker requests the same wait of all clients, so `spread` in `0..1` adds up to 40 %.
+    /// Returns the wait that a broker requested, capped at `REQUESTED_MAX`. Without a request, returns the usual
+    /// backoff after `failures` consecutive failures.
+    ///
+    /// A broker requests the same wait of all clients. The random number `spread` in `0..1` adds up to 40 % to that
+    /// wait, so that the clients do not retry together.
     #[must_use]
     pub(crate) fn delay_as_requested(self, requested: Option<Duration>, failures: u32, spread: f64) -> Duration {
         let spread_out =
@@ -47,8 +51,8 @@ impl Backoff {
         requested.map_or_else(|| self.delay(failures, spread), spread_out)
     }
 
-    /// Returns the time of the next try, after the wait that a broker requested or else after this many consecutive
-    /// failures.
+    /// Returns the time of the next try. Uses the wait that a broker requested, if any, and otherwise the backoff after
+    /// `failures` consecutive failures.
     pub(crate) fn next_try(self, requested: Option<Duration>, failures: u32, moment: Moment) -> Duration {
         moment.now + self.delay_as_requested(requested, failures, moment.spread)
     }
@@ -69,8 +73,8 @@ impl Default for Backoff {
 /// The largest shift of a wait in either direction, as a fraction of the wait.
 const SPREAD: f64 = 0.2;
 
-/// The longest wait that a broker can request. The requested wait may be wrong, or the broker may stop before the wait
-/// ends.
+/// The cap on a wait that a broker requests. It is needed because the requested wait may be wrong, or the broker may
+/// stop before the wait ends.
 const REQUESTED_MAX: Duration = Duration::from_secs(30);
 
 /// The number of doublings after which every wait is at its maximum. Prevents an overflow.

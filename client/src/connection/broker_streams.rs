@@ -85,7 +85,8 @@ impl<R> BrokerStreams<R> {
 }
 
 impl<R> OpenStream<R> {
-    /// Checks whether the stream has room for a request. A stream that has ended has none, and is about to be reported.
+    /// Checks whether the stream has room for a request. Returns false for a stream that has ended; its task reports
+    /// the loss soon.
     pub(crate) fn has_room(&self) -> bool {
         !self.requests.is_closed() && self.requests.capacity() > 0
     }
@@ -99,7 +100,8 @@ impl<R> Drop for BrokerStreams<R> {
     }
 }
 
-/// Converts the queue of a stream into its requests. `taken` is called when the queue has room for another request.
+/// Converts a request queue into the request stream of a gRPC call. `taken` is called when the queue has room for
+/// another request.
 pub(crate) fn requests<R>(mut queue: mpsc::Receiver<R>, taken: impl Fn()) -> impl Stream<Item = R> {
     stream::poll_fn(move |context| {
         let polled = queue.poll_recv(context);
@@ -110,7 +112,7 @@ pub(crate) fn requests<R>(mut queue: mpsc::Receiver<R>, taken: impl Fn()) -> imp
     })
 }
 
-/// Returns the error of a stream that the broker ended without one.
+/// Returns the error to report when the broker closes a stream without an error status.
 pub(crate) fn ended_by_broker(address: &str) -> CallError {
     CallError::Unreachable { address: address.to_owned(), reason: "the broker ended the stream".to_owned() }
 }

@@ -37,7 +37,7 @@ impl Connector {
 }
 
 impl Default for Connector {
-    /// Over TCP.
+    /// Returns a connector that uses plain TCP.
     fn default() -> Self {
         Self(Arc::new(Endpoint::connect_lazy))
     }

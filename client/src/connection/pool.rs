@@ -55,7 +55,7 @@ pub(crate) struct Connections {
     connector: Connector,
     /// Shared by all tasks of the client, and locked for a lookup only.
     by_address: Mutex<BTreeMap<String, Channel>>,
-    /// The brokers by advertised address, without the configured addresses. Used in error messages only.
+    /// Maps advertised addresses to broker ids, for error messages. Bootstrap addresses are left out.
     advertised: Mutex<BTreeMap<Arc<str>, BrokerId>>,
 }
 
@@ -85,8 +85,8 @@ impl Connections {
         address: &str,
         requests: impl Stream<Item = v1::ProduceRequest> + Send + 'static,
     ) -> Result<Streaming<v1::ProduceResponse>, CallError> {
-        // The stub would copy every batch to encode it. Instead, it encodes an empty stream, and `produce_body`
-        // replaces the body of the request.
+        // The generated gRPC stub would copy every batch to encode it. To avoid the copy, the stub gets an empty
+        // stream, and the request body is replaced with the one from `produce_body`.
         let mut body = Some(produce_body(requests));
         let channel = self.channel(address)?.map_request(move |request: http::Request<Body>| match body.take() {
             Some(body) => request.map(|_| body),
@@ -102,10 +102,11 @@ impl Connections {
         address: &str,
         requests: impl Stream<Item = v1::FetchRequest> + Send + 'static,
     ) -> Result<Messages<v1::FetchResponse>, CallError> {
-        // The stub would copy the responses as well. The response body therefore bypasses it.
+        // The generated gRPC stub would copy every batch to decode it, so the response body is taken out before the
+        // stub reads it.
         let (body_sender, mut body_receiver) = mpsc::channel(1);
         let channel = self.channel(address)?.map_response(move |mut response: http::Response<Body>| {
-            // The channel is empty, and its receiver lives until the response has arrived.
+            // Cannot fail: the channel is empty, and its receiver lives until the response has arrived.
             let _ = body_sender.try_send(std::mem::take(response.body_mut()));
             response
         });
@@ -114,7 +115,7 @@ impl Connections {
         Ok(Messages::responses(body_receiver.try_recv().unwrap_or_default(), MESSAGE_BYTES_MAX))
     }
 
-    /// Removes the connections to all other addresses. Calls and streams in flight on them continue.
+    /// Removes the connections whose address is not in `addresses`. Calls and streams in flight on them continue.
     pub(crate) fn retain(&self, addresses: &BTreeSet<&str>) {
         self.by_address.lock().retain(|address, _| addresses.contains(address.as_str()));
     }
@@ -142,7 +143,8 @@ impl Connections {
         });
     }
 
-    /// Sets the brokers by advertised address, without the configured addresses.
+    /// Sets the map from advertised addresses to broker ids, for error messages. The caller leaves out bootstrap
+    /// addresses.
     pub(crate) fn set_advertised(&self, advertised: BTreeMap<Arc<str>, BrokerId>) {
         *self.advertised.lock() = advertised;
     }

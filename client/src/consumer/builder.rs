@@ -98,8 +98,8 @@ impl ConsumerBuilder {
     setters! {
         /// Sets where a new group starts to read. Default: at the end.
         ///
-        /// Applies to the partitions of the group's first assignment. Partitions and topics that are added later are
-        /// read from their first record, also topics that are older than the subscription.
+        /// Applies only to the partitions of the group's first assignment. Partitions that the group gets later are
+        /// read from their first record, even if their topic existed before the group subscribed to it.
         start(start: Position);
     }
 
@@ -129,7 +129,8 @@ impl ConsumerBuilder {
         rebalance_timeout(rebalance_timeout: Duration);
     }
 
-    /// Sets what is committed automatically, and how often. Default: all taken records, every second.
+    /// Sets what is committed automatically, and how often. Default: `AutoCommit::Taken` (a record counts as processed
+    /// once the application asks for the next one), every second.
     pub const fn auto_commit(mut self, auto_commit: AutoCommit, interval: Duration) -> Self {
         (self.auto_commit, self.auto_commit_interval) = (auto_commit, interval);
         self

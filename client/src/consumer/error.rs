@@ -20,7 +20,7 @@ pub enum ConsumerConfigError {
     /// The consumer subscribes to topics without a group.
     #[error("a subscription requires a group; call group, or read partitions with assign")]
     NoGroup,
-    /// Partitions are assigned to a group member, although the group assigns them.
+    /// Partitions are assigned manually to a consumer in a group. Only the group may assign them.
     #[error("assign cannot be combined with group, as the group assigns the partitions; leave out one of them")]
     AssignedInGroup,
     /// The name of the group or the instance id is invalid.
@@ -110,7 +110,7 @@ impl ConsumerConfigError {
     }
 }
 
-/// A partition stopped until the application seeks. The other partitions continue.
+/// An error that stops the reading of one partition until the application seeks. The other partitions continue.
 ///
 /// The consumer handles temporary failures, such as a stopped broker or a new leader, without an error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -241,7 +241,7 @@ pub enum CommitError {
 }
 
 impl CommitError {
-    /// Converts the error of checking offsets against their logs.
+    /// Converts an error of `Admin::check_offsets`, which validates offsets before they are committed.
     pub(crate) fn of_check(error: AdminError) -> Self {
         match error {
             AdminError::Refused { error, .. } => Self::Refused(error),

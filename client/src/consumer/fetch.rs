@@ -1,4 +1,5 @@
-//! Reading: which partitions a consumer reads, from which broker and offset, and with how much credit.
+//! Fetching: which partitions a consumer reads, from which broker and offset, and how many bytes each broker may push
+//! (its credit).
 
 pub(crate) mod credit;
 pub(crate) mod fetcher;

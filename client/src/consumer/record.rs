@@ -41,7 +41,7 @@ pub struct ConsumedBatch {
     /// Records from this offset on are skipped.
     pub(crate) end: Option<Offset>,
     pub(crate) limits: DecodeLimits,
-    /// Records without a match are skipped.
+    /// Records that do not match this filter are skipped.
     pub(crate) filter: Option<Arc<Filter>>,
 }
 

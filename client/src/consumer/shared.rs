@@ -22,10 +22,10 @@ pub(crate) struct ConsumerShared {
     pub(crate) wake: Notify,
     /// Notifies the task of a group member that there is work.
     pub(crate) member_wake: Arc<Notify>,
-    /// The origin of the fetcher's times.
+    /// When the consumer started. The fetcher measures all times from this instant.
     pub(crate) started: Instant,
-    /// The time until which the member's session is valid, in microseconds since the start; the maximum without a
-    /// session. Written by the member's task.
+    /// When the group member's session expires, in microseconds since `started`; `u64::MAX` without a session. Written
+    /// by the member's task.
     alive_until: AtomicU64,
 }
 
@@ -69,7 +69,7 @@ impl ConsumerShared {
     pub(crate) fn set_alive(&self, until: Option<Instant>) {
         let micros = |until: Instant| u64::try_from(until.saturating_duration_since(self.started).as_micros()).ok();
         self.alive_until.store(until.and_then(micros).unwrap_or(u64::MAX), Ordering::Release);
-        // The consumer may be waiting for this.
+        // The consumer may be waiting in `poll_turn` for the session to be extended.
         wake_reader(self.state.lock());
     }
 
@@ -83,7 +83,7 @@ impl ConsumerShared {
     }
 }
 
-/// Releases the state and wakes the consumer if it waits for a batch.
+/// Unlocks the state, and wakes the consumer if it waits for a batch.
 pub(crate) fn wake_reader(mut state: MutexGuard<'_, FetchingState>) {
     let reader = state.reader.take();
     drop(state);

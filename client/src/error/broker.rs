@@ -24,7 +24,7 @@ pub struct BrokerError {
     details: Option<Box<Details>>,
 }
 
-/// The wait before trying the leader that a refusal has named. It doubles with every further failure.
+/// The wait before a retry when a broker's error names the new leader. It doubles with every further failure.
 const LEADER_MOVED: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub struct OffsetRange {
     pub high_watermark: Offset,
 }
 
-/// A limit and the value that exceeded it, in the unit that the limit's name ends with.
+/// A limit and the value that exceeded it. The name of the limit states their unit, as in `batch_bytes_max`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExceededLimit {
     /// The name of the limit, such as `batch_bytes_max`.
@@ -93,8 +93,9 @@ impl BrokerError {
         self.details.as_ref()?.leader.as_ref()
     }
 
-    /// Returns the wait that the broker requests after this many consecutive failures. If the broker named another
-    /// leader instead, the wait is short: the new leader may not be ready yet.
+    /// Returns the wait before a retry, if the error implies one. That is the wait that the broker requested, if any.
+    /// If the broker named another leader instead, it is a short wait that grows with `failures`, as that leader may
+    /// not be ready yet.
     pub(crate) fn requested_delay(&self, failures: u32) -> Option<Duration> {
         let moved = || self.leader().map(|_| LEADER_MOVED * 2_u32.saturating_pow(failures.saturating_sub(1).min(6)));
         self.retry_after.or_else(moved)

@@ -90,7 +90,7 @@ impl CallError {
     /// Returns the error of a call that ended with `status`.
     pub(crate) fn from_status(address: &str, status: &Status) -> Self {
         let address = address.to_owned();
-        // The transport has copied these from the trailer.
+        // A broker sends its typed error in the status details of the gRPC trailer.
         let details = Some(Bytes::copy_from_slice(status.details())).filter(|details| !details.is_empty());
         if let Some(error) = details.and_then(decode_status_details) {
             return Self::Refused { address, error: error.into() };
@@ -107,7 +107,7 @@ impl CallError {
         match self {
             Self::TimedOut { .. } | Self::Unreachable { .. } | Self::NoLeader => true,
             Self::Refused { error, .. } => error.is_retriable(),
-            // A connection that breaks during an answer ends with one of these.
+            // These status codes occur when a connection breaks in the middle of a response.
             Self::Status { grpc_status, .. } => matches!(
                 Code::from_i32(*grpc_status),
                 Code::Cancelled
@@ -136,7 +136,7 @@ fn address_fault(address: &str) -> String {
     fault(address).map_or_else(|| " is not host:port".to_owned(), |fault| format!(": {fault}"))
 }
 
-/// Returns the message of the root cause, or that of the status if it has no cause.
+/// Returns the message of the status's root cause, or the status's own message if it has no cause.
 fn deepest_reason(status: &Status) -> String {
     let mut source = std::error::Error::source(status);
     let mut reason = status.message().to_owned();

@@ -16,8 +16,8 @@ use crate::connection::pool::Connections;
 use crate::metadata::{Errors, Metadata, Topic};
 use crate::{BrokerError, CallError, Leader};
 
-/// The length of the request queue. If it is full, requests with a reply wait for room. Hints are dropped, because a
-/// refresh is coming anyway.
+/// The length of the queue of refresh requests. If it is full, callers that need the result wait for room. Other
+/// requests are dropped, because a refresh is coming anyway.
 const REQUESTS_MAX: usize = 256;
 
 /// The minimum interval between two refreshes, so that many simultaneous failures cost one refresh. Requests for a new
@@ -58,7 +58,7 @@ struct RefreshRequest {
     may_create: bool,
     /// Whether unknown topics are looked up at once, ignoring [`REFRESH_INTERVAL_MIN`].
     is_urgent: bool,
-    /// Empty for hints.
+    /// The callers that wait for the result of the refresh, if any.
     replies: Vec<oneshot::Sender<Result<Arc<Errors>, CallError>>>,
 }
 
@@ -105,14 +105,15 @@ impl MetadataCache {
         self.hint(topics, false);
     }
 
-    /// Requests a refresh without waiting for it. If `is_urgent`, unknown topics are looked up at once, for callers
-    /// that retry late.
+    /// Requests a refresh without waiting for it. If `is_urgent`, unknown topics are looked up at once, ignoring the
+    /// minimum interval between refreshes.
     pub(crate) fn hint(&self, topics: Vec<TopicName>, is_urgent: bool) {
-        // If the queue is full, a refresh is coming. If it is closed, the client is closed.
+        // The error can be ignored: a full queue means that a refresh is coming anyway, and a closed one that the
+        // client is closed.
         let _ = self.requests.try_send(RefreshRequest { topics, is_urgent, ..RefreshRequest::default() });
     }
 
-    /// Merges a leader that a broker named in a refusal.
+    /// Updates the snapshot with the leader that a broker named in an error.
     pub(crate) fn take_hint(&self, topic: &TopicName, partition: PartitionId, leader: &Leader) {
         change(&self.snapshot, |snapshot| snapshot.with_leader(topic, partition, leader));
     }
@@ -157,7 +158,7 @@ impl MetadataCache {
             };
             failures += 1;
             let next_try = Instant::now() + self.backoff.random_delay(failures);
-            // The brokers create the coordinators' topic themselves as soon as there is a quorum.
+            // `__coordinator` never counts as missing, because the brokers create it as soon as they have a quorum.
             let is_missing = error.is_unknown_topic() && name.as_str() != COORDINATOR_TOPIC;
             let deadline = if is_missing { missing_at } else { deadline };
             if !error.is_retriable() || next_try >= deadline {
@@ -266,7 +267,7 @@ impl RefreshTask {
                 Err(error) => failed = Some(error),
             }
         }
-        // If only some brokers belong to another cluster, this cluster still exists.
+        // The cluster counts as replaced only if every broker that was tried answered with another cluster id.
         if let (None, Some(error)) = (&failed, &foreign) {
             change(&self.snapshot, |snapshot| snapshot.replaced(error));
         }

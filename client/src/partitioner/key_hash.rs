@@ -25,7 +25,8 @@ impl KeyHash {
 impl Partitioner for KeyHash {
     fn partition(&mut self, request: &PartitionRequest<'_>) -> PartitionId {
         match request.key {
-            // Includes partitions without a leader. Otherwise keys would move whenever a partition loses its leader.
+            // Hash over all partitions, including those without a leader. Otherwise keys would move whenever a
+            // partition loses its leader.
             Some(key) => partition_for_key(key, request.partition_count),
             None => self.without_key.partition(request),
         }

@@ -1,4 +1,4 @@
-//! Partitions in turn.
+//! The round-robin partitioner.
 
 use std::collections::BTreeMap;
 

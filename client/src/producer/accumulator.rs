@@ -17,17 +17,18 @@ pub(super) struct BatchSettings {
     pub(super) batch_bytes: u32,
     /// The maximum size of a batch, before compression.
     pub(super) batch_bytes_max: u32,
-    /// The maximum size of all records that are not done.
+    /// The maximum total size of the records that are not yet acknowledged or failed.
     pub(super) buffer_bytes: usize,
     /// How long a batch waits for more records while others of its partition are in flight.
     pub(super) linger: Duration,
 }
 
-/// The fraction of the buffer that batches may reserve before they have records: enough for some busy partitions, but
-/// small compared with the records.
+/// Queued batches may together preallocate up to `1 / RESERVED_SHARE` of the buffer size. That is enough for a few busy
+/// partitions, and adds little to the producer's memory.
 const RESERVED_SHARE: usize = 8;
 
-/// A batch that collects records of one partition, and the tokens of their deliveries.
+/// A batch that collects records of one partition. `T` holds the tokens through which the outcome of each record is
+/// reported.
 #[derive(Debug)]
 pub(super) struct GatheredBatch<T> {
     slot: Slot,
@@ -36,7 +37,7 @@ pub(super) struct GatheredBatch<T> {
     number: BatchNumber,
     builder: BatchBuilder,
     tokens: T,
-    /// The context of the first record whose trace is sampled.
+    /// The trace context of the batch's first record whose trace is sampled.
     trace: Option<TraceContext>,
     created_at: Duration,
     /// The bytes that its records take in the buffer.
@@ -89,11 +90,11 @@ pub(super) struct Accumulator<T> {
     settings: BatchSettings,
     queues: Vec<PartitionQueue<T>>,
     slots: BTreeMap<TopicName, BTreeMap<PartitionId, Slot>>,
-    /// The slots with queued records.
+    /// The partitions that have queued records.
     filled: BTreeSet<Slot>,
     next_number: u64,
     pub(super) buffered_bytes: usize,
-    /// The bytes that all queued batches reserved when they were created, filled or not.
+    /// The total memory that the queued batches preallocated, whether or not records fill it.
     pub(super) reserved_bytes: usize,
 }
 
@@ -136,7 +137,7 @@ impl<T: Default> Accumulator<T> {
         (&queue.topic, queue.partition)
     }
 
-    /// Returns the slots with queued records.
+    /// Returns the partitions that have queued records.
     pub(super) fn filled(&self) -> impl Iterator<Item = Slot> {
         self.filled.iter().copied()
     }
@@ -263,8 +264,8 @@ impl<T: Default> Accumulator<T> {
 }
 
 impl BatchSettings {
-    /// Returns the bytes to reserve for a new batch: slightly more than the last batch of its partition had, within the
-    /// limit for all batches. Without a reservation, a batch grows with its records.
+    /// Returns how many bytes to preallocate for a new batch: slightly more than the size of the partition's previous
+    /// batch, within the limit for all preallocations. A batch without preallocated memory grows as records are added.
     fn reserve_bytes(&self, last_batch_bytes: usize, reserved_bytes: usize) -> u32 {
         let wanted = last_batch_bytes.saturating_add(last_batch_bytes / 8);
         let wanted = u32::try_from(wanted).unwrap_or(u32::MAX).min(self.batch_bytes);

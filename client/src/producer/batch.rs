@@ -16,13 +16,14 @@ pub(super) struct Slot(pub(super) usize);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct BatchNumber(pub(super) u64);
 
-/// An encoded batch, and the tokens of its deliveries.
+/// An encoded batch. `T` holds the tokens through which the outcome of each record is reported.
 #[derive(Debug)]
 pub(super) struct Batch<T> {
     pub(super) slot: Slot,
     pub(super) number: BatchNumber,
     pub(super) records: RecordBatch,
-    /// `None` without idempotence, and until the batch has a sequence in the current epoch.
+    /// The producer id, epoch and sequence. `None` without idempotence, and until the batch has a sequence in the
+    /// current epoch.
     pub(super) stamp: Option<ProducerStamp>,
     pub(super) trace: Option<TraceContext>,
     pub(super) tokens: T,
@@ -35,7 +36,8 @@ pub(super) struct Batch<T> {
     pub(super) correlation: u64,
     /// Whether an earlier try without an answer may have been appended.
     pub(super) may_be_stored: bool,
-    /// Whether its deliveries have timed out. Its ack then only matters for the order of batches.
+    /// Whether a timeout was already reported for the batch's records. The producer then waits for the ack only to keep
+    /// later batches in order.
     pub(super) is_abandoned: bool,
 }
 
@@ -52,7 +54,7 @@ pub(super) struct Appended {
     pub(super) log_append_time_ms: Option<i64>,
 }
 
-/// The result of a finished batch, and its tokens.
+/// The result of a finished batch, and the tokens through which it is reported for each record.
 #[derive(Debug)]
 pub(super) struct Completion<T> {
     pub(super) tokens: T,

@@ -27,7 +27,7 @@ const IN_FLIGHT: usize = 8;
 /// The size at which a request is full: large enough that its overhead is negligible, small enough for frequent acks.
 const REQUEST_BYTES: usize = 1024 * 1024;
 
-/// How long an ack may exceed the request timeout before the stream counts as stuck.
+/// How long after the request timeout the producer still waits for an ack before it treats the stream as stuck.
 const ACK_GRACE: Duration = Duration::from_secs(5);
 
 /// The maximum overhead of a request with one batch, so that every batch fits into a message.

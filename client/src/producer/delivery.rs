@@ -34,7 +34,7 @@ pub struct Delivery {
     /// The index of the record in its batch.
     place: u32,
     timestamp_ms: i64,
-    /// The index of its waker in the batch; `None` before the first wait.
+    /// The index of this delivery's waker in `BatchOutcome::wakers`; `None` until the delivery first has to wait.
     waker_place: Option<usize>,
     /// Ends with the delivery; `None` if the record is not traced.
     #[cfg(feature = "opentelemetry")]
@@ -87,8 +87,8 @@ impl Drop for Delivery {
 struct BatchOutcome {
     topic: TopicName,
     partition: PartitionId,
-    /// Set once, before the wakers are taken. A delivery that finds it unset under the lock of `wakers` is therefore
-    /// woken.
+    /// The result of the batch. It is set once, before `wakers` is drained. No wake-up is lost: a delivery that sees no
+    /// result while it holds the `wakers` lock registers its waker before the drain.
     result: OnceLock<Result<Appended, ProduceError>>,
     /// At most one waker for each record; `None` if the delivery was dropped. Locked only to add, remove or take
     /// wakers, never while one is woken or dropped.
@@ -96,7 +96,7 @@ struct BatchOutcome {
 }
 
 impl BatchOutcome {
-    /// Returns the result. Without one, registers `waker`.
+    /// Returns the result of the batch, or registers `waker` if there is no result yet.
     fn poll(&self, waker_place: &mut Option<usize>, waker: &Waker) -> Option<&Result<Appended, ProduceError>> {
         if let Some(result) = self.result.get() {
             return Some(result);
@@ -115,7 +115,8 @@ impl BatchOutcome {
             }
         };
         drop(wakers);
-        // Dropped after the lock is released: the waker may own a task with another delivery of this batch.
+        // Drop the old waker only after unlocking. It may own a task with another delivery of this batch, and dropping
+        // that delivery takes the same lock.
         drop(replaced);
         None
     }

@@ -31,7 +31,8 @@ pub(super) struct SendSettings {
     pub(super) backoff: Backoff,
 }
 
-/// One pass over all partitions, in which each stream gets at most one request: its start time and its results.
+/// The start time and the results of a round: one pass over all partitions, in which each stream gets at most one
+/// request.
 #[derive(Debug)]
 pub(super) struct Round<'a, T> {
     now: Duration,
@@ -61,7 +62,7 @@ impl<'a, T> Round<'a, T> {
     }
 }
 
-/// The windows of all partitions of a producer.
+/// Tracks the batches of all partitions from their first send to their ack, with one `Window` per partition.
 #[derive(Debug)]
 pub(super) struct Dispatcher<T> {
     settings: SendSettings,
@@ -110,7 +111,8 @@ impl<T: Default> Dispatcher<T> {
             if window.has_to_send() || wants_identity {
                 continue;
             }
-            // Without acks nothing is ever in flight, and every record would be sent alone.
+            // An idle partition sends without lingering. With `Acks::None` a partition would always be idle, and every
+            // record would be sent alone, so batches always linger there.
             let mut is_idle = settings.acks != Acks::None && window.is_idle();
             for _ in 0..window.room(round.now, settings.in_flight_max).min(settings.encoded_at_once) {
                 let Some(batch) = accumulator.take(slot, round.now, is_idle) else { break };
@@ -174,7 +176,8 @@ impl<T: Default> Dispatcher<T> {
             };
             let Some(stream) = open(&route) else { return };
             if window.stream.is_some_and(|current| current != stream) {
-                // The leader has changed. The batches in flight must be acknowledged or have failed first.
+                // The leader has changed. To keep the order, send nothing to the new leader until the batches in flight
+                // to the old one are acknowledged or have failed.
                 return;
             }
             let request = round.requests.entry(stream).or_default();
@@ -249,7 +252,7 @@ impl<T: Default> Dispatcher<T> {
         topics.into_iter().cloned().collect()
     }
 
-    /// Sets the requested producer id and epoch.
+    /// Sets the producer id and epoch that a broker has assigned.
     pub(super) fn take_identity(&mut self, id: ProducerId, epoch: ProducerEpoch) {
         self.identity = Some((id, epoch));
     }
@@ -268,8 +271,8 @@ impl<T: Default> Dispatcher<T> {
         done
     }
 
-    /// Returns the next time after `now` with work to do. Work that is already due waits for an event instead: an ack,
-    /// a leader, or room on a stream.
+    /// Returns the next time after `now` at which work becomes due. Ignores work that is already due, because such work
+    /// is blocked until an event arrives: an ack, a known leader, or room on a stream.
     pub(super) fn wakes_at(&self, accumulator: &Accumulator<T>, now: Duration) -> Option<Duration> {
         let settings = self.settings;
         let of_windows = self.windows.values().flat_map(|window| {

@@ -9,7 +9,8 @@ use tokio::task::spawn_blocking;
 use super::accumulator::GatheredBatch;
 use super::batch::Encoded;
 
-/// The size from which other threads help. Smaller batches are encoded before another thread could start.
+/// The smallest size for which encoding is spread over several threads. Less data is encoded faster than another thread
+/// can start.
 const HELPED_BYTES_MIN: usize = 64 * 1024;
 
 /// Encodes batches on up to `at_once` processors. Returns them in the same order.
@@ -29,8 +30,8 @@ pub(super) async fn encode<T: Send + 'static>(gathered: Vec<GatheredBatch<T>>, a
     drop(sender);
     let mut encoded = Vec::with_capacity(count);
     encode_waiting(&waiting, |batch| encoded.push(batch));
-    // The missing batches are being encoded by helpers. Helpers that have no thread yet are not awaited: they may never
-    // get a thread while all threads wait for this producer.
+    // Wait for the batches that helper threads have taken, not for the helper tasks themselves. A helper that has not
+    // started may never start, if all blocking threads are waiting for this producer.
     while encoded.len() < count {
         encoded.push(helped.recv().await.expect("a helper returns every batch that it takes"));
     }

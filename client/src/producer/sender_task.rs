@@ -43,7 +43,7 @@ pub(super) struct Command {
 /// The result of requesting a producer id.
 type Identity = Result<(ProducerId, ProducerEpoch), CallError>;
 
-/// The task and its own state.
+/// The sender task, with the state that it does not share with the producer's handles.
 pub(super) struct SenderTask {
     cluster: Arc<Cluster>,
     gathering: Arc<ProducerShared>,
@@ -54,7 +54,7 @@ pub(super) struct SenderTask {
     changes: watch::Receiver<Arc<Metadata>>,
     /// The pending request for a producer id, if any.
     identity: Option<JoinHandle<Identity>>,
-    /// The pending flushes, in order. Each waits for all batches below its number.
+    /// The pending flushes, in order. Each completes when all batches numbered below its `BatchNumber` are done.
     flushes: VecDeque<(BatchNumber, oneshot::Sender<()>)>,
     /// The topics with an unknown leader in this step.
     unrouted: BTreeSet<TopicName>,
@@ -127,13 +127,14 @@ impl SenderTask {
         if let Some(error) = metadata.replacement() {
             self.refuse_waiting(error);
         }
-        // `expire` and `wakes_at` use the same time, so work that becomes due during a long round is done immediately
-        // after the round.
+        // Read the clock once for both `expire` and `wakes_at`. With a later time, `wakes_at` would miss work that
+        // became due while batches were being sent.
         let now = self.gathering.now();
         let expired = self.dispatcher.expire(&mut self.gathering.state.lock().accumulator, now);
         self.complete(expired);
         let mut may_be_more = self.round(now, &metadata).await;
-        // Without acks, streams always have room, so the task handles other events after each round instead.
+        // With `Acks::None`, no limit on batches in flight would end this loop. The task then runs only one round, so
+        // that it still handles other events.
         while may_be_more && self.settings.acks != Acks::None {
             may_be_more = self.round(self.gathering.now(), &metadata).await;
         }
@@ -164,7 +165,7 @@ impl SenderTask {
         let encoded = encode(gathered, self.settings.encoded_at_once).await;
         self.dispatcher.send(encoded, &mut round, |route| self.streams.with_room(route));
         self.complete(round.completions);
-        // Batches that return from a lost stream may be due at once.
+        // A stuck stream is dropped, and its batches may have to be resent at once.
         let may_be_more = !round.requests.is_empty() || !round.stuck.is_empty();
         for (stream, batches) in round.requests {
             let request = v1::ProduceRequest {
@@ -206,7 +207,8 @@ impl SenderTask {
         self.complete(done);
         let Some(error) = refusal else { return };
         let Some((topic, partition)) = partition else {
-            // Without acks the batch is unknown. A refusal then only shows that a leader has changed.
+            // With `Acks::None`, batches are not tracked after sending, so the partition of this error is unknown. If
+            // the error indicates stale metadata, refresh all topics.
             if self.settings.acks == Acks::None && error.is_stale_metadata() {
                 self.cluster.metadata.refresh_soon(self.dispatcher.topics());
             }
@@ -245,8 +247,8 @@ impl SenderTask {
         self.identity.get_or_insert_with(|| tokio::spawn(init_producer_id(Arc::clone(cluster))));
     }
 
-    /// Handles the answer. After a retriable error, the next step requests a producer id again, until the records time
-    /// out.
+    /// Handles the response to the request for a producer id. After a retriable error, the next step requests an id
+    /// again, until the records time out.
     fn take_identity(&mut self, answer: Identity) {
         self.identity = None;
         match answer {

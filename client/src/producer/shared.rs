@@ -20,12 +20,12 @@ use crate::{Record, SendError};
 pub(super) struct ProducerShared {
     /// Locked for one record by `send`, or briefly by the task; never across an await.
     pub(super) state: Mutex<GatheringState>,
-    /// The free bytes of the buffer, acquired in the order of the calls. The sum of these, the accumulator's bytes and
-    /// the permits that `send` holds is always the size of the buffer.
+    /// One permit for each free byte of the buffer, granted in the order of the `send` calls. Invariant: free permits,
+    /// permits held by `send` calls, and bytes in the accumulator add up to the size of the buffer.
     pub(super) room: Semaphore,
     /// Notifies the task that there may be work.
     pub(super) wake: Notify,
-    /// The origin of the accumulator's times.
+    /// When the producer started. The accumulator measures all times from this instant.
     pub(super) started: Instant,
 }
 

@@ -1,4 +1,5 @@
-//! The window of a partition: its batches from the first try to the ack, retries in order, and sequences. Does no I/O.
+//! The send window of a partition: tracks its batches from the first try to the ack, assigns their sequences, and
+//! retries them in order. Does no I/O.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,11 +13,12 @@ use crate::connection::backoff::{Backoff, Moment};
 use crate::connection::broker_streams::StreamId;
 use crate::{BrokerError, CallError, ProduceError};
 
-/// The reset of the sequences that is due when no batch is in flight.
+/// How a partition restarts its sequence numbers after a failure. The reset waits until no batch is in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Reset {
     No,
-    /// Continue with sequence 0 of the next epoch, because a sequence belongs to a batch that is not in the log.
+    /// Continue with sequence 0 of the next producer epoch, because a batch that is missing from the log has left a gap
+    /// in the sequences.
     Epoch,
     /// Continue with another producer id.
     Identity,
@@ -76,12 +78,12 @@ impl<T: Default> Window<T> {
         self.to_send.is_empty() && self.in_flight.is_empty()
     }
 
-    /// Checks whether this partition allows to send a batch now.
+    /// Checks whether a batch of this partition may be sent now.
     pub(super) fn may_send(&self, now: Duration, in_flight_max: usize) -> bool {
         self.room(now, in_flight_max) > 0
     }
 
-    /// Returns how many batches this partition allows to send now.
+    /// Returns how many batches of this partition may be sent now.
     pub(super) fn room(&self, now: Duration, in_flight_max: usize) -> usize {
         if self.is_draining || self.reset != Reset::No || self.retry_at > now {
             return 0;
@@ -131,9 +133,9 @@ impl<T: Default> Window<T> {
         self.to_send.push_back(batch);
     }
 
-    /// Assigns a sequence to the next batch and moves it in flight.
+    /// Assigns a sequence to the next batch and marks it as in flight.
     ///
-    /// The caller has checked that the partition allows to send, and that all batches in flight are on `stream`.
+    /// The caller has checked `may_send`, and that all batches in flight are on `stream`.
     pub(super) fn send(&mut self, now: Duration, stream: StreamId, correlation: u64) -> Option<&Batch<T>> {
         let mut batch = self.to_send.pop_front()?;
         if batch.stamp.is_none()
@@ -202,9 +204,9 @@ impl<T: Default> Window<T> {
                 return Some(batch.finished(Ok(Appended::default())));
             }
             Some(ErrorCode::OutOfOrderSequence) if self.is_idempotent => {
-                // The broker misses an earlier batch. After a failed batch this is expected. For the oldest batch it
-                // means that the broker has lost acknowledged records. An earlier try may still be in flight, so
-                // `may_be_stored` does not change.
+                // The broker lacks an earlier batch. That is expected if an earlier batch has just failed. But if this
+                // is the oldest unacknowledged batch, the broker has lost acknowledged records, and a new epoch is
+                // needed. `may_be_stored` stays as it is, because an earlier try may still be in flight.
                 if is_oldest {
                     self.reset = self.reset.max(Reset::Epoch);
                 }
@@ -249,7 +251,8 @@ impl<T: Default> Window<T> {
         None
     }
 
-    /// Resets the epoch, because the sequence of a batch will not be sent.
+    /// Schedules a new producer epoch, because a batch that has a sequence is given up and leaves a gap in the
+    /// sequences.
     fn skip_sequence(&mut self) {
         if self.is_idempotent {
             self.reset = self.reset.max(Reset::Epoch);

@@ -14,7 +14,7 @@ use super::describe;
 use crate::replicas::Node;
 use crate::reply_error;
 
-/// Topics, partitions or resources per call.
+/// Maximum number of topics, partitions or resources in one call.
 const ITEMS_MAX: usize = 1000;
 
 /// Rejects a call with too many items.

@@ -13,7 +13,7 @@ use crate::consumer_groups::coordinator_topic;
 use crate::replicas::Node;
 use crate::reply_error;
 
-/// Topics named in one call.
+/// Maximum number of topics that one call may name.
 const TOPICS_MAX: usize = 10_000;
 
 #[tonic::async_trait]
@@ -82,7 +82,8 @@ fn topic_or_error(node: &Node, state: &MetadataState, selector: Result<TopicSele
     }
 }
 
-/// Creates `__coordinator` if the request names it and it is missing: only clients that use consumer groups ask for it.
+/// Creates `__coordinator` if the request names it and it is missing. Only clients that use consumer groups ask for
+/// this topic, so it is created on first use.
 async fn create_coordinator(node: &Node, selectors: &[Result<TopicSelector, v1::Error>]) {
     let is_it =
         |selector: &&TopicSelector| matches!(selector, TopicSelector::Name(name) if name.as_str() == COORDINATOR_TOPIC);
@@ -103,7 +104,7 @@ async fn create_missing(node: &Node, selectors: &[Result<TopicSelector, v1::Erro
     let names: Vec<TopicName> = selectors
         .iter()
         .filter_map(|selector| match selector {
-            // Created by `create_coordinator`.
+            // Skip `__coordinator`, which `create_coordinator` creates.
             Ok(TopicSelector::Name(name)) => Some(name).filter(|name| name.as_str() != COORDINATOR_TOPIC),
             _ => None,
         })
@@ -118,7 +119,7 @@ async fn create_missing(node: &Node, selectors: &[Result<TopicSelector, v1::Erro
             tracing::warn!(topic = %name, error = %error.message, "failed to create topic automatically");
         }
     }
-    // Includes topics that another request has just created.
+    // Wait for the leaders of all requested topics, because a concurrent request may have just created some of them.
     let meant: Vec<TopicSelector> = selectors.iter().filter_map(|selector| selector.as_ref().ok().cloned()).collect();
     node.wait_until_led(&meant).await;
 }

@@ -1,4 +1,5 @@
-//! Tracks findings over time, and decides when alerts fire and resolve. The caller passes the current time.
+//! Tracks findings (rule violations seen by single checks) over time, and decides when alerts fire and resolve. The
+//! caller passes the current time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,14 +8,14 @@ use tokio::time::Instant;
 
 use super::finding::{AlertRule, Finding};
 
-/// Alerts of one rule that are tracked at once. If hundreds of groups lag, further alerts add no information.
+/// Maximum number of alerts tracked for one rule. If hundreds of groups lag, further alerts add no information.
 const ALERTS_PER_RULE_MAX: usize = 100;
 
-/// Current and recent findings.
+/// Tracks current and recent rule violations (findings), and the alerts that they have fired.
 #[derive(Debug)]
 pub(crate) struct AlertBook {
     after: Duration,
-    /// By rule and group.
+    /// The tracked findings, by rule and consumer group.
     known: BTreeMap<(AlertRule, Option<String>), Entry>,
     /// The number of findings that the last check dropped because their rule already had [`ALERTS_PER_RULE_MAX`]
     /// alerts.
@@ -30,7 +31,7 @@ struct Entry {
     is_firing: bool,
 }
 
-/// A finding, with the time since which it has lasted.
+/// A violation of an alert rule, and the time when it began.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Alert {
     pub(crate) rule: AlertRule,
@@ -56,7 +57,8 @@ impl AlertBook {
         Self { after, known: BTreeMap::new(), left_out: 0 }
     }
 
-    /// Takes all findings of one check, the worst of each rule first, and returns the alerts that fired or resolved.
+    /// Records all findings of one check, and returns the alerts that fired or resolved. Within each rule, `findings`
+    /// must list the worst first.
     pub(crate) fn note(&mut self, findings: Vec<Finding>, now: Instant, now_ms: i64) -> Vec<AlertChange> {
         self.left_out = 0;
         for Finding { rule, group, message } in findings {

@@ -41,7 +41,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 async fn check_periodically(node: &Node, webhook: &mpsc::Sender<AlertChange>) {
-    // At least four checks within `after`, so that two isolated findings do not count as a lasting one.
+    // Check at least four times within `alert_after`, so that two brief violations are not mistaken for a lasting one.
     let mut ticks = interval(INTERVAL.min(node.config.alert_after / 4));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -87,7 +87,7 @@ fn check_rules(node: &Node) -> Vec<Finding> {
         wrong(AlertRule::OpenFiles, format!("{open} of {limit} file descriptors are in use: {remedy}"));
     }
 
-    // A stalled sync is not in the histogram yet.
+    // The histogram contains only completed syncs, so a sync that is still stalled is measured separately.
     let slowest = node.host.storage_metrics().sync_times.take_99th_percentile().max(maintenance::stalled_for(node));
     if let Some(slowest) =
         slowest.filter(|slowest| *slowest > config.alert_sync_p99 && !config.alert_sync_p99.is_zero())
@@ -153,7 +153,7 @@ fn lagging_groups(node: &Node, limit_seconds: u64) -> Vec<Finding> {
             format!("group {group} committed an offset beyond the end of {}: {remedy}", name(node, partition));
         Finding { rule: AlertRule::GroupLag, group: Some(group), message }
     });
-    // If a group has two findings, the alert book keeps the last one.
+    // If a group has both findings, the alert book keeps the last one: the offset beyond the log end.
     behind.into_iter().map(finding).chain(lost).collect()
 }
 

@@ -22,10 +22,10 @@ use tokio::time::{sleep, timeout};
 
 use super::alert_book::AlertChange;
 
-/// Queue capacity: several changes of every alert that a broker may have.
+/// Capacity of the delivery queue: enough for every possible alert to fire or resolve several times.
 pub(crate) const CHANGES_WAITING_MAX: usize = 1000;
 
-/// Changes in one request.
+/// Maximum number of alert changes in one request.
 const CHANGES_PER_REQUEST_MAX: usize = 100;
 
 /// Timeout of one request, including the connection.

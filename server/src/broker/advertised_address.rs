@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// Prefixes of interfaces that only virtual machines and containers of this machine reach.
+/// Name prefixes of network interfaces that are reachable only from local containers and virtual machines.
 const INNER_INTERFACES: [&str; 6] = ["docker", "br-", "virbr", "veth", "cni", "podman"];
 
 /// Files of `/proc/net` that describe this machine's addresses and routes.
@@ -40,8 +40,9 @@ pub(crate) fn advertised(listen: SocketAddr) -> Option<SocketAddr> {
 }
 
 impl Network {
-    /// Returns the address that other machines most likely reach. Addresses on the interface of the default route come
-    /// first, those that only containers reach last. A port that listens for IPv6 accepts both versions.
+    /// Returns the address that other machines can most likely reach. Prefers the interface of the default route, and
+    /// uses container interfaces only as a last resort. With `has_ipv6`, both IPv4 and IPv6 addresses qualify, because
+    /// an IPv6 listener accepts both.
     fn reachable(&self, has_ipv6: bool) -> Option<IpAddr> {
         let routes: Vec<Route<'_>> = self.route.lines().filter_map(route).collect();
         let default = routes.iter().find(|route| route.mask == 0).map(|route| route.interface);

@@ -29,8 +29,9 @@ fn deviation_of(others_ahead_ms: &[i64], brokers: usize) -> Option<i64> {
     (2 * side.len() > brokers).then(|| -side[side.len() / 2])
 }
 
-/// The clock of retention. One wrong clock must not delete data early: a clock that deviates from those of most brokers
-/// is corrected, and one that jumped ahead is ignored for ten minutes.
+/// The clock that retention uses, protected so that a wrong wall clock does not delete data early. If the wall clock
+/// deviates from most brokers' clocks, the deviation is corrected. If it jumps ahead, the jump is ignored for ten
+/// minutes.
 #[derive(Debug, Default)]
 pub(crate) struct DeletionClock {
     /// The last accepted time, and when it was read.

@@ -1,4 +1,4 @@
-//! Watches free disk space. Below the reserve, the broker rejects records.
+//! Watches free disk space. The broker rejects records while less than `disk_reserve_bytes` is free.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -15,10 +15,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Records are accepted again once free space exceeds the reserve by `1 / MARGIN_SHARE` of the reserve.
 const MARGIN_SHARE: u64 = 16;
 
-/// Measures the free space of the data directory's file system once, and updates `path`.
+/// Measures the free space of the data directory's file system once, and records the result in the data plane (`path`).
 pub async fn check(environment: &Arc<dyn Environment>, path: &DataPlane) {
     let (environment, dir) = (Arc::clone(environment), path.config.data_dir.clone());
-    // Usually instant, but a hanging disk blocks it.
+    // The measurement is usually instant, but blocks if the disk hangs.
     let measure = move || io::Result::Ok((environment.total_bytes(&dir)?, environment.free_bytes(&dir)?));
     match path.blocking.run(measure).await {
         Some(Ok((total_bytes, free_bytes))) => {
@@ -40,7 +40,7 @@ pub async fn check(environment: &Arc<dyn Environment>, path: &DataPlane) {
     }
 }
 
-/// Measures free space periodically until `path` is dropped.
+/// Measures free space periodically until the data plane (`path`) is dropped.
 pub async fn watch(environment: Arc<dyn Environment>, path: Weak<DataPlane>) {
     let mut turns = interval(INTERVAL);
     turns.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -31,7 +31,8 @@ pub(crate) const JOIN_RETRY: Duration = Duration::from_millis(250);
 /// Interval between two log lines about waiting.
 const REPEAT: Duration = Duration::from_secs(10);
 
-/// How long this broker waits for the brokers in `join` to report their cluster before it continues with its own.
+/// How long this broker waits for the brokers in `join` to report their cluster. After that, it starts in the cluster
+/// that its data directory belongs to.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a broker tries to register before it searches for the other brokers at new addresses.
@@ -152,7 +153,7 @@ async fn leave_empty_cluster(
 }
 
 /// Searches for brokers of the cluster at new addresses, and announces this broker's address to them. Runs until this
-/// broker is registered and, if it has to join others, is not alone in its cluster.
+/// broker is registered. If `join` is set, it also keeps running until the cluster has a second broker.
 pub(crate) async fn look_for_others(node: Arc<Node>) {
     let mut logged_at: Option<Instant> = None;
     let mut pause = SEARCH_DELAY;

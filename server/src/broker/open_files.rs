@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::metrics::process::open_descriptors;
 
-/// Usage in percent of the limit at which the next files may fail to open.
+/// The percentage of the descriptor limit from which the process counts as running out of descriptors.
 const SHORT_PERCENT: u64 = 95;
 
 /// Open file descriptors of this process, connections included.

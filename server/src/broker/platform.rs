@@ -76,8 +76,8 @@ impl Port for TcpListener {
 async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     loop {
         let (stream, peer) = listener.accept().await?;
-        // Acknowledgements are small and must not wait. The server sets this option only on connections that it accepts
-        // itself.
+        // Disable Nagle's algorithm, which would delay small acknowledgements. The gRPC library sets this option only
+        // on connections that it accepts itself.
         match stream.set_nodelay(true) {
             Ok(()) => return Ok((stream, peer)),
             Err(error) => tracing::warn!(%peer, %error, "connection closed, failed to set TCP_NODELAY"),

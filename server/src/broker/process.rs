@@ -89,7 +89,7 @@ impl Process {
         let pages = SharedPages::default();
         let observed =
             Observed { path: Arc::clone(&path), readiness: readiness.subscribe(), pages: Arc::clone(&pages) };
-        // Dropping the sender stops the server as well.
+        // Each server stops when its stop channel receives a value, or when the sender is dropped.
         let http_address = ports.http.address().ok();
         let grpc = grpc::serve(ports.grpc, routes, Arc::clone(&path), http_address, grpc_stopped.map(drop));
         let http = http::serve(ports.http, observed, http_stopped.map(drop));

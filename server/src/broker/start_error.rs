@@ -34,7 +34,7 @@ pub enum StartError {
         /// The address of the other broker.
         address: Address,
     },
-    /// The broker holds data of one cluster and should join another.
+    /// The broker holds data of one cluster, but is configured to join another.
     #[error(
         "the data directory holds topics of cluster {}, but {address}, given by --join, belongs to cluster {found}; \
          start without --join to keep the data, or with an empty directory to join",

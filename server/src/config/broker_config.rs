@@ -193,7 +193,8 @@ mod tests {
         let otel = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://collector:4317");
         assert_eq!(endpoint(&[otel], ""), (Some("collector:4317".to_owned()), 0));
         assert_eq!(endpoint(&[otel], "otlp_endpoint = 'http://other:1/'"), (Some("other:1".to_owned()), 0));
-        // The variable is shared by all programs, so an unusable value must not prevent the start.
+        // Other programs read this OpenTelemetry variable too, so a value that the broker cannot use must not prevent
+        // its start.
         assert_eq!(endpoint(&[("OTEL_EXPORTER_OTLP_ENDPOINT", "https://collector")], ""), (None, 1));
         assert_eq!(endpoint(&[otel, ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")], ""), (None, 1));
     }

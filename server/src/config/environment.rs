@@ -1,15 +1,15 @@
-//! Environment variables that set configs, and variables that only look like them.
+//! Environment variables that set configs, and unrelated variables that also start with `TIDELOG_`.
 
 use std::fmt;
 
 /// The prefix of the broker's environment variables.
 pub(super) const PREFIX: &str = "TIDELOG_";
 
-/// Variables with this prefix that belong to the command line.
+/// Variables that start with `TIDELOG_` but configure the command line tool, not the broker.
 const OTHER_VARIABLES: [&str; 5] =
     ["TIDELOG_BOOTSTRAP", "TIDELOG_CONTEXT", "TIDELOG_CONFIG", "TIDELOG_LOG", "TIDELOG_LOG_FORMAT"];
 
-/// OpenTelemetry's variables for the collector's address, the stronger one first.
+/// OpenTelemetry's variables for the collector's address, highest precedence first.
 pub(super) const OTLP_ENDPOINTS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
 
 /// OpenTelemetry's variables for the collector's protocol, in the same order.

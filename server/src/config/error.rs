@@ -70,11 +70,11 @@ pub enum ConfigError {
         /// The config.
         key: BrokerConfigKey,
     },
-    /// A limit is below another one that must fit into it.
+    /// Two limits contradict each other: `low` must be large enough to hold `high`, but is not.
     Contradiction {
         /// The limit that is too low.
         low: BrokerConfigKey,
-        /// The limit that must fit into it.
+        /// The limit that must fit into `low`.
         high: BrokerConfigKey,
     },
 }

@@ -7,7 +7,8 @@ use super::value::ValueProblem;
 
 /// Parses a path and expands `~`, `$NAME` or `${NAME}` at its start.
 ///
-/// An existing directory with the literal name wins: older releases created such directories, and they may hold data.
+/// If a directory with the unexpanded name exists, the path is not expanded: older releases created such directories,
+/// and they may hold data.
 ///
 /// # Errors
 /// The path is empty, or starts with a variable that is not set.

@@ -61,7 +61,7 @@ parsed! {
         Some("minutes") => Self::from_secs(60 * number),
         _ => Self::from_millis(number),
     });
-    // The advertised address, whose default port depends on another config.
+    // Used for the advertised address. It is parsed later, because its default port depends on `listen`.
     String = |text, _| Ok(text.to_owned());
     PathBuf = |text, _| expanded_path(text);
     Rack = |text, _| Self::new(text).map_err(|_| ValueProblem::Rack);

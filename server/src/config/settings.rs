@@ -14,8 +14,8 @@ use super::names::{self, Named, TOPIC_PREFIX};
 use super::table::BrokerConfigKey;
 use super::value::collector_address;
 
-/// Config values by key, each with its source. A stronger source replaces a weaker one, in whatever order they are
-/// read.
+/// Config values by key, each with its source. The source with the highest precedence wins, regardless of the order in
+/// which the sources are read.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     set: BTreeMap<BrokerConfigKey, Set>,
@@ -30,12 +30,12 @@ struct Set {
     source: Source,
 }
 
-/// The source of a value, the weakest first.
+/// The source of a value, in order of increasing precedence.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
     /// The built-in default.
     Default,
-    /// An environment variable shared by all programs.
+    /// A standard environment variable that other programs read too, such as `OTEL_EXPORTER_OTLP_ENDPOINT`.
     Shared(String),
     /// A file.
     File(String),
@@ -108,7 +108,8 @@ impl Settings {
     ) -> Result<(), ConfigError> {
         let variables: Vec<_> = variables.into_iter().collect();
         if let Some((name, endpoint, is_grpc)) = environment::collector(&variables) {
-            // Shared by all programs: an unusable value must not prevent the start.
+            // Other programs read this OpenTelemetry variable too, so a value that the broker cannot use must not
+            // prevent its start.
             if is_grpc && collector_address(endpoint.trim()).is_ok() {
                 let source = Source::Shared(name.to_owned());
                 let set = Set { text: endpoint.to_owned(), source };
@@ -194,7 +195,7 @@ impl Settings {
                 replace_weaker(&mut self.topic, known, Set { text, source });
             }
             None => {
-                // Some unsupported topic configs have an error of their own, with the reason.
+                // For a Kafka topic config that has no counterpart here, report why instead of "unknown key".
                 if let Some(topic) = key.strip_prefix(TOPIC_PREFIX)
                     && let Err(error) = TopicConfigs::default().set(topic, Some(&text))
                     && error.is_without_counterpart()
@@ -211,7 +212,7 @@ impl Settings {
     }
 }
 
-/// Normalizes a value for programs: numbers without unit.
+/// Returns a value in machine-readable form: a number with a unit becomes a plain number.
 fn plain(key: BrokerConfigKey, text: &str) -> String {
     let number = match key.kind() {
         Kind::Number { .. } => parse_quantity(text, key.unit()),

@@ -202,7 +202,7 @@ broker_configs! {
          library applies.";
 }
 
-/// A config that has no valid value, and what is wrong with it; `None`: it is missing.
+/// A config without a valid value, and what is wrong with the value. The problem is `None` if the value is missing.
 pub(super) type Unparsed = (BrokerConfigKey, Option<ValueProblem>);
 
 fn parsed<T: Parsed>(key: BrokerConfigKey, text: Option<&str>) -> Result<T, Unparsed> {

@@ -24,7 +24,7 @@ pub enum ValueProblem {
          to set the host name that clients connect to, use the config advertise"
     )]
     ListenName,
-    /// The advertised address stands for all interfaces.
+    /// The advertised address is a wildcard address, such as `0.0.0.0`.
     #[error(
         "it stands for all interfaces, and clients on other machines would connect to themselves; \
          name a host or an address that they reach"

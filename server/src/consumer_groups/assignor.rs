@@ -9,7 +9,7 @@ use tidelog_proto::ids::TopicId;
 /// Members and partitions. The assignors refer to them by their index in these lists.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AssignmentInput<'a> {
-    /// In a stable order that does not depend on joins and leaves.
+    /// The members, in a stable order that does not depend on when they joined.
     pub(crate) members: Vec<Reader<'a>>,
     /// Sorted by topic and number, without duplicates.
     pub(crate) partitions: Vec<Shared<'a>>,
@@ -80,9 +80,11 @@ impl AssignmentInput<'_> {
         (0..self.partitions.len()).map(next).collect()
     }
 
-    /// Keeps current owners, and assigns free partitions to the member with the fewest. Then moves single partitions
-    /// from members with more to members with fewer until the assignment is balanced. Members release their last
-    /// partitions first, so a repeated run halfway through a rebalance reaches the same result.
+    /// Keeps current owners, and assigns each unowned partition to the member with the fewest partitions. Then moves
+    /// one partition at a time from more loaded to less loaded members until the assignment is balanced.
+    ///
+    /// A member always gives up the partition that sorts last, so running the assignor again halfway through a
+    /// rebalance yields the same result.
     fn sticky(&self) -> Vec<Option<usize>> {
         let mut readers: Vec<Option<usize>> = (0..self.partitions.len())
             .map(|partition| self.partitions[partition].owner.filter(|owner| self.wants(*owner, partition)))

@@ -58,7 +58,7 @@ pub(crate) async fn grow(node: &Node) {
         if holding.len() >= wanted {
             continue;
         }
-        // Each partition starts with another broker, which spreads the load.
+        // Rotate the candidate brokers by the partition number, so that the new replicas are spread evenly.
         let others: Vec<BrokerId> = brokers.iter().copied().filter(|broker_id| !holding.contains(broker_id)).collect();
         let turn = identity.partition.get() as usize % others.len().max(1);
         holding.extend(others.iter().cycle().skip(turn).take(wanted - holding.len()));

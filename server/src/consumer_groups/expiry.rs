@@ -6,21 +6,21 @@ use std::time::Duration;
 use tidelog_proto::group::GroupId;
 use tokio::time::Instant;
 
-/// How long a coordinator must observe an idle group before it also counts the idle time before that, which only the
-/// wall clock tells.
+/// How long a coordinator must itself see a group idle before it trusts the wall clock for how long the group was idle
+/// earlier.
 const WATCHED_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The groups without members, as observed by one coordinator over its cleanup runs.
 ///
-/// The wall clock alone never expires a group, as a clock that is briefly ahead would expire all of them. Only time
-/// observed by this coordinator counts. After a group has been idle for a day here, its idle time under earlier
-/// coordinators or before a restart counts too.
+/// The wall clock alone never expires a group, as a clock that is briefly ahead would expire all of them. At first,
+/// only the idle time that this coordinator has measured on the monotonic clock counts. Once that reaches a day, the
+/// idle time under earlier coordinators or before a restart counts too.
 #[derive(Debug, Default)]
 pub(crate) struct IdleGroups(BTreeMap<GroupId, Idle>);
 
 #[derive(Clone, Copy, Debug)]
 struct Idle {
-    /// The last activity of the group, by the wall clock of its coordinator at that time.
+    /// When the group was last active, by the wall clock of the broker that coordinated it then.
     last_active_ms: i64,
     /// When this coordinator first saw the group idle after that activity.
     since: Instant,

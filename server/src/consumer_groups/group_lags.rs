@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tidelog_log::LogIdentity;
 use tidelog_proto::group::GroupId;
 
-/// The uncommitted records of a group that still exist.
+/// The lag of a group: the records after its committed offsets that are still in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GroupLag {
     /// Records in all partitions of the group.
@@ -14,10 +14,10 @@ pub(crate) struct GroupLag {
     pub(crate) age_ms: u64,
 }
 
-/// The lag of a group, as of the last run.
+/// The lag of a group, as of the last periodic measurement.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LagResult {
-    /// The lag when all partitions last reported their offsets.
+    /// The lag from the last measurement in which all of the group's partitions reported their offsets.
     pub(super) lag: GroupLag,
     /// Whether the last run could compute the lag.
     pub(super) is_known: bool,
@@ -29,7 +29,8 @@ pub(super) struct LagResult {
 #[derive(Debug, Default)]
 pub(crate) struct GroupLags {
     pub(super) results: BTreeMap<GroupId, LagResult>,
-    /// The last group of an incomplete run. The next run continues after this group.
+    /// The group at which the last measurement stopped, if it did not cover all groups. The next measurement continues
+    /// after this group.
     pub(super) last: Option<GroupId>,
 }
 

@@ -19,7 +19,7 @@ use crate::data_plane::now_ms;
 use crate::fetch::list_offsets::list_offsets;
 use crate::replicas::Node;
 
-/// Interval between two runs.
+/// Interval between two measurements of the lag.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Timeout of a request to a leader.
@@ -38,7 +38,7 @@ enum PartitionLag {
     Unknown,
 }
 
-/// Partitions queried in one request.
+/// Maximum number of partitions queried in one request.
 const QUERIES_MAX: usize = 2000;
 
 /// The committed offset of a group in a partition.
@@ -139,7 +139,7 @@ async fn ask(node: &Node, leader: BrokerId, places: &[Place]) -> Vec<PartitionLa
     for places in places.chunks(QUERIES_MAX) {
         let Ok(Ok(answer)) = timeout(ANSWER_TIMEOUT, list(node, leader, places)).await else { break };
         let now_ms = now_ms();
-        // Two results for each place: log start and log end.
+        // The response has two results for each partition: its log start offset and its log end offset.
         let lag_at = |(place, results): (&Place, &[v1::ListOffsetsResult])| {
             let (start, end) = (listed(results.first()?)?, listed(results.get(1)?)?);
             let records = lag_between(place.committed.get(), start.offset?, end.offset?);

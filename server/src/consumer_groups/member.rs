@@ -30,7 +30,7 @@ const HEARTBEATS_PER_SESSION: u32 = 3;
 /// Longest interval between heartbeats, so that no connection is idle for longer.
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(3);
 
-/// Partitions that a heartbeat may list; more than a cluster may have.
+/// Maximum number of partitions that a heartbeat may list. No cluster has more.
 const PARTITIONS_MAX: usize = 100_000;
 
 /// The responses to a member.
@@ -100,7 +100,7 @@ impl Subscription {
 pub(crate) struct Membership {
     groups: Arc<Groups>,
     subscription: Subscription,
-    /// The number of this stream among the member's streams.
+    /// Identifies this stream. Each time the member reconnects, its stream gets a new number.
     stream: u64,
     assignments: AssignmentReceiver,
     confirmed: watch::Receiver<Option<Instant>>,
@@ -142,7 +142,7 @@ impl Membership {
                             return Ok(());
                         }
                     }
-                    // The member may reconnect.
+                    // The stream has ended, but the member stays in the group, because it may reconnect.
                     None => return Ok(()),
                 },
                 changed = self.assignments.changed() => {
@@ -341,12 +341,13 @@ impl Groups {
     }
 }
 
-/// Waits until the leadership check that acknowledges the heartbeat is done; forever if no heartbeat waits.
+/// Waits until this broker's leadership is confirmed after the pending heartbeat arrived, and returns the heartbeat's
+/// sequence. Never resolves if no heartbeat is pending.
 async fn answered(confirmed: &mut watch::Receiver<Option<Instant>>, unanswered: Option<(u64, Instant)>) -> u64 {
     let Some((sequence, came)) = unanswered else { return std::future::pending().await };
     match confirmed.wait_for(|confirmed| confirmed.is_some_and(|confirmed| confirmed >= came)).await.map(drop) {
         Ok(()) => sequence,
-        // The stream ends for another reason.
+        // The coordinator has stopped. The caller notices that separately and ends the stream.
         Err(_) => std::future::pending().await,
     }
 }

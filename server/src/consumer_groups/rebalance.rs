@@ -15,7 +15,7 @@ use super::assignor::{AssignmentInput, Reader, Shared};
 /// Maximum number of partitions moved in one command. They fit into the command even with the longest member IDs.
 const TRANSFERS_MAX: usize = 1024;
 
-/// Topics whose partition counts are recorded in one command.
+/// Maximum number of topics whose partition counts are recorded in one command.
 const COUNTS_MAX: usize = 10_000;
 
 /// Memory limit of a compiled pattern, in bytes.
@@ -29,7 +29,7 @@ const PATTERNS_MAX: usize = 64;
 pub(crate) struct Plan {
     /// Partitions that move now, as no member reads them.
     pub(crate) transfers: Vec<Transfer>,
-    /// Partition counts of the topics with moving partitions, now or in a later step of the same assignment.
+    /// The partition count of each topic that has partitions to move, in this step of the rebalance or a later one.
     pub(crate) partition_counts: BTreeMap<TopicId, u32>,
     /// Partitions that each member owns and keeps.
     pub(crate) reading: BTreeMap<MemberId, BTreeSet<LogIdentity>>,
@@ -92,7 +92,7 @@ pub(crate) fn plan(
             plan.transfers.push(Transfer { partition, from: from.cloned(), to: to.cloned() });
             plan.count_partitions(metadata, partition.topic_id);
         } else {
-            // Moves in a later step of the same assignment.
+            // The partition moves in a later step of this rebalance, but its topic's partition count is recorded now.
             plan.count_partitions(metadata, partition.topic_id);
         }
     }

@@ -28,7 +28,8 @@ pub(crate) struct Sessions {
     groups: BTreeMap<GroupId, BTreeMap<MemberId, Session>>,
     /// Groups that may need a rebalance.
     changed: BTreeSet<GroupId>,
-    /// Groups whose first assignment is complete, even if there was nothing to assign. Each has members.
+    /// Groups whose first assignment is complete, even if there was nothing to assign. Contains only groups with
+    /// members.
     assigned: BTreeSet<GroupId>,
 }
 
@@ -43,8 +44,8 @@ struct Session {
     /// The number of the member's newest stream. Older streams are ignored.
     stream: u64,
     assignment: watch::Sender<Option<SentAssignment>>,
-    /// The partitions that the member reads, as last reported, and the number of the last assignment that it had
-    /// received by then.
+    /// The member's last report: the number of the newest assignment that it had received, and the partitions that it
+    /// was reading.
     reads: Option<(u64, BTreeSet<LogIdentity>)>,
     /// Start of the rebalance timeout: when a partition was revoked, or when the member last released one. `None`: the
     /// member has no partition to release.
@@ -55,7 +56,8 @@ struct Session {
 }
 
 impl Sessions {
-    /// Starts a full session for every known member, as this broker has just become the coordinator.
+    /// Creates the sessions when this broker becomes the coordinator. Every known member gets a full session timeout to
+    /// reconnect.
     pub(crate) fn new<'a>(
         members: impl Iterator<Item = (&'a GroupId, &'a MemberId, &'a Member)>,
         now: Instant,
@@ -64,8 +66,8 @@ impl Sessions {
         for (group_id, member_id, member) in members {
             sessions.groups.entry(group_id.clone()).or_default().insert(member_id.clone(), Session::new(member, now));
             sessions.changed.insert(group_id.clone());
-            // Most likely, the previous coordinator has completed the first assignment, unless it stopped right after
-            // the members joined.
+            // Assume that the previous coordinator completed the group's first assignment. This is wrong only if it
+            // stopped right after the members joined.
             sessions.assigned.insert(group_id.clone());
         }
         sessions
@@ -129,7 +131,7 @@ impl Sessions {
                 session.asked = session.asked.map(|_| now);
             }
             session.reads = Some((number, partitions));
-            // Otherwise, the member has no partition to release, so nothing has changed for the others.
+            // The report can unblock a rebalance only if the member was asked to release a partition.
             if session.asked.is_some() {
                 self.changed.insert(group_id.clone());
             }

@@ -35,7 +35,7 @@ pub(super) struct Target {
     pub(super) position: Position,
     /// Whether to read from this broker even if another one leads.
     pub(super) from_follower: bool,
-    /// The filter of batches; `None`: unfiltered, or the filter of the open partition.
+    /// The filter of batches. `None` means no filter in an `open`, and keeps the current filter in a `seek`.
     pub(super) filter: Option<Arc<Filter>>,
 }
 
@@ -56,7 +56,7 @@ fn read_open(place: usize, open: v1::FetchOpen) -> Command {
     let path = format!("commands[{place}].open");
     let mut start = start(&path, open.generation, open.end_offset, || {
         let topic = TopicSelector::from_field(open.topic.as_ref())?;
-        // There are no transactions, so both levels return the same records.
+        // There are no transactions, so both isolation levels return the same records. The field is only validated.
         IsolationLevel::from_field(open.isolation_level)?;
         let (partition, position) =
             (Some((topic, PartitionId::new(open.partition))), Position::try_from(open.position)?);
@@ -78,7 +78,7 @@ fn read_open(place: usize, open: v1::FetchOpen) -> Command {
 
 fn read_seek(place: usize, seek: v1::FetchSeek) -> Command {
     Command::Seek(start(&format!("commands[{place}].seek"), seek.generation, seek.end_offset, || {
-        // `seek` keeps the other settings of `open`.
+        // A `seek` keeps the partition, `from_follower` and filter of the `open`, so these fields are placeholders.
         let position = Position::try_from(seek.position)?;
         Ok(Target { partition: None, position, from_follower: false, filter: None })
     }))

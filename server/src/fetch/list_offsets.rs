@@ -20,7 +20,7 @@ use crate::reply_error;
 /// Queries per call.
 const QUERIES_MAX: usize = 10_000;
 
-/// Concurrent queries of one call, as reads of uncached indexes wait for the disk.
+/// Number of queries of one call that run concurrently. A query may wait for the disk to read an index.
 const QUERIES_AT_ONCE: usize = 8;
 
 /// Serves one call. Only the partitions' leaders answer.
@@ -50,8 +50,8 @@ pub async fn list_offsets(
     Ok(v1::ListOffsetsResponse { results })
 }
 
-/// Confirmed high watermarks: everything acknowledged before the request lies below them. Confirming one takes a round
-/// trip to the other replicas, or a timeout, so it is done once per partition.
+/// The high watermark of each partition, confirmed by a quorum: all records acknowledged before the request lie below
+/// it. A confirmation costs a round trip to the other replicas, so all queries of a partition share one.
 type Confirmed = BTreeMap<LogIdentity, OnceCell<Result<Offset, Box<v1::Error>>>>;
 
 /// A valid query of a partition with a replica on this broker.
@@ -74,7 +74,7 @@ fn read(path: &DataPlane, place: usize, query: v1::ListOffsetsQuery) -> Result<A
 async fn list(path: &DataPlane, asked: &Asked, confirmed: &Confirmed) -> Result<v1::ListedOffset, Box<v1::Error>> {
     let partition = &asked.partition;
     in_time(path, async {
-        // Required for every query: only the leader knows which records are acknowledged or deleted.
+        // Confirm leadership for every kind of query: only the leader knows which records are acknowledged or deleted.
         let latest = confirmed[&partition.log().identity()].get_or_init(|| latest(path, partition)).await.clone()?;
         let waiting_since_ms = match asked.reader {
             Some(reader) => find_append_time(path, partition, reader, latest).await?,

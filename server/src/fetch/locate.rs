@@ -104,13 +104,15 @@ fn high_watermark(partition: &HostedPartition) -> Offset {
     *partition.log().high_watermark().borrow()
 }
 
-/// Rejects an offset outside of the log. For an offset above this replica's high watermark, the leader decides.
+/// Rejects an offset outside of the log. Only a leader rejects an offset above its high watermark, as a follower may
+/// just be lagging.
 async fn check_offset(path: &DataPlane, partition: &HostedPartition, offset: Offset) -> Result<Offset, Box<v1::Error>> {
     let log_start_offset = partition.log().reader().log_start_offset();
     let mut known = high_watermark(partition);
     let mut is_kept = offset >= log_start_offset;
     if offset > known {
-        // On a follower, the reader waits for the records instead.
+        // The read barrier fails on a follower. The offset is then accepted, and the reader waits until the follower
+        // has the records.
         if let Ok(barrier) = partition.log().read_barrier().await {
             known = barrier;
             is_kept = offset <= barrier;

@@ -1,4 +1,4 @@
-//! `Broker.FetchRecords`: returns plain records of one partition.
+//! `Broker.FetchRecords`: returns decoded records of one partition, for clients that do not decode batches.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -41,15 +41,15 @@ struct RecordsSession {
     end: Option<Offset>,
     /// The number of records still requested; `None`: unlimited.
     records_left: Option<u64>,
-    /// Maximum size of a response with several records, and with a single one.
+    /// Two size limits: for a response with several records, and for a response with a single record.
     response_bytes_max: (usize, usize),
     /// Batches read from the log and not decoded yet. The first one may begin below `position`.
     batches: VecDeque<RecordBatch>,
-    /// The remaining records of the batch before `batches`.
+    /// The unsent records of the batch that is being decoded. They precede those in `batches`.
     records: Option<Rest>,
     /// A record that did not fit into the previous response.
     held: Option<v1::Record>,
-    /// An error that is reported after the records before it.
+    /// An error that is held back until the records that precede it have been sent.
     failed: Option<Box<v1::Error>>,
     _counted: OpenStream,
 }
@@ -62,7 +62,7 @@ struct Rest {
     next_offset: Offset,
 }
 
-/// A response, and the session that continues; `None`: the call ends.
+/// A response, and the session that produces the next one. The session is `None` if the call ends.
 type Step = (Result<v1::FetchRecordsResponse, Status>, Option<Box<RecordsSession>>);
 
 /// Serves one `FetchRecords` call.

@@ -38,7 +38,7 @@ use crate::reply_error;
 /// A response is sent once it has this size, or once nothing else can be read without waiting.
 const RESPONSE_BYTES: usize = 256 * 1024;
 
-/// Items per response, which bounds responses of small items.
+/// Maximum number of items in a response. It applies when items are too small to reach `RESPONSE_BYTES`.
 const ITEMS_MAX: usize = 1024;
 
 /// The state of one stream.
@@ -47,14 +47,15 @@ pub(super) struct FetchSession<R> {
     requests: R,
     state: FetchState,
     open: HashMap<u32, OpenPartition>,
-    /// At most one lookup and two watches per partition, and one read.
+    /// The running operations: at most one read for the whole stream, and for each partition at most one position
+    /// lookup and two watches (on its high watermark, and on its leadership or removal).
     events: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
     outgoing: Outgoing,
     ending: watch::Receiver<bool>,
     _counted: OpenStream,
 }
 
-/// An open partition, with the handles of its watches.
+/// An open partition, with handles to cancel the futures that watch it for changes.
 struct OpenPartition {
     partition: Arc<HostedPartition>,
     /// The filter of batches; `None`: unfiltered.
@@ -62,7 +63,7 @@ struct OpenPartition {
     /// Where the last read ended; `None` before the first one, and while a read is running.
     place: Option<ReadPlace>,
     removal: AbortHandle,
-    /// The watch for a higher high watermark, if there is one.
+    /// Cancels the wait for a higher high watermark; `None` if the session is not waiting for one.
     rise: Option<AbortHandle>,
 }
 
@@ -120,7 +121,8 @@ where
     }
 
     async fn next_response(&mut self) -> Option<Result<v1::FetchResponse, Status>> {
-        // Reads from memory never wait, so each response starts with a check for requests and events.
+        // Check for requests and events before every response. Reads from memory never wait, so they would otherwise
+        // starve the client's commands.
         let mut may_wait = false;
         loop {
             let handled = tokio::select! {
@@ -179,7 +181,7 @@ where
     fn on(&mut self, event: Option<Event>) -> Result<(), StreamError> {
         let mut out = Decisions::default();
         match event {
-            // An aborted watch.
+            // A future that watched a partition was cancelled, so there is nothing to handle.
             None => {}
             Some(Event::Located { fetch_id, token, .. }) if !self.state.is_locating(fetch_id, token) => {}
             Some(Event::Located { fetch_id, token, outcome }) => {
@@ -302,7 +304,7 @@ where
         let (path, partition, filter) = (Arc::clone(&self.path), Arc::clone(&open.partition), open.filter.clone());
         let place = open.place.take().filter(|place| place.offset() == read.from);
         let mut place = place.unwrap_or_else(|| ReadPlace::at(read.from));
-        // A filter decompresses batches, which belongs on the blocking pool.
+        // Filtered reads always run on the blocking pool, because filtering decompresses batches.
         if filter.is_none() && partition.log().reader().has_in_memory(&place, read.max_bytes) {
             let found = read_batches(&path, &partition, &read, &mut place, None);
             return self.on(Some(Event::Read { fetch_id, token, found, place: Some(place) }));

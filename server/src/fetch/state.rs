@@ -14,7 +14,7 @@ use super::command::{Command, Start, Target};
 use super::stream_error::StreamError;
 use crate::reply_error;
 
-/// Maximum credit.
+/// The most credit that a stream may hold. Credit is the number of bytes that the client allows the broker to push.
 const BALANCE_MAX: i64 = i32::MAX as i64;
 
 /// Bytes per read, unless a single batch is larger. Larger reads are not faster, and would delay other partitions.
@@ -27,17 +27,17 @@ pub(super) struct FetchState {
     balance: i64,
     partitions: HashMap<u32, Partition>,
     partitions_max: u32,
-    /// Open partitions with records to send, in the order of their turns. `Partition::has_turn` ensures that each
-    /// appears at most once.
+    /// The round-robin queue of open partitions with records to send. `Partition::has_turn` ensures that each appears
+    /// at most once.
     turns: VecDeque<u32>,
-    /// Only one read runs at a time, which keeps the turns fair.
+    /// Whether a read is running. Only one runs at a time, so that the partitions are served fairly.
     is_reading: bool,
     /// Number of commands that wait for a pending `seek` or `open`.
     deferred: usize,
     last_token: u64,
 }
 
-/// Identifies a position of a partition. Every `open` and `seek` creates a new one.
+/// Identifies one `open` or `seek` of a partition, so that late results for an earlier position can be ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Token(u64);
 
@@ -106,7 +106,7 @@ pub(super) struct Read {
     pub(super) fetch_id: u32,
     pub(super) token: Token,
     pub(super) from: Offset,
-    /// Exclusive.
+    /// The offset at which the read stops, exclusive.
     pub(super) limit: Offset,
     pub(super) max_bytes: u64,
 }
@@ -281,7 +281,8 @@ impl FetchState {
         reading.high_watermark = reading.high_watermark.max(found.high_watermark);
         reading.position = reading.position.max(found.next_offset);
         if is_stuck {
-            // Should not happen, as all records below the high watermark are readable. Retry once it rises.
+            // The read found nothing. This should not happen, as all records below the high watermark are readable.
+            // Retry once the high watermark rises.
             self.watch(fetch_id, out);
             return;
         }

@@ -29,7 +29,7 @@ struct Seen {
     next: u64,
 }
 
-/// Session and client in one, with events in an order chosen by the test.
+/// Plays both the session and the client, and delivers events in an order that the test chooses.
 struct Model {
     state: FetchState,
     logs: BTreeMap<u32, ModelLog>,
@@ -326,7 +326,8 @@ fn partition_closes_at_its_end_offset() {
     assert_eq!(model.seen[&0].next, 3);
     assert_eq!(model.closed, [(0, v1::FetchCloseReason::EndReached)]);
 
-    // An end offset at the position closes at once; an uncommitted one closes later.
+    // A partition that is opened at its end offset closes at once. If the end offset is not committed yet, the
+    // partition closes later.
     model.command(0, open_at(4, Some(4), 2)).unwrap();
     model.run();
     assert_eq!(model.closed.len(), 2);

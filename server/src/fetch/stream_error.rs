@@ -17,7 +17,7 @@ pub(super) enum StreamError {
     Commands { count: usize },
 }
 
-/// Commands per request; more than any client needs.
+/// Maximum number of commands in a request; more than any client needs.
 pub(super) const COMMANDS_MAX: usize = 10_000;
 
 impl StreamError {

@@ -1,4 +1,4 @@
-//! Metrics of partitions, consumer groups and storage: counted by the crates below, or computed at each scrape.
+//! Metrics of partitions, consumer groups and storage: counted by the log and Raft crates, or computed at each scrape.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -60,7 +60,7 @@ impl Collector for Gauges {
         let more = "Problems without an alert of their own, as their rule already has 100 alerts";
         gauge(&mut encoder, "alerts_left_out", more, left_out as u64)?;
 
-        // The groups with the largest lag.
+        // The number of labels is limited, so only the groups with the largest lag are reported.
         let (mut lags, unknown) = {
             let all = node.lags.lock();
             let known = all.known().map(|(group_id, lag)| (group_id.clone(), *lag));
@@ -101,9 +101,9 @@ fn gauges(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, values: V
 struct Replicas {
     by_role: Vec<(Label, u64)>,
     under_replicated: u64,
-    /// Largest lag by broker.
+    /// The largest replication lag of each broker's replicas, in Raft entries.
     entries_behind: Vec<(Label, u64)>,
-    /// By topic.
+    /// The size of the logs of each topic.
     log_bytes: Vec<(Label, u64)>,
 }
 

@@ -16,7 +16,8 @@ pub struct HostedPartition {
     log: Arc<dyn ReplicatedLog>,
     /// The topic's current configs.
     settings: ArcSwap<TopicSettings>,
-    /// Becomes `true` once the partition leaves the table, which ends all sessions on it.
+    /// Becomes `true` once the partition is removed from the broker's `PartitionTable`, which ends all sessions on the
+    /// partition.
     removed: watch::Sender<bool>,
     traffic: TopicTraffic,
 }
@@ -55,7 +56,7 @@ impl HostedPartition {
         DecodeLimits { decompressed_bytes_max, ..DecodeLimits::DEFAULT }
     }
 
-    /// Returns whether the partition has left the table.
+    /// Returns whether the partition was removed from the broker's `PartitionTable`.
     #[must_use]
     pub fn is_removed(&self) -> bool {
         *self.removed.borrow()
@@ -66,7 +67,7 @@ impl HostedPartition {
         self.removed.send_replace(true);
     }
 
-    /// Resolves once the partition leaves the table.
+    /// Resolves once the partition is removed from the broker's `PartitionTable`.
     pub(crate) fn removal(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut removed = self.removed.subscribe();
         async move {

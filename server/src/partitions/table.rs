@@ -63,7 +63,7 @@ impl PartitionTable {
         self.current.load_full()
     }
 
-    /// Replaces the snapshot. Sessions end on hosted partitions that are missing in the new one.
+    /// Replaces the snapshot. If a local replica is missing from the new snapshot, the sessions that use it end.
     pub fn replace(&self, next: ClusterSnapshot) {
         let kept: HashSet<*const HostedPartition> = next.hosted().map(ptr::from_ref).collect();
         let old = self.current.swap(Arc::new(next));

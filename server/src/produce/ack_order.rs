@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-/// Results that complete in any order and are returned in the order of their tickets. No I/O, no clock.
+/// A reorder buffer: each operation takes a ticket, results arrive in any order, and they are returned in ticket order.
+/// No I/O, no clock.
 #[derive(Debug)]
 pub(super) struct AckOrder<T> {
     /// The ticket of the first slot.

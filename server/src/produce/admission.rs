@@ -24,7 +24,8 @@ const CHECKED_INLINE_BYTES_MAX: usize = 512 * 1024;
 /// The program that encoded a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Encoder {
-    /// Tidelog's own client: its headers are correct, so compressed records need no second check.
+    /// Tidelog's own client. Its batch headers are trusted, so their timestamps are not compared with the compressed
+    /// records.
     Own,
     /// Any other program.
     Other,
@@ -90,7 +91,7 @@ pub(crate) async fn append(
     encoder: Encoder,
     watcher: Option<BatchObserver>,
 ) -> Result<Pending, Refusal> {
-    // A cheap check that spares the validation if another broker leads.
+    // Check leadership first: that is cheap, and avoids validating a batch that this broker cannot append.
     let leadership = *partition.log().leadership().borrow();
     if !leadership.is_serving {
         return Err(Refusal::Log(ProduceError::NotLeader(leadership)));
@@ -104,8 +105,8 @@ pub(crate) async fn append(
     limits.compare_compressed_times = encoder == Encoder::Other;
     let mut batch = check(&path.blocking, batch, limits).await?;
     if settings.timestamp_type == TimestampType::LogAppendTime {
-        // Marks the batch as stamped by the leader. When the log assigns the offset, the timestamp of the log entry
-        // replaces this one.
+        // Mark the batch as using log append time. `now_ms` is provisional: when the log assigns the offset, it
+        // replaces `now_ms` with the timestamp of the log entry.
         let stamped = batch.with_log_append_time(now_ms);
         batch = stamped.map_err(|error| Refusal::Batch(batch::ProduceError::Batch(error)))?;
     }

@@ -10,7 +10,7 @@ use tidelog_proto::api::TopicSelector;
 use tidelog_proto::batch::ProducerStamp;
 use tidelog_proto::ids::{PartitionId, ProducerEpoch, ProducerId, Sequence};
 
-/// Producers with failed batches per stream. The stream ends if there are more.
+/// Maximum number of producers with failed batches on one stream. The stream ends if there are more.
 const PRODUCERS_MAX: usize = 1024;
 
 /// Half of the sequence range. Sequences wrap around, so a larger distance means an older sequence.
@@ -29,7 +29,7 @@ pub(super) struct FailedProducers {
 /// The topic as named by the client, the partition and the producer.
 type Key = (TopicSelector, PartitionId, ProducerId);
 
-/// The first failed batch, and the last one that failed after it.
+/// The range of a producer's failed batches, from the first to the most recent.
 #[derive(Clone, Copy, Debug)]
 struct Failed {
     epoch: ProducerEpoch,
@@ -45,7 +45,8 @@ impl FailedProducers {
     /// The maximum number of producers with failed batches.
     pub(super) const PRODUCERS_MAX: usize = PRODUCERS_MAX;
 
-    /// Returns whether a batch must fail because an earlier one did. A resent batch or a new epoch ends this state.
+    /// Returns whether a batch must fail because an earlier batch of its producer failed. The failure is forgotten when
+    /// the producer resends a failed batch or starts a new epoch.
     pub(super) fn is_behind(
         &mut self,
         topic: &TopicSelector,
@@ -73,7 +74,8 @@ impl FailedProducers {
         true
     }
 
-    /// Records that a batch was appended: failed batches up to its sequence have been resent.
+    /// Forgets a producer's failure when a batch at or after its first failed sequence was appended, which shows that
+    /// the producer has resent the failed batch.
     pub(super) fn forget(&mut self, topic: &TopicSelector, partition: PartitionId, stamp: Option<ProducerStamp>) {
         if self.failed.is_empty() {
             return;

@@ -10,8 +10,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// Added to the size of a batch for its acknowledgement and bookkeeping.
 const BATCH_OVERHEAD_BYTES: u32 = 512;
 
-/// The budgets of one connection and of the broker, shared by its clones. A call that exceeds a budget waits, and reads
-/// no further requests meanwhile.
+/// Limits unacknowledged produced bytes, both for one connection and for the whole broker. Clones share the limits. A
+/// call that would exceed a limit waits, and reads no further requests meanwhile.
 #[derive(Clone, Debug)]
 pub(crate) struct InFlightBudget {
     connection: Arc<Semaphore>,
@@ -22,7 +22,8 @@ pub(crate) struct InFlightBudget {
 /// Reserved bytes, released when dropped.
 #[derive(Debug, Default)]
 pub(crate) struct BytesInFlight {
-    /// `None` if they are part of an earlier batch's reservation.
+    /// Permits of the connection's budget and of the broker's. `None` if an earlier batch's reservation covers these
+    /// bytes.
     permits: Option<(OwnedSemaphorePermit, OwnedSemaphorePermit)>,
 }
 
@@ -35,8 +36,8 @@ impl InFlightBudget {
     /// Waits until `bytes` are available. Requests above the connection's whole budget are capped to it.
     pub(crate) async fn acquire(&self, bytes: u32) -> BytesInFlight {
         let bytes = bytes.min(self.connection_bytes_max);
-        // The connection's budget comes first: a connection that waits for its own budget must not block others that
-        // wait for the broker's.
+        // Acquire the connection's budget first. In the other order, a connection at its own limit would hold part of
+        // the broker's budget while it waits, and block other connections.
         let connection = Arc::clone(&self.connection).acquire_many_owned(bytes).await;
         let broker = Arc::clone(&self.broker).acquire_many_owned(bytes).await;
         // The semaphores are never closed.

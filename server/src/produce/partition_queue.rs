@@ -37,7 +37,7 @@ pub(super) struct PendingBatch {
     pub(super) ticket: Ticket,
     pub(super) info: BatchInfo,
     pub(super) hosted: Arc<HostedPartition>,
-    /// Released with the acknowledgement.
+    /// The batch's share of the in-flight budget, released when the batch is acknowledged.
     _bytes: BytesInFlight,
 }
 
@@ -75,7 +75,7 @@ impl PartitionQueue {
         &self.partition
     }
 
-    /// Returns whether the queue is that of this partition.
+    /// Returns whether this queue belongs to the given partition.
     pub(super) fn is_of(&self, topic: &TopicSelector, partition: PartitionId) -> bool {
         let identity = self.partition.log().identity();
         let is_topic = match topic {

@@ -33,7 +33,7 @@ pub(crate) use forwarding::Forwarder;
 /// Partitions of one call that are forwarded concurrently.
 const FORWARDED_AT_ONCE_MAX: usize = 16;
 
-/// Records per call, so that a response with an error for each record fits into one message.
+/// Maximum number of records in a call, chosen so that a response with an error for each record fits into one message.
 const RECORDS_MAX: usize = 10_000;
 
 /// Indexes into the request's records, by partition.
@@ -135,7 +135,7 @@ enum Outcome {
 }
 
 impl Outcome {
-    /// Returns the result of the record at index `rank` within its partition.
+    /// Returns the result of one record. `rank` is its index among the request's records for this partition.
     fn result(&self, partition: u32, rank: u64, record: &v1::NewRecord) -> v1::ProduceRecordsResult {
         let result = match self {
             Self::Forwarded(results) => {
@@ -212,7 +212,7 @@ async fn append(path: &DataPlane, share: Share<'_>, deadline: Instant) -> Outcom
         Ok(hosted) => hosted,
         Err(error) => return Outcome::Refused(Box::new(reply_error::lookup_error(topology, &error))),
     };
-    // Saves encoding a batch that another broker must encode.
+    // Check leadership before encoding: if another broker leads, the batch built here would be thrown away.
     let leadership = *hosted.log().leadership().borrow();
     if !leadership.is_serving {
         let refusal = Refusal::Log(ProduceError::NotLeader(leadership));
@@ -310,7 +310,7 @@ fn refused_record(error: &PushError, record_index: Option<u32>) -> v1::Error {
     }
 }
 
-/// Returns the index in the request of the record at index `rank` within its partition.
+/// Converts `rank`, a record's index among the records for one partition, to its index in the whole request.
 fn in_request(places: &[usize], rank: u32) -> Option<u32> {
     let place = places.get(usize::try_from(rank).ok()?)?;
     u32::try_from(*place).ok()

@@ -1,7 +1,7 @@
 //! One `Produce` stream.
 //!
-//! The session runs only while its responses are read. A client that reads no acknowledgements is therefore slowed down
-//! like one that sends too much, and an idle stream costs nothing.
+//! The session has no task of its own: it runs only while its response stream is polled. A client that stops reading
+//! acknowledgements therefore gets back-pressure, and an idle stream costs nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::produce::partition_queue::{BatchInfo, PartitionQueue, PendingBatch};
 use crate::reply_error;
 use crate::trace::{BatchLabels, TracedBatch};
 
-/// Acknowledgements per response, so that a response stays small even if all of them are errors.
+/// Maximum number of acknowledgements in a response, which keeps it small even if all of them are errors.
 const ACKS_PER_RESPONSE_MAX: usize = 1024;
 
 /// The state of one stream: its unacknowledged batches.
@@ -42,11 +42,11 @@ pub(super) struct ProduceSession<R> {
     /// Whether further requests may arrive: the client has not closed its side, and the broker is not shutting down.
     is_reading: bool,
     ending: watch::Receiver<bool>,
-    /// A request that waits for the in-flight budget. Until then, no further request is read, and this one still counts
-    /// towards the connection's receive budget.
+    /// A request that waits for room in the in-flight budget. While it waits, no further request is read, and its bytes
+    /// still count towards the connection's receive budget.
     admitting: Option<BoxFuture<'static, (v1::ProduceRequest, BytesInFlight)>>,
     queues: BTreeMap<LogIdentity, PartitionQueue>,
-    /// Running appends, at most one per queue, and commits, one per batch in flight.
+    /// The running operations: at most one append per partition queue, and one wait for the commit per batch in flight.
     steps: FuturesUnordered<BoxFuture<'static, Step>>,
     failed: FailedProducers,
     ready: Vec<v1::ProduceAck>,
@@ -287,7 +287,8 @@ where
             Step::Completed(batch, completed) => {
                 match completed {
                     Ok(appended) => self.settle_appended(&batch, appended),
-                    // Not a failure: the batch may still be committed, so later batches of its producer may continue.
+                    // A timeout does not count as a failure of the producer: the batch may still be committed, so later
+                    // batches may continue.
                     Err(Refusal::OutOfTime) => {
                         let error = Refusal::OutOfTime.to_error(&self.path, &batch.hosted, batch.info.stamp);
                         batch.info.trace.iter().for_each(|trace| trace.settled(Err(&error)));
@@ -329,7 +330,7 @@ where
         info.trace.iter().for_each(|trace| trace.settled(Ok(outcome)));
         let ack = match info.acks {
             Acks::None => None,
-            // The batch is committed, which guarantees more than the leader's sync.
+            // `Acks::Leader` is also answered only after the commit, a stronger guarantee than it asks for.
             Acks::Leader | Acks::All => Some(appended(&batch.hosted, info.correlation_id, outcome)),
         };
         self.settle(batch, ack);

@@ -288,7 +288,7 @@ async fn dropped_stream_releases_its_bytes() {
     let path = Arc::clone(&server.path);
     server.stop().await;
     let given_back = async {
-        // The budget of the whole broker.
+        // Wait until the broker-wide in-flight budget is completely free again.
         while path.in_flight_budget().available().1 != 64 * 1024 * 1024 {
             tokio::task::yield_now().await;
         }

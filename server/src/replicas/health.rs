@@ -9,7 +9,8 @@ use tidelog_raft::{ReplicaId, ReplicatedLog as _};
 use super::Node;
 use super::open_partition::OpenPartition;
 
-/// A replica that lacks more entries is lagging. Fewer missing entries may be in flight.
+/// A replica counts as lagging if it is more than this many entries behind. A smaller gap may just be entries in
+/// flight.
 const ENTRIES_BEHIND_MAX: u64 = 1000;
 
 /// The health of a partition, from this broker's local state.
@@ -35,7 +36,8 @@ impl PartitionHealth {
         let is_up = |broker| node.is_up(broker);
         let leadership = *partition.group.leadership().borrow();
         if !leadership.is_serving {
-            // Without a quorum, no new leader is elected, and the last known leader may be offline.
+            // Check that the known leader is reachable: without a quorum no successor is elected, so an offline broker
+            // can remain the last known leader.
             let is_led = leadership.leader.is_some_and(is_up);
             return Self { is_led_here: false, is_led, missing: Vec::new(), entries_behind: Vec::new() };
         }
@@ -54,8 +56,8 @@ impl PartitionHealth {
     }
 }
 
-/// Returns whether the cluster metadata have a leader that this broker reaches. If this broker leads them, it must
-/// reach a quorum.
+/// Returns whether the metadata group has a leader that this broker can reach. If this broker is the leader, returns
+/// whether it can reach a quorum.
 pub(crate) fn metadata_is_led(node: &Node) -> bool {
     let leadership = *node.metadata.leadership().borrow();
     let is_up = |broker: BrokerId| node.is_up(broker);

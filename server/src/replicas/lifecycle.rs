@@ -54,7 +54,8 @@ impl Node {
     /// # Errors
     /// The cluster rejects the broker.
     pub async fn join(self: &Arc<Self>) -> Result<(), StartError> {
-        // This broker may have to vote, and to admit others, before it is registered itself.
+        // Start these tasks before registering: this broker may have to vote in the metadata group, and add other
+        // brokers to it, before its own registration can commit.
         self.spawn(metadata_voters::follow(Arc::clone(self)));
         self.spawn(look_for_others(Arc::clone(self)));
         self.register().await?;
@@ -62,7 +63,7 @@ impl Node {
         // This task ends by itself instead of being cancelled, as a replica must not be dropped while it is opened or
         // closed.
         self.tasks.lock().push(tokio::spawn(reconcile::run(Arc::clone(self))));
-        // This task also ends by itself, after the tasks that it has started.
+        // This task is not cancelled either. It ends by itself once the tasks that it started have ended.
         self.tasks.lock().push(tokio::spawn(queues::tasks::run(Arc::clone(self))));
         self.spawn(maintenance::run(Arc::clone(self)));
         self.spawn(maintenance::watch_disk(Arc::clone(self)));

@@ -71,8 +71,8 @@ pub(crate) async fn watch_disk(node: Arc<Node>) {
     }
 }
 
-/// Returns how long writes of partitions led by this broker have been stalled; `None` if none is. A stopped group leads
-/// nothing.
+/// Returns the longest current write stall among the Raft groups that this broker leads, including the metadata group;
+/// `None` if no write is stalled. Stopped groups do not count.
 pub(crate) fn stalled_for(node: &Node) -> Option<Duration> {
     let open = node.partitions();
     let led = open.values().filter(|open| open.group.leadership().borrow().is_serving);

@@ -53,8 +53,8 @@ async fn step(node: &Node) -> Duration {
     if move_partitions(node).await | is_changing { STEP } else { LOOK }
 }
 
-/// Adds missing replicas to topics once there are enough brokers. The metadata leader handles topics whose wanted
-/// number of replicas is in the metadata. Each broker handles the topics in its own `growing_topics`.
+/// Adds missing replicas to topics once there are enough brokers. If the metadata records a topic's target replication
+/// factor, the metadata leader adds them. Otherwise the broker that tracks the topic in its `growing_topics` does.
 async fn add_wanted_replicas(node: &Node) {
     let is_there = |broker: BrokerId| node.is_up(broker);
     let state = node.metadata.state().borrow().clone();
@@ -105,6 +105,6 @@ async fn move_partitions(node: &Node) -> bool {
             Err(error) => tracing::debug!(partition = %identity, %error, "failed to reassign partition, will retry"),
         }
     }
-    // Includes partitions led elsewhere: their leadership may be transferred to this broker at any time.
+    // Moving partitions that another broker leads count too, as this broker may become their leader at any time.
     !moving.is_empty()
 }

@@ -1,6 +1,7 @@
-//! Topics that get more replicas as brokers join, although the metadata do not contain the wanted number: topics
-//! created in a cluster of version 1, whose metadata have no field for it, and topics whose new partitions start with
-//! fewer replicas than the older ones have.
+//! Tracks in memory the topics that need more replicas, but whose target replication factor is not in the metadata.
+//!
+//! There are two cases. A topic was created at cluster version 1, whose metadata has no field for the target. Or
+//! partitions were added to a topic, and started with fewer replicas than its older partitions have.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +70,8 @@ mod tests {
         metadata
     }
 
-    /// Regression: such a topic kept one replica.
+    /// Regression: a topic created while a version 1 cluster had one broker kept a single replica after more brokers
+    /// joined.
     #[test]
     fn topic_of_a_version_1_cluster_gets_its_replicas_as_brokers_join() {
         let (mut metadata, mut growing) = (early_topic(), GrowingTopics::default());

@@ -159,7 +159,7 @@ impl Node {
                 meant.map(|(_, partition)| partition.group.leadership()).collect()
             };
             for leadership in &mut leaderships {
-                // A stopped group ends the wait.
+                // The wait fails if the Raft group has stopped. There is no leader to wait for then.
                 drop(leadership.wait_for(|leadership| leadership.is_settled(me)).await);
             }
             let elsewhere: Vec<LogIdentity> = {
@@ -170,7 +170,8 @@ impl Node {
             };
             let mut leaders = self.peers().leaders();
             for identity in elsewhere {
-                // The leader is read before waiting, as holding the channel's value would block its sender.
+                // Look up the leader without keeping a borrow of the watch channel, which would block the channel's
+                // sender during the wait.
                 while self.peers().leader(identity).is_none() && leaders.changed().await.is_ok() {}
             }
         };
@@ -203,20 +204,20 @@ impl Node {
         let open: Vec<_> = open.into_iter().filter(|group| group.voters().len() >= voters_min).collect();
         let transferred = open.iter().map(|group| group.transfer_leadership(None));
         let partitions = futures_util::future::join_all(transferred);
-        // Metadata last: partitions can elect leaders without them.
+        // Transfer the metadata group last: partitions do not need it to elect their leaders.
         let all = async {
             let transferred = partitions.await.into_iter().filter(Result::is_ok).count();
             if self.metadata.voters().len() >= voters_min {
                 self.metadata.transfer_leadership().await.ok();
             }
-            // Waits for pending requests: they complete when the new leaders replicate the commits to this broker,
-            // which soon stops receiving them.
+            // Wait for pending requests now. They complete only when the new leaders replicate their commits to this
+            // broker, which no longer happens once it shuts down.
             futures_util::future::join_all(open.iter().map(|group| group.drained())).await;
             self.metadata.drained().await;
             transferred
         };
         match tokio::time::timeout(TRANSFER_TIMEOUT, all).await {
-            // The only broker, or one that leads nothing.
+            // Nothing was transferred, as when this is the only broker or it leads no partition.
             Ok(0) => {}
             Ok(partitions) => tracing::info!(partitions, "leadership transferred"),
             Err(_) => tracing::warn!("leadership of some partitions not transferred in time"),

@@ -1,5 +1,5 @@
-//! Transfers leadership between brokers: to preferred leaders that were offline and are back, and away from this broker
-//! while its wall clock is wrong, as a leader uses its clock to stamp records and to check timestamps.
+//! Transfers leadership in two cases. A preferred leader that is back online gets its partitions back. And this broker
+//! gives up leadership while its wall clock is wrong, because a leader uses its clock to set and check timestamps.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::{MissedTickBehavior, interval_at};
 use super::Node;
 use crate::broker::clock_skew;
 
-/// Runs both checks periodically.
+/// Periodically checks this broker's clock, and transfers leadership to the preferred leaders.
 pub(crate) async fn run(node: Arc<Node>) {
     let period = node.config.leader_imbalance_check_interval;
     let mut ticks = interval_at(tokio::time::Instant::now() + period, period);
@@ -30,7 +30,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 /// Interval between two comparisons of this broker's clock with the others.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Transfers leadership away while this broker's clock is wrong; returns whether it is.
+/// Transfers leadership away while this broker's clock is wrong. Returns whether the clock is wrong.
 async fn check_clock(node: &Node, was_wrong: bool) -> bool {
     let deviation_ms = clock_skew::deviation_ms(node);
     match deviation_ms {

@@ -1,5 +1,4 @@
-//! Rebuilds replicas whose damage they cannot repair themselves: they restart empty and copy the log of a healthy
-//! replica.
+//! Rebuilds replicas that are too damaged to repair in place: they restart empty and copy the log of a healthy replica.
 
 use std::sync::atomic::Ordering;
 
@@ -40,8 +39,9 @@ pub(crate) async fn replace_own(node: &Node, identity: LogIdentity, replica: Rep
         tracing::warn!(partition = %identity, %error, "damaged replica keeps leadership: no healthy replica available");
         return;
     }
-    // A leader has all committed records. With two replicas, the other one cannot become leader while this one is
-    // closed.
+    // Rebuilding is safe once another replica leads, because a leader has all committed records. With only two
+    // replicas, the other one cannot be elected while this one is closed. But every commit needed both, so it is enough
+    // that its broker is online.
     let is_other_there = open.is_none() && others.len() == 1 && node.peers().is_up(others[0]);
     if node.peers().leader(identity).is_some() || is_other_there {
         replace(node, identity, replica).await;

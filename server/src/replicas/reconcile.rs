@@ -61,7 +61,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 changed = state.changed() => if changed.is_err() { return } else { break },
                 () = &mut retry => break,
                 () = node.reconcile_again.notified() => break,
-                // Requests for partitions on other brokers are redirected to their leader.
+                // Update the table when a leader changes, so that clients are redirected to the current leader.
                 changed = leaders.changed() => if changed.is_err() { return },
             }
             node.path.table.replace(topology_of(&node, &now));
@@ -133,7 +133,8 @@ fn wanted_here(node: &Node, state: &MetadataState) -> Option<Wanted> {
     Some(wanted)
 }
 
-/// Closes replicas that are no longer assigned to this broker. A replica that was removed and added again is a new one.
+/// Closes replicas that are no longer assigned to this broker. If a replica was removed and added again, the old
+/// instance is closed too.
 async fn close_unwanted(node: &Node, state: &MetadataState, wanted: &Wanted) {
     let unwanted: Vec<Arc<OpenPartition>> = {
         let mut open = node.partitions();
@@ -172,11 +173,12 @@ async fn delete_removed(node: &Node, state: &MetadataState) -> (Vec<MetadataComm
     let left: Vec<(LogIdentity, ReplicaId, bool)> = left.collect();
     let (mut removed, mut has_failed) = (Vec::new(), false);
     for (identity, replica, is_held) in left {
-        // An open replica is a newer one: the old files are deleted already.
+        // If the partition is open, it was assigned to this broker again, and the removed replica's files are already
+        // deleted.
         let is_open = node.partitions().contains_key(&identity);
         let outcome = match is_held {
             _ if is_open => Ok(()),
-            // The replica is damaged. Its files may still help to recover records.
+            // The replica is being rebuilt after damage. Keep its old files, which may still help to recover records.
             true => node.host.quarantine(identity).await.map(|dir| {
                 tracing::warn!(partition = %identity, dir = %dir.display(), "replica restarts empty, old files kept");
             }),
@@ -326,8 +328,9 @@ fn topology_of(node: &Node, state: &MetadataState) -> ClusterSnapshot {
     topology
 }
 
-/// Returns when a record counts as stored. A replica that loses acknowledged records without noticing must not vote, so
-/// replicated partitions always sync.
+/// Returns whether a record must be synced, or only written, before it counts as stored. Replicated partitions always
+/// sync: otherwise a replica could lose acknowledged records in a power failure without noticing, and then vote for a
+/// leader that lacks them.
 fn durability_of(settings: &TopicSettings, has_others: bool) -> Durability {
     match settings.flush_mode {
         FlushMode::Commit => Durability::Synced,

@@ -13,7 +13,8 @@ use super::Node;
 /// Bytes read per step.
 const STEP_BYTES: u64 = 1024 * 1024;
 
-/// The first run starts within this time after the start of the broker. Otherwise, frequent restarts would prevent it.
+/// The first scrub starts within this time after the broker starts. With a longer delay, a broker that restarts often
+/// would never scrub.
 const FIRST_AFTER: Duration = Duration::from_secs(60);
 
 /// Verifies all segments periodically.

@@ -51,7 +51,7 @@ pub struct TestCluster {
 
 #[derive(Debug)]
 struct TestBroker {
-    /// Kept across restarts.
+    /// The broker's address, which stays the same across restarts.
     address: SocketAddr,
     running: Option<Running>,
 }

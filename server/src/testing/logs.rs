@@ -235,7 +235,7 @@ pub(crate) fn batch_of(values: &[&str]) -> RecordBatch {
     build(BatchBuilder::new(Compression::None), values)
 }
 
-/// Builds the same batch from an idempotent producer.
+/// Like `batch_of`, but the batch comes from an idempotent producer.
 pub(crate) fn batch_from(producer: u64, sequence: u32, values: &[&str]) -> RecordBatch {
     let stamp = ProducerStamp {
         id: ProducerId::new(producer),

@@ -102,12 +102,13 @@ pub(crate) fn config() -> BrokerConfig {
     BrokerConfig::new(&settings).unwrap()
 }
 
-/// Returns the state of calls with these configs, without partitions.
+/// Returns a data plane with these configs and no partitions.
 pub(crate) fn data_plane(config: BrokerConfig) -> Arc<DataPlane> {
     Arc::new(DataPlane::new(Arc::new(config)))
 }
 
-/// Returns a snapshot with topic `t` of these partitions, and one more led by another broker.
+/// Returns a snapshot with one topic, `t`. It has the `hosted` partitions, and one more partition that another broker
+/// leads.
 pub(crate) fn topology(hosted: &[Arc<HostedPartition>], is_internal: bool) -> ClusterSnapshot {
     let elsewhere = Leadership { leader: Some(OTHER_BROKER), epoch: LeaderEpoch::new(3), is_serving: false };
     let mut partitions: Vec<_> = hosted.iter().cloned().map(Placement::Here).collect();

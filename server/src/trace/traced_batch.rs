@@ -28,8 +28,8 @@ pub(crate) struct BatchLabels {
     pub(crate) records: u32,
 }
 
-/// Traces a batch on the broker that received it. The whole request is a span whose parent is the producer's; each
-/// stage is a span within it. Each span is logged as well.
+/// Traces a batch on the broker that received it. One span covers the whole request, as a child of the producer's span.
+/// Each stage gets a child span of the request's span. All spans are logged as well.
 #[derive(Debug)]
 pub(crate) struct TracedBatch {
     context: TraceContext,
@@ -39,8 +39,8 @@ pub(crate) struct TracedBatch {
     /// The span of the log lines; disabled if they are not logged.
     log: tracing::Span,
     arrived_at: Instant,
-    /// `arrived_at` by the wall clock, since the Unix epoch. All timestamps are relative to it, so their order does not
-    /// depend on the wall clock.
+    /// The wall clock time of `arrived_at`, since the Unix epoch. Span timestamps add monotonic durations to this
+    /// value, so a jump of the wall clock cannot reorder them.
     arrived: Duration,
     span_id: u64,
     /// Counts up from a random number, so that IDs are unique within the trace.
@@ -75,8 +75,8 @@ impl Drop for AwaitedBatch {
 }
 
 impl TracedBatch {
-    /// Starts to trace a batch that has just arrived, if its producer requests it and there is a collector or a log for
-    /// it.
+    /// Starts to trace a batch that has just arrived. It is traced only if its producer requests that, and spans are
+    /// either exported to a collector or logged.
     pub(crate) fn begin(context: TraceContext, spans: Option<&SpanQueue>, labels: BatchLabels) -> Option<AwaitedBatch> {
         if !context.is_sampled {
             return None;

@@ -16,10 +16,10 @@ use tower::{Layer, Service};
 
 use crate::reply_error;
 
-/// Digits in the timeout header.
+/// Maximum number of digits in the header `grpc-timeout`.
 const DIGITS_MAX: usize = 8;
 
-/// When the client stops waiting. An extension of requests that set a timeout.
+/// The time at which the client stops waiting. Stored in the extensions of requests that set a timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CallDeadline(pub(crate) Instant);
 
@@ -60,7 +60,8 @@ where
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let asked = timeout_of(request.headers());
         let allowed = asked.map_or(self.limit, |asked| asked.min(self.limit));
-        // The library reads the same header, but starts its timer later, so this deadline always comes first.
+        // The gRPC library also enforces `grpc-timeout`, but starts its timer later, so this deadline always expires
+        // first.
         let deadline = Instant::now() + allowed;
         if asked.is_some() {
             request.extensions_mut().insert(CallDeadline(deadline));

@@ -1,5 +1,5 @@
-//! Detects a client's protocol by its first bytes. The gRPC port serves only HTTP/2, and helps other clients to find
-//! their mistake.
+//! Detects a client's protocol by its first bytes. The gRPC port serves only HTTP/2. HTTP/1 clients are referred to the
+//! HTTP port, and Kafka and TLS clients are logged, so that users can find the mistake.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -34,7 +34,7 @@ const KAFKA_API_VERSION_MAX: i16 = 50;
 /// The shortest Kafka request: key, version, correlation ID.
 const KAFKA_REQUEST_BYTES_MIN: i32 = 8;
 
-/// Kafka's brokers reject larger requests too (`socket.request.max.bytes`).
+/// The largest plausible Kafka request: the default of Kafka's `socket.request.max.bytes`.
 const KAFKA_REQUEST_BYTES_MAX: i32 = 100 * 1024 * 1024;
 
 /// The protocol of a client.

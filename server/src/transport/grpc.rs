@@ -23,16 +23,18 @@ use crate::transport::raw_body;
 use crate::transport::request_limits::body::scan_requests;
 use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
 
-/// Fits a full batch with its overhead. The default frames of 16 KiB halve the throughput.
+/// The maximum HTTP/2 frame size, large enough for a full batch with its overhead. The default of 16 KiB halves the
+/// throughput.
 const FRAME_BYTES: u32 = 512 * 1024;
 
-/// Size of request headers as HTTP/2 counts them. A typical call has a few hundred bytes.
+/// Maximum size of request headers, as HTTP/2 counts it. A typical call has a few hundred bytes.
 const HEADER_BYTES_MAX: u32 = 16 * 1024;
 
-/// Streams reset by the client before they were processed; one more ends the connection (rapid reset attack).
+/// Maximum number of streams that a client may reset before they are processed. Exceeding it closes the connection,
+/// which defends against the HTTP/2 rapid reset attack.
 const PENDING_RESETS_MAX: usize = 32;
 
-/// Streams reset by the broker because of client errors; one more ends the connection.
+/// Maximum number of streams that the broker resets because of client errors. Exceeding it closes the connection.
 const LOCAL_RESETS_MAX: usize = 1024;
 
 /// Maximum size of health and reflection requests, which hold the name of a service or file.
@@ -65,7 +67,7 @@ pub fn routes(broker: impl Broker) -> (Routes, watch::Sender<Readiness>) {
     let reflection = described().build_v1().expect("descriptors are made with this program");
     let reflection =
         reflection.max_decoding_message_size(TOOL_MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX);
-    // The older version, which most tools still use.
+    // Also serve reflection `v1alpha`, which most tools still use.
     let older = described().build_v1alpha().expect("descriptors are made with this program");
     let older = older.max_decoding_message_size(TOOL_MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX);
     (Routes::new(broker).add_service(health).add_service(reflection).add_service(older), readiness)

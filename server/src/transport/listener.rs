@@ -37,7 +37,7 @@ pub(crate) struct Connection {
     head: Bytes,
     caller: Caller,
     path: Arc<DataPlane>,
-    /// Released when the connection ends.
+    /// Counts the connection towards the connection limits until it ends.
     _place: Place,
 }
 
@@ -49,7 +49,7 @@ struct Places {
     by_ip: Mutex<HashMap<IpAddr, usize>>,
 }
 
-/// The client of a request. An extension of every request that arrives over a connection.
+/// The budgets of the connection that a request arrived on. Stored in the request's extensions.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub(crate) address: SocketAddr,
@@ -123,7 +123,7 @@ async fn recognise(
         connection.read_exact(head).await.ok()?;
         let protocol = Protocol::of(*head);
         if protocol == Protocol::Http2 {
-            // Unknown bytes are not the beginning of a preface, so no more are awaited.
+            // If these bytes do not start the HTTP/2 preface, close the connection without waiting for more.
             if !HTTP2_PREFACE.starts_with(head) {
                 return None;
             }
@@ -374,7 +374,7 @@ mod tests {
 
         let mut kafka = TcpStream::connect(address).await.unwrap();
         kafka.write_all(b"\0\0\0\x0a\0\x12\0\0\0\0\0\x01\0\0").await.unwrap();
-        // Unread bytes turn the end of the connection into a reset.
+        // The read may fail instead of returning 0: closing a socket with unread bytes sends a TCP reset.
         assert_eq!(kafka.read(&mut [0; 1]).await.unwrap_or(0), 0, "disconnected");
 
         let mut unknown = TcpStream::connect(address).await.unwrap();

@@ -1,5 +1,5 @@
-//! Passes bodies around the generated gRPC code, which would copy every batch. That code sees a request or response
-//! without messages, and the body is carried as an extension.
+//! Lets HTTP bodies bypass the generated gRPC code, which would copy every batch. That code sees a request or response
+//! without messages, and the real body is carried as an extension.
 
 use std::mem;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ impl RawBody {
     }
 }
 
-/// Creates a response with this body. The generated code sees `nothing`.
+/// Creates a response with this body. The generated gRPC code sees only the empty placeholder `nothing`.
 pub(crate) fn response<T>(body: Body, nothing: T) -> Response<T> {
     let mut response = Response::new(nothing);
     response.extensions_mut().insert(RawBody::new(body));

@@ -1,19 +1,20 @@
-//! Flow control: how many bytes brokers may push, so that the buffer stays within its limit. Does no I/O.
+//! Flow control: the consumer grants each stream credit, the number of bytes that the broker may push, so that the
+//! buffer stays within its limit. Does no I/O.
 //!
-//! Each stream has an equal share, because credit cannot be taken back: one idle stream with all of it would stop the
-//! others.
+//! Each stream has an equal share of the buffer, because credit cannot be taken back: an idle stream that held all the
+//! credit would starve the others.
 
 use std::collections::BTreeMap;
 
 pub(crate) use crate::connection::broker_streams::StreamId;
 
-/// The credit of all streams of a consumer.
+/// The credit of all streams of a consumer: how many bytes each broker may still push.
 ///
-/// Each stream gets an equal share of `buffer_bytes`. There are as many shares as there may be streams, so a stream
-/// with credit but no data starves no other.
+/// `buffer_bytes` is divided into equal shares, one for each stream that may be opened. A stream with credit but no
+/// data therefore cannot starve another.
 ///
-/// Invariant: the remaining credit of a stream and its buffered bytes do not exceed its share, except for the part of
-/// the last batch that exceeded the credit.
+/// Invariant: a stream's remaining credit plus its buffered bytes is at most its share. The only exception is the last
+/// pushed batch, which may be larger than the credit that was left.
 #[derive(Debug)]
 pub(crate) struct Credit {
     buffer_bytes: i64,
@@ -32,7 +33,8 @@ struct Balance {
     buffered_bytes: i64,
 }
 
-/// A grant is sent when it reaches the share divided by this number, which limits the number of messages.
+/// While a stream has credit left, more is granted only in amounts of at least `1 / GRANT_PART` of its share of the
+/// buffer. This limits the number of messages.
 const GRANT_PART: i64 = 4;
 
 impl Credit {
@@ -87,7 +89,8 @@ impl Credit {
         }
     }
 
-    /// Returns the bytes to grant to a stream, if they are worth a message, and adds them to its credit.
+    /// Returns the bytes to grant to a stream, and adds them to its credit. Returns `None` if the amount is too small
+    /// to justify a message.
     pub(crate) fn grant(&mut self, stream: StreamId) -> Option<u32> {
         let bytes = self.due(stream)?;
         let balance = self.streams.get_mut(&stream)?;
@@ -109,13 +112,13 @@ impl Credit {
         let from_lost = self.buffered_bytes - of_streams;
         let bytes = share - balance.credit_bytes - balance.buffered_bytes - from_lost;
         let is_worth_it = bytes >= share / GRANT_PART || balance.credit_bytes <= 0;
-        // A grant that leaves the credit at or below 0 has no effect.
+        // The broker pushes only while the credit is positive, so a grant that leaves it at or below 0 is useless.
         let moves = balance.credit_bytes + bytes > 0;
         u32::try_from(bytes).ok().filter(|bytes| *bytes > 0 && is_worth_it && moves)
     }
 }
 
-/// Converts a length, which always fits.
+/// Converts a length in bytes to `i64`. Lengths of batches always fit.
 fn signed(bytes: usize) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }

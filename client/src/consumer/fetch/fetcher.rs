@@ -33,7 +33,7 @@ pub(crate) struct FetchSettings {
 #[derive(Debug)]
 pub(crate) struct Fetcher {
     settings: FetchSettings,
-    /// Records without a match are skipped.
+    /// Records that do not match this filter are skipped.
     filter: Option<Arc<Filter>>,
     /// Whether a group assigns the partitions. The stream of records then never ends by itself.
     pub(crate) is_member: bool,
@@ -49,7 +49,7 @@ pub(crate) struct Fetcher {
 }
 
 impl Fetcher {
-    /// Creates a fetcher for these partitions, or for a group member if there are none.
+    /// Creates a fetcher for these partitions. An empty list means that a consumer group assigns the partitions later.
     pub(crate) fn new(settings: FetchSettings, assignments: Vec<Assignment>, filter: Option<Arc<Filter>>) -> Self {
         Self {
             settings,
@@ -71,7 +71,7 @@ impl Fetcher {
             self.assignments.push(new);
             return Slot(self.assignments.len() - 1);
         };
-        // Messages in flight belong to the previous assignment.
+        // Use a new generation, so that responses still in flight for the previous assignment are ignored.
         new.generation = self.assignments[place].generation.wrapping_add(1);
         self.assignments[place] = new;
         Slot(place)
@@ -101,7 +101,7 @@ impl Fetcher {
         !self.is_member && self.assignments.iter().all(Assignment::is_finished)
     }
 
-    /// Returns the requests to send now, and other work.
+    /// Returns the requests to send now, the streams to close, and the topics whose leaders must be looked up.
     pub(crate) fn step(&mut self, moment: Moment, streams: &mut impl FetchStreams) -> FetchStep {
         let mut step = FetchStep::default();
         self.to_close.retain(|(stream, fetch_id)| {
@@ -174,7 +174,8 @@ impl Fetcher {
         assignment.is_unrouted = route.is_none();
         let topic_id = assignment.topic_id;
         let is_recreated = |route: &Route| topic_id.is_some_and(|id| id != route.topic_id);
-        // In a group, the group's topic id is newer than the client's metadata.
+        // A group member gets the topic id from its coordinator. If the route has another id, the client's metadata is
+        // stale, so the leader is treated as unknown.
         let Some(route) = route.filter(|route| assignment.progress.is_none() || !is_recreated(route)) else {
             step.unrouted.insert(TopicName::clone(&assignment.topic));
             assignment.retry_later(None, self.settings.backoff, moment);
@@ -235,14 +236,14 @@ impl Fetcher {
         if let Phase::Open { is_confirmed, .. } = &mut assignment.phase {
             *is_confirmed = true;
         }
-        // Resolves a named position or timestamp once, so that it stays the same if the stream breaks before the first
-        // record.
+        // Replace a start position such as `End` or a timestamp with the offset that the broker resolved. If the stream
+        // breaks before the first record, reading then resumes at the same offset.
         if offset_of(assignment.next).is_none() {
             assignment.next = Position::Offset(position);
             if assignment.ready.is_empty() {
                 assignment.position = Some(position);
-                // Committed even if no record was read. Otherwise the next reader might skip records that arrive in the
-                // meantime.
+                // A group member commits this start offset even if it reads no record. Otherwise the partition's next
+                // owner would resolve the start again, and might skip records.
                 assignment.progress.iter().for_each(|progress| progress.reset(Some(position)));
             }
         }
@@ -304,7 +305,7 @@ impl Fetcher {
                 assignment.phase = Phase::Finished;
                 return None;
             }
-            // Not requested by this consumer, so the partition is opened again.
+            // The consumer still needs this partition and did not ask to close it, so it is opened again.
             CloseReason::Requested => return None,
             CloseReason::Failed(error) => error,
         };
@@ -368,7 +369,8 @@ impl Fetcher {
                 let next = batch.header().next_offset();
                 let end = assignment.end;
                 assignment.position = Some(end.map_or(next, |end| next.min(end)));
-                // Control batches and empty batches after this one were skipped on arrival.
+                // Control batches and empty batches are never buffered. If this was the last buffered batch, advance
+                // the position past any that followed it.
                 if assignment.ready.is_empty()
                     && end.is_none()
                     && let Some(next) = offset_of(assignment.next)
@@ -435,7 +437,7 @@ impl Fetcher {
     }
 }
 
-/// Checks whether a partition waited only for a route, which is known now.
+/// Checks whether a partition could not be opened because its leader was unknown, and the leader is known now.
 fn has_found_route(assignment: &Assignment, streams: &impl FetchStreams) -> bool {
     assignment.is_unrouted && streams.route(&assignment.topic, assignment.partition, true).is_some()
 }

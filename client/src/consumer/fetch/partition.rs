@@ -17,10 +17,10 @@ use crate::{BrokerError, ConsumeError};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Slot(pub(crate) usize);
 
-/// A result that waits for the application.
+/// A buffered batch or error that the consumer has not returned to the application yet.
 #[derive(Debug)]
 pub(crate) enum Ready {
-    /// A batch without the records below `from`.
+    /// A batch. Its records below the offset `from` are skipped.
     Batch {
         batch: RecordBatch,
         from: Offset,
@@ -47,7 +47,7 @@ pub(crate) enum Phase {
         /// Whether a `seek` must be sent.
         must_seek: bool,
     },
-    /// The broker has pushed everything below the end.
+    /// The broker has pushed all records below the end of the requested range.
     Finished,
     /// Stopped by an error until the application seeks.
     Failed,
@@ -78,7 +78,8 @@ pub(crate) struct Assignment {
     pub(crate) ready: VecDeque<Ready>,
     /// The number of consecutive failures.
     pub(crate) failures: u32,
-    /// The partition is not opened before this time, except if it only waited for a route.
+    /// The end of the backoff before the partition is opened again. If only its leader was unknown, the partition is
+    /// opened as soon as the leader is known.
     pub(crate) retry_at: Duration,
     /// Whether the partition could not be opened because its leader was unknown.
     pub(crate) is_unrouted: bool,
@@ -186,8 +187,8 @@ impl Assignment {
             Phase::Closed | Phase::Finished | Phase::Failed => {
                 self.phase = Phase::Closed;
                 if self.progress.is_none() {
-                    // A seek after the topic was created again refers to the new topic. In a group, the group
-                    // determines the topic.
+                    // Forget the topic id, so that the seek refers to the new topic if the topic was recreated. A group
+                    // member keeps the id that its coordinator assigned.
                     self.topic_id = None;
                 }
             }
@@ -195,7 +196,7 @@ impl Assignment {
     }
 }
 
-/// Returns the offset, if the position is one.
+/// Returns the offset of a `Position::Offset`, and `None` for other positions.
 pub(crate) const fn offset_of(position: Position) -> Option<Offset> {
     match position {
         Position::Offset(offset) => Some(offset),

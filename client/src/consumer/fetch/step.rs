@@ -15,8 +15,8 @@ use crate::metadata::Route;
 
 /// The routes and streams that a fetcher uses.
 pub(crate) trait FetchStreams {
-    /// Returns the broker from which a partition is read, if known. `from_leader` excludes followers, after one has
-    /// failed.
+    /// Returns the broker from which a partition is read, if known. The caller sets `from_leader` after a failed read,
+    /// to exclude followers.
     fn route(&self, topic: &TopicName, partition: PartitionId, from_leader: bool) -> Option<Route>;
 
     /// Returns the stream to the broker of a route if it has room for a request, and opens one if there is none.
@@ -54,7 +54,7 @@ pub(crate) enum CloseReason {
     Failed(BrokerError),
 }
 
-/// The results of a step.
+/// The work that one call of `Fetcher::step` asks the fetch task to do.
 #[derive(Debug, Default)]
 pub(crate) struct FetchStep {
     /// One request for each stream.

@@ -14,7 +14,7 @@ use crate::connection::broker_streams::{BrokerStreams, StreamId, ended_by_broker
 use crate::consumer::shared::{ConsumerShared, wake_reader};
 use crate::metadata::{Metadata, Route};
 
-/// The length of the request queue of a stream. The requests are small. If it is full, the next step waits.
+/// The length of the request queue of a stream. While the queue is full, the fetcher holds back further requests.
 const REQUESTS_MAX: usize = 16;
 
 /// The open streams, with the metadata that determines their brokers.
@@ -51,7 +51,8 @@ impl OpenFetchStreams {
             old.task.abort();
             let reason = "the broker has another address now".to_owned();
             let error = CallError::Unreachable { address: old.address.to_string(), reason };
-            // Sent by another task, because the queue may be full and its reader is the caller.
+            // Report the loss from a new task. The current task is the reader of this queue, so it would deadlock if it
+            // waited for room.
             let lost = self.lost.clone();
             tokio::spawn(async move {
                 let _ = lost.send((old.id, error)).await;
@@ -125,7 +126,7 @@ fn take(
     let taken = state.fetcher.take(stream, fetch_id, generation, event, fetching.moment());
     wake_reader(state);
     if is_opened {
-        // A group member commits its start offset.
+        // The start offset is known now. Wake the group member's task, which commits it.
         fetching.member_wake.notify_one();
     } else {
         fetching.wake.notify_one();
@@ -133,7 +134,8 @@ fn take(
     taken
 }
 
-/// Decodes an event and checks its batches, outside any lock. `None` for events of a later release.
+/// Decodes an event and checks its batches, outside any lock. Returns `None` for an event type that only newer brokers
+/// know.
 fn read(item: v1::FetchItem) -> Option<FetchEvent> {
     match item.item? {
         v1::fetch_item::Item::Opened(opened) => Some(FetchEvent::Opened {

@@ -19,7 +19,7 @@ const LOST_MAX: usize = 16;
 /// How long the task sleeps if nothing is due.
 const IDLE: Duration = Duration::from_secs(3600);
 
-/// The task and its own state.
+/// The fetch task, with the state that it does not share with the consumer.
 pub(crate) struct FetchTask {
     cluster: Arc<Cluster>,
     fetching: Arc<ConsumerShared>,
@@ -52,7 +52,8 @@ impl FetchTask {
     fn step(&mut self) -> Option<Duration> {
         let metadata = Arc::clone(&self.changes.borrow_and_update());
         let mut state = self.fetching.state.lock();
-        // A group member notices this itself when it connects to its coordinator.
+        // Fail if another cluster has replaced this one. A group member detects that when it connects to its
+        // coordinator instead.
         if let Some(error) = metadata.replacement().filter(|_| !state.fetcher.is_member) {
             drop(state);
             self.fetching.fail(ConsumeError::Cluster(error.clone()));
@@ -60,7 +61,7 @@ impl FetchTask {
         }
         self.streams.metadata = metadata;
         let step = state.fetcher.step(self.fetching.moment(), &mut self.streams);
-        // The step may have finished or failed a partition, which the consumer must return.
+        // Wake the consumer: the step may have finished or failed a partition, which the application must learn.
         wake_reader(state);
         for (stream, request) in step.requests {
             if !self.streams.open.send(stream, request) {

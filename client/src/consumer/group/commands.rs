@@ -1,4 +1,4 @@
-//! Commands of the application to the task of its group member.
+//! Commands that the consumer sends to the background task that maintains its group membership.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub struct OffsetCommit {
 #[derive(Debug)]
 pub(crate) enum Command {
     Commit(PendingCommit),
-    /// Sends the current assignment and all later changes.
+    /// Registers a listener, which receives the current assignment and all later changes.
     Listen(mpsc::Sender<Rebalance>),
     Leave,
 }
@@ -61,7 +61,7 @@ impl Commits {
 /// A commit that the application waits for.
 #[derive(Debug)]
 pub(crate) struct PendingCommit {
-    /// `None` commits the positions.
+    /// The offsets to commit; `None` commits the consumer's current positions.
     pub(crate) offsets: Option<Vec<OffsetCommit>>,
     pub(crate) reply: oneshot::Sender<Result<(), CommitError>>,
 }

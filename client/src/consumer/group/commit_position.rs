@@ -15,12 +15,14 @@ const UNKNOWN: u64 = u64::MAX;
 pub(crate) struct CommitPosition {
     /// The offset to commit: all records below are processed.
     done: AtomicU64,
-    /// The offset after the taken records: by asking for another record, the application takes the previous ones.
+    /// The offset after the last taken record. A returned record counts as taken once the application asks for the next
+    /// one.
     taken: AtomicU64,
-    /// The offset after the last record to return, and the offset up to which no further record to return was found.
+    /// Start and end of the skipped offsets that follow the last batch for the application. They contain only control
+    /// batches, empty batches or filtered records, so a commit may advance past them.
     passed: Mutex<(Offset, Offset)>,
-    /// The number of leases: batches and revocations that the application is processing. Increased only under the
-    /// fetcher's lock, so that no records of a revoked partition are returned.
+    /// The number of `PartitionLease`s, each for a batch or revocation that the application is processing. Increased
+    /// only under the fetcher's lock, so that no records of a revoked partition are returned.
     holds: AtomicU32,
     /// Whether the partition is revoked. The remaining records of its batch are not returned then.
     is_revoked: AtomicBool,
@@ -48,12 +50,12 @@ impl CommitPosition {
         Some(if done == last { passed.max(done) } else { done })
     }
 
-    /// Notes that there are records to return below `next`.
+    /// Notes that a batch with records for the application was buffered. `next` is the offset after that batch.
     pub(crate) fn found(&self, next: Offset) {
         *self.passed.lock() = (next, next);
     }
 
-    /// Notes that there are no more records to return below `next`.
+    /// Notes that the offsets from the last buffered batch up to `next` contain no records for the application.
     pub(crate) fn pass(&self, next: Offset) {
         self.passed.lock().1 = next;
     }

@@ -96,7 +96,8 @@ impl Member {
         Ok(())
     }
 
-    /// Releases all partitions, because other members may read them. The member rejoins if the group still has it.
+    /// Releases all partitions, because the group may have reassigned them. The member rejoins if the coordinator has
+    /// not removed it.
     pub(crate) fn lose(&mut self) {
         let lost = self.membership.assigned();
         let mut state = self.fetching.state.lock();

@@ -19,7 +19,8 @@ use crate::consumer::fetch::partition::{Assignment, Slot};
 /// The records whose offsets a group member commits automatically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AutoCommit {
-    /// All taken records: by asking for another record, the application marks the previous ones as processed.
+    /// All records that the application has taken. A returned record counts as taken once the application asks for the
+    /// next one.
     #[default]
     Taken,
     /// Records marked by [`Consumer::mark_processed`](crate::Consumer::mark_processed).
@@ -53,10 +54,10 @@ struct Held {
     committed: Option<Offset>,
     /// The offset at which reading started, if there was a committed one.
     start_offset: Option<Offset>,
-    /// The start position without a committed offset.
+    /// Where reading starts if the group has no committed offset.
     start: Position,
-    /// Whether the newest assignment contains the partition. If it was revoked before, it is read again after its
-    /// release.
+    /// Whether the newest assignment contains the partition. A partition that was revoked and then assigned again is
+    /// first released, and then read again.
     is_wanted: bool,
 }
 
@@ -68,10 +69,10 @@ pub(crate) struct Membership {
     pub(crate) epoch: u64,
     /// The number of the newest assignment.
     number: u64,
-    /// Whether the read partitions have changed since the last report to the coordinator.
+    /// Whether the set of partitions that the member reads has changed since the last report to the coordinator.
     has_changed: bool,
-    /// Whether another member got a partition before the taken records were committed, and no commit has reported this
-    /// yet.
+    /// Set when a partition moved to another member before the records that the application took from it were
+    /// committed. Cleared when a commit reports this as `CommitError::Fenced`.
     has_lost: bool,
 }
 
@@ -134,10 +135,10 @@ impl Membership {
         read.map(|(key, held)| held.named(*key)).collect()
     }
 
-    /// Returns the offsets to commit: of all partitions, or only the urgent ones.
+    /// Returns the offsets to commit: for all partitions if `of_all` is set, otherwise only the urgent ones.
     ///
-    /// Commits are urgent for revoked partitions, and for partitions without a committed offset, because the next
-    /// reader must know where this member started.
+    /// A commit is urgent if its partition is revoked. It is also urgent if the partition has no committed offset yet,
+    /// because the next owner must know where this member started.
     pub(crate) fn to_commit(&self, of_all: bool, auto_commit: AutoCommit) -> Vec<ToCommit> {
         let is_left = |held: &Held| held.is_free() && auto_commit != AutoCommit::Off;
         let meant = self.partitions.iter().filter(|(_, held)| of_all || is_left(held) || held.committed.is_none());
@@ -153,8 +154,11 @@ impl Membership {
         self.partitions.values().for_each(|held| held.progress.finish());
     }
 
-    /// Returns the commits for offsets that an application names, and sets them as processed. `None` if a partition is
-    /// not assigned, or an offset is from an earlier assignment of it.
+    /// Prepares a commit of offsets that the application passed explicitly, and marks the records below them as
+    /// processed.
+    ///
+    /// Returns `None` if a partition is not assigned, or if an offset is left over from an earlier assignment of the
+    /// partition: it is below the offset where reading started, and the application has not moved back there.
     pub(crate) fn named(&self, offsets: &[OffsetCommit]) -> Option<Vec<ToCommit>> {
         let find = |it: &OffsetCommit| {
             let is_it = |(key, held): &(&Key, &Held)| held.topic.as_str() == it.topic && key.1.get() == it.partition;
@@ -193,7 +197,8 @@ impl Membership {
         }
     }
 
-    /// Releases revoked partitions whose offsets are committed. Returns those that are read again.
+    /// Releases revoked partitions whose offsets are committed. Some of them may have been assigned to this member
+    /// again; restarts reading those, and returns them.
     pub(crate) fn release(&mut self, fetcher: &mut Fetcher, auto_commit: AutoCommit) -> Vec<AssignedPartition> {
         let is_over = |held: &Held| {
             let (done, commits) = (held.progress.done(), auto_commit != AutoCommit::Off);
@@ -214,7 +219,8 @@ impl Membership {
         assigned
     }
 
-    /// Returns and resets whether another member got a partition before the taken records were committed.
+    /// Returns whether a partition moved to another member before the records that the application took from it were
+    /// committed, and clears that flag.
     pub(crate) fn take_lost(&mut self) -> bool {
         std::mem::take(&mut self.has_lost)
     }

@@ -47,7 +47,7 @@ pub enum Rebalance {
 #[derive(Debug)]
 pub struct Revocation {
     partitions: Vec<AssignedPartition>,
-    /// Keep the partitions assigned to this member.
+    /// Leases that keep the partitions assigned to this member until the revocation is dropped.
     _holds: Vec<PartitionLease>,
     commits: Commits,
 }

@@ -89,7 +89,8 @@ impl Session {
                 if has_finished || self.refused || is_new {
                     return timeout_at(until, self.leave(member, responses)).await.unwrap_or(Ok(()));
                 }
-                // One more step, because the last one may have completed a commit or a release.
+                // Run the loop once more before leaving, because the last step may have completed a commit or released
+                // a partition.
                 has_finished = true;
                 continue;
             }
@@ -152,7 +153,7 @@ impl Session {
         let membership = &mut member.membership;
         let explicit = member.waiting.pop_front_if(|waiting| waiting.offsets.is_some());
         let (mut offsets, mut waiting) = if let Some(waiting) = explicit {
-            // Sent alone, so that a refusal affects no other offsets.
+            // A commit of explicit offsets is sent alone, so that its refusal affects no other offsets.
             let Some(offsets) = membership.named(waiting.offsets.as_deref().unwrap_or_default()) else {
                 waiting.answer(Err(CommitError::Fenced));
                 return true;
@@ -169,7 +170,8 @@ impl Session {
             (membership.to_commit(is_due || !waiting.is_empty(), auto_commit), waiting)
         };
         if offsets.len() > OFFSETS_MAX && waiting.iter().all(|waiting| waiting.offsets.is_none()) {
-            // A commit of all offsets completes only after its last chunk.
+            // The offsets do not fit into one request. Send the first part, and queue the waiting callers again, so
+            // that they are answered after the last part.
             offsets.truncate(OFFSETS_MAX);
             waiting.drain(..).rev().for_each(|waiting| member.waiting.push_front(waiting));
             self.commit_due = Instant::now();
@@ -204,7 +206,7 @@ impl Session {
             self.send(v1::join_request::Step::Leave(v1::MemberLeave {}));
         }
         let (closed, _) = mpsc::channel(1);
-        // Closes the stream after the sent requests.
+        // Replacing the sender drops the old one, which closes the stream after the queued requests.
         self.requests = closed;
         while responses.message().await.map_err(|status| self.failed(&status))?.is_some() {}
         Ok(())
@@ -243,7 +245,7 @@ impl Session {
                 answer_all(waiting, &mut member.membership, error);
                 Ok(())
             }
-            // An event of a later release.
+            // Ignore event types that only newer brokers know.
             None => Ok(()),
         }
     }
@@ -258,7 +260,8 @@ impl Session {
     }
 }
 
-/// Resolves the waiting commits. Commits of all offsets also fail if taken records were lost to another member.
+/// Resolves the waiting commits. A commit without explicit offsets also fails, with `Fenced`, if a partition moved to
+/// another member before the records that the application took from it were committed.
 fn answer_all(waiting: Vec<PendingCommit>, membership: &mut Membership, error: Option<CommitError>) {
     let is_lost = waiting.iter().any(|waiting| waiting.offsets.is_none()) && membership.take_lost();
     for waiting in waiting {

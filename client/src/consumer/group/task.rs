@@ -29,8 +29,9 @@ const COMMANDS_MAX: usize = 64;
 /// The length of the request queue to the coordinator: a heartbeat, a commit and some more.
 const REQUESTS_MAX: usize = 8;
 
-/// The timeout for finding the coordinator and for its first answer. During a session it is a quarter of the remaining
-/// session time, which leaves time for another try, but at least [`CONNECT_TIMEOUT_MIN`].
+/// The longest wait for finding the coordinator and for its first answer. While the member has a session, it waits only
+/// a quarter of the remaining session time, to leave time for another try. The wait is never shorter than
+/// [`CONNECT_TIMEOUT_MIN`].
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 
@@ -93,7 +94,7 @@ impl MemberHandle {
 struct MemberTask {
     cluster: Arc<Cluster>,
     member: Member,
-    /// Changes only when the group has removed the member.
+    /// The member's id. A new one is chosen only after the group has removed the member.
     member_id: String,
     /// Whether the known coordinator may be outdated.
     must_refresh: bool,
@@ -119,7 +120,8 @@ impl MemberTask {
                     return;
                 }
             } else if !error.is_retriable() {
-                // Another consumer has taken over the instance id, or the group will never accept this one.
+                // The error is permanent: another consumer has taken over the instance id, or the group will never
+                // accept this consumer.
                 self.member.lose();
                 return self.member.fetching.fail(match error {
                     CallError::WrongCluster { .. } => ConsumeError::Cluster(error),

@@ -28,11 +28,13 @@ pub(crate) async fn remove_broker(
     }
     match change::propose(node, &MetadataCommand::RemoveBroker { broker_id }).await {
         Ok(()) if broker_id == node.config.node_id => {
-            // A removed broker may never learn that the metadata group has changed.
+            // A removed broker may never receive the membership change of the metadata group, so it cannot tell when
+            // its removal is complete.
             let message = "a broker cannot confirm its own removal; send the request to another broker";
             response(Some(v1::Error::new(ErrorCode::NotController, message)))
         }
-        // The broker must keep running while it is a voter of the metadata group.
+        // Report `removed` only once the broker is no longer a voter of the metadata group. Until then, it must keep
+        // running.
         Ok(()) => {
             tracing::info!(broker = %broker_id, "broker removed from the cluster");
             let removed = !node.metadata.voters().contains(&broker_id);

@@ -29,8 +29,8 @@ pub(crate) async fn create_topics(
         results.push(v1::CreateTopicsResult { result: Some(result) });
     }
     if !request.validate_only {
-        // The next request most likely uses the topic. Existing topics are included, as this may be the retry of a call
-        // whose response was lost.
+        // Wait for leaders, because the client's next request most likely uses the topics. Also wait for topics that
+        // already existed, as this call may be a retry after a lost response.
         let names = request.topics.iter().filter_map(|topic| TopicName::new(&topic.name).ok());
         node.wait_until_led(&names.map(TopicSelector::Name).collect::<Vec<_>>()).await;
     }
@@ -50,7 +50,8 @@ pub(crate) async fn create(
         let state = node.metadata.state().borrow().clone();
         (u32::try_from(state.brokers().len()).unwrap_or(u32::MAX), state.cluster_version())
     };
-    // If there are fewer brokers than wanted replicas, more brokers may join soon.
+    // The cluster may still be forming. If it has fewer brokers than the default replication factor, the topic starts
+    // with fewer replicas and gets the rest as brokers join.
     let is_early = topic.replication_factor.is_none() && defaults.default_replication_factor > broker_count;
     let is_noted = is_early && cluster_version >= Some(ClusterVersion::SECOND);
     let plan = TopicPlan {

@@ -52,7 +52,8 @@ async fn create(
         MetadataCommand::CreatePartitions { topic_id: topic.id, first_partition: PartitionId::new(has), assignments };
     change::apply(node, &command, validate_only).await?;
     if !validate_only && topic.replicas_wanted.is_none() && topic.replicas_each() > topic.replication_factor {
-        // The new partitions start with `replication_factor` replicas, fewer than the older partitions have.
+        // The new partitions start with `replication_factor` replicas, fewer than the older partitions have. Schedule
+        // adding the missing replicas.
         node.growing_topics.lock().add(topic.id, topic.replicas_each());
     }
     Ok(())

@@ -81,7 +81,8 @@ impl Forwarder {
     }
 }
 
-/// Converts the error of a failed call. Without a typed error, the records may be stored.
+/// Converts the error of a failed forwarding call. If the status carries no Tidelog error, the leader may have stored
+/// the records.
 fn failed_call(broker_id: u32, status: &Status) -> v1::Error {
     if is_unconnected(status) {
         let message = format!("broker {broker_id} leads the partition and cannot be reached: {}", status.message());
@@ -103,7 +104,7 @@ fn failed_call(broker_id: u32, status: &Status) -> v1::Error {
     }
 }
 
-/// Returns whether the connection failed, in which case the records never left this broker.
+/// Returns whether no connection could be established, in which case the records never left this broker.
 fn is_unconnected(status: &Status) -> bool {
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {

@@ -31,18 +31,18 @@ struct ScannedBody {
     scan: MessageScan,
     /// `None` for requests of other brokers, which are not counted.
     budget: Option<ReceiveBudget>,
-    /// The memory of the current message. Released when the next one is requested, as a session does so only after it
-    /// has processed the message or counted its batches in the in-flight budget.
+    /// Reserves the current message's size in the receive budget. It is released when the session polls for the next
+    /// message. By then, the session has processed this message or charged its batches to the in-flight budget.
     permit: Option<OwnedSemaphorePermit>,
-    /// The start of a message that waits for memory. Until then, nothing more is read.
+    /// The first frame of a message that waits for room in the receive budget. Nothing more is read while it waits.
     held: Option<Held>,
     /// Bytes that arrived after the end of the current message. They are held back until that message is processed.
     rest: Bytes,
-    /// Memory kept alive by `rest`.
+    /// The size of the frame that `rest` is a slice of. The whole frame stays in memory as long as `rest` does.
     rest_holds_bytes: usize,
 }
 
-/// A frame and the memory that it waits for.
+/// A frame that is held back, and its pending reservation in the receive budget.
 struct Held {
     frame: Frame<Bytes>,
     permit: BoxFuture<'static, Option<OwnedSemaphorePermit>>,

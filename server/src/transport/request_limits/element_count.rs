@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::transport::request_limits::schema::{Field, MessageShapes, ShapeId};
 
-/// The flag and the length before each message.
+/// Size of the prefix of each gRPC message: a compression flag and the length.
 const PREFIX_BYTES: usize = 5;
 
 /// Maximum nesting of messages; more than any request has.
@@ -52,7 +52,7 @@ enum At {
     Skip {
         left: usize,
     },
-    /// The rest of a malformed message. Decoding fails at the same position.
+    /// The rest of a malformed message, which is skipped. That is safe, because the decoder fails at the same position.
     GivenUp,
 }
 
@@ -182,7 +182,7 @@ impl MessageScan {
             _ if length >= left && length > 0 => At::GivenUp,
             Some(Field::Message(_)) if self.open.len() == DEPTH_MAX => At::GivenUp,
             Some(Field::Message(inner)) if length > 0 => {
-                // Includes the byte that is consumed next.
+                // Add 1 for the last byte of the length, which is consumed after this call.
                 self.open.push((inner, length + 1));
                 At::Tag(Varint::default())
             }
@@ -225,7 +225,7 @@ fn after_tag(tag: u64) -> At {
         0 => At::Number,
         1 => At::Skip { left: 8 },
         2 => At::Length { number, length: Varint::default() },
-        // Groups: their content is scanned as if it were outside of them.
+        // The start or end of a protobuf group. Its fields are scanned as fields of the enclosing message.
         3 | 4 => At::Tag(Varint::default()),
         5 => At::Skip { left: 4 },
         _ => At::GivenUp,
@@ -233,7 +233,8 @@ fn after_tag(tag: u64) -> At {
 }
 
 impl Varint {
-    /// Adds a byte. At the end, returns `Some` with the value, or `Some(None)` if it is too long.
+    /// Adds a byte to the varint. Returns `None` if more bytes follow, `Some(Some(value))` if it is complete, and
+    /// `Some(None)` if it is too long.
     fn push(&mut self, byte: u8) -> Option<Option<u64>> {
         self.value |= u64::from(byte & 0x7f).checked_shl(7 * self.count).unwrap_or(0);
         self.count += 1;
@@ -312,7 +313,7 @@ mod tests {
         ) {
             let mut scan = scan("Fetch");
             for part in parts {
-                // Small messages, so that many of them start.
+                // Wrap each random part in a valid gRPC prefix, so that the scan sees many small messages.
                 let mut bytes = vec![0, 0, 0, 0, u8::try_from(part.len()).unwrap()];
                 bytes.extend(part);
                 scan.feed(&bytes).unwrap();

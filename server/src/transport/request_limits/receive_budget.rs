@@ -9,7 +9,8 @@ use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
 /// Two messages of the maximum size.
 const CONNECTION_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX;
 
-/// Smaller messages are not counted, so that commands and credit never wait for batches.
+/// Messages up to this size bypass the budget, so that fetch commands and credit grants never wait behind large
+/// batches.
 const UNCOUNTED_BYTES_MAX: usize = 64 * 1024;
 
 /// The budget of one connection, shared by its clones. A client that declares large messages and never sends them

@@ -18,7 +18,7 @@ pub(crate) struct MessageShapes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ShapeId(usize);
 
-/// The fields of a message type that can multiply memory, by number.
+/// The fields of a message type that can take far more memory when decoded than on the wire, by field number.
 #[derive(Debug, Default)]
 struct Shape {
     fields: HashMap<u32, Field>,
@@ -69,7 +69,7 @@ impl MessageShapes {
         self.requests.get(path).copied()
     }
 
-    /// Returns the kind of a field, if it can multiply memory.
+    /// Returns the kind of a field if it is a nested message or a list item, which take memory even when empty.
     pub(crate) fn field(&self, shape: ShapeId, number: u32) -> Option<Field> {
         self.shapes.get(shape.0)?.fields.get(&number).copied()
     }

@@ -18,6 +18,6 @@ const _: () = assert!(BATCH_BYTES_CEILING as usize + AROUND_A_BATCH_BYTES as usi
 /// all together take less than the largest message.
 pub const ELEMENTS_MAX: usize = 65_536;
 
-/// The same for messages between brokers, which list all partitions that a broker leads: twice as many as a cluster may
-/// have.
+/// Maximum number of elements in a message between brokers. Such a message may list all partitions that a broker leads,
+/// so the limit is twice the maximum number of partitions in a cluster.
 pub const PEER_ELEMENTS_MAX: usize = 200_000;
