@@ -244,6 +244,9 @@ error_codes! {
     /// This follower has deleted the requested records. The leader may have them.
     FetchFromLeader = 1003, "FETCH_FROM_LEADER", RETRIABLE, FAILED_PRECONDITION,
         "Send the request to the leader that the reply names.";
+    /// The delivery state of a queue has reached a limit.
+    QueueStateFull = 1004, "QUEUE_STATE_FULL", RETRIABLE, RESOURCE_EXHAUSTED,
+        "Try again after members have settled records, or raise `unsettled_max` of the queue.";
 }
 
 /// Whether a produced batch or record is stored despite an error.

@@ -40,6 +40,12 @@ macro_rules! number {
 /// Adds arithmetic to the newtype of a position in a log.
 macro_rules! place {
     ($name:ident) => {
+        impl Default for $name {
+            fn default() -> Self {
+                Self::ZERO
+            }
+        }
+
         impl $name {
             /// The first position.
             pub const ZERO: Self = Self(0);

@@ -7,6 +7,7 @@
 //! - [`error_code`]: the error codes of replies
 //! - [`key_hash`]: the partition of a key
 //! - [`filter`]: expressions that select records
+//! - [`queue`]: the record headers and limits of queues
 //! - [`text`]: times, durations and sizes as users write them
 //! - [`api`]: the messages of the network API and, with the features `client` and `server`, its stubs
 //!
@@ -57,5 +58,6 @@ pub mod frame;
 pub mod group;
 pub mod ids;
 pub mod key_hash;
+pub mod queue;
 pub mod segment_header;
 pub mod text;

@@ -88,11 +88,11 @@ pub use metadata::group::{MetadataGroup, ProposeError};
 pub use metadata::topic::METADATA_LOG;
 pub use metrics::ReplicationMetrics;
 pub use partition::batch_observer::{BatchObserver, ObserveStages, Stage};
-pub use partition::group::{CleanUpError, Group, GroupKind};
+pub use partition::group::{CleanUpError, Group, GroupKind, Hold};
 pub use partition::producer_state::{
     BATCHES_MAX, ProducedBatch, Producer, Producers, ProducersConfig, SequenceError, Verdict,
 };
-pub use replica::leadership_transfer::TransferError;
+pub use replica::leadership_transfer::{TransferDelay, TransferError};
 pub use replica::reconfiguration::{MembershipChangeError, Reconfiguration};
 pub use replica::{Bootstrap, OpenGroupError};
 pub use replica_id::ReplicaId;

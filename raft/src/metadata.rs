@@ -87,7 +87,8 @@ pub use outcome::{MetadataOutcome, ProducerIdBlock};
 pub use placement::balance::Move;
 pub use placement::{BrokerLoad, PlacementError, place};
 pub use queue::{
-    QUEUE_CONFIGS, Queue, QueueConfigError, QueueConfigKey, QueueConfigs, QueuePolicy, canonical_queue_config,
+    QUEUE_CONFIGS, Queue, QueueConfigError, QueueConfigKey, QueueConfigKind, QueueConfigs, QueuePolicy,
+    canonical_queue_config,
 };
 pub use state::MetadataState;
 pub use stored::StoredError;

@@ -10,24 +10,29 @@
 //!                        unsettled      ^ frontier
 //! ```
 //!
-//! Only unsettled records below the frontier need memory. A record below the frontier that the state does not list is
-//! settled.
+//! A record that the state does not list is settled if it is below the frontier, and new otherwise. So accepted records
+//! need no memory, in whatever order they are accepted.
 //!
 //! | File | Responsibility |
 //! |---|---|
 //! | `state` | state, and application of changes |
 //! | `change` | changes that the leader proposes |
-//! | `runs` | lists of offsets, and their encoding |
+//! | `record` | the state of one record |
+//! | `runs`, `offset_map` | compact lists and maps of offsets |
 //! | `stored` | encoding of changes and of the state |
 
 mod change;
+mod offset_map;
+mod record;
 mod runs;
 mod state;
 mod stored;
 #[cfg(test)]
 mod tests;
 
-pub use change::{Death, Failure, FailureCause, Locks, QueueChange, QueueNumber};
+pub use change::{DeadLetterWriter, Failure, Forget, MessageId, QueueChange, QueueNumber, RecordRun, Seek, TaskResult};
+pub use offset_map::OffsetMap;
+pub use record::{Delay, Ending, FailureCause, KeyHash, RecordOrder, RecordPhase, UnsettledRecord};
 pub use runs::{Run, Runs};
-pub use state::{PartitionQueues, QueueState, RecordPhase, UnsettledRecord};
+pub use state::{PartitionQueues, QueueState, QueueSummary, Totals};
 pub use stored::StoredQueueError;

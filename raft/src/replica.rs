@@ -104,6 +104,8 @@ pub(crate) struct Replica {
     pub(crate) is_cut_off: Arc<watch::Sender<bool>>,
     pub(crate) peers: Peers,
     pub(crate) recent_ends: Mutex<RecentEnds>,
+    /// The subscribers to the next planned transfer of the leadership.
+    pub(crate) before_transfer: Mutex<Vec<oneshot::Sender<leadership_transfer::TransferDelay>>>,
     files: StateFiles,
     chosen_snapshot: ChosenSnapshot,
     follower: JoinHandle<()>,
@@ -235,6 +237,7 @@ impl Replica {
             is_cut_off,
             peers,
             recent_ends: Mutex::default(),
+            before_transfer: Mutex::default(),
             files,
             chosen_snapshot,
             follower,
@@ -255,15 +258,15 @@ impl Replica {
         written.map_err(io::Error::other)?
     }
 
-    /// Deletes the oldest segments that a persisted snapshot covers, up to `release`.
+    /// Deletes the oldest segments that a persisted snapshot covers, up to `release`. Keeps the entries from `held` on.
     ///
     /// # Errors
     /// The snapshots are unreadable, or the group has stopped.
-    pub(crate) async fn release_segments(&self, release: Release) -> io::Result<()> {
+    pub(crate) async fn release_segments(&self, release: Release, held: Option<RaftIndex>) -> io::Result<()> {
         let reader = &self.log.reader;
         let (log_start_offset, raft_start, segments) =
             (reader.log_start_offset(), reader.raft_start(), reader.segments());
-        let needed = self.needed_by_others().filter(|_| release == Release::Applied);
+        let needed = self.needed_by_others().filter(|_| release == Release::Applied).into_iter().chain(held).min();
         let (files, purged) = (self.files.clone(), raft_start.get().checked_sub(1).map(RaftIndex::new));
         let written = blocking(move || {
             // Remove only the snapshots before the last purged entry. The snapshot at that entry is needed until the

@@ -5,6 +5,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod process;
+mod queues;
 
 use parking_lot::Mutex;
 use std::borrow::Cow;
@@ -93,6 +94,14 @@ metrics! {
         Counter::default(), "fetch_batches_filtered", "Batches not sent, as no record matches the consumer's filter";
     pub(crate) rebalances: Counter = Counter::default(),
         "group_rebalances", "Partitions that moved from one member of a consumer group to another";
+    pub(crate) queue_wait_seconds: Histogram = Histogram::new(job_buckets()),
+        "queue_wait_seconds", "Time from a record's timestamp, or the end of its delay, until its first delivery";
+    pub(crate) queue_schedule_lag_seconds: Histogram = Histogram::new(job_buckets()),
+        "queue_schedule_lag_seconds", "Time from the end of a record's delay until its first delivery";
+    pub(crate) queue_processing_seconds: Histogram = Histogram::new(job_buckets()),
+        "queue_processing_seconds", "Time from a delivery until the member reports its outcome";
+    pub(crate) queue_ack_seconds: Histogram = Histogram::new(latency_buckets()),
+        "queue_ack_seconds", "Time from the arrival of settlements until they are durable";
     disk_bytes: Gauge = Gauge::default(), "disk_bytes", "Size of the data directory's file system";
     disk_free_bytes: Gauge =
         Gauge::default(), "disk_free_bytes", "Free space in the data directory's file system";
@@ -114,6 +123,11 @@ metrics! {
     pub connections: Gauge = Gauge::default(), "connections", "Open connections to the gRPC port";
     connections_refused: Family<Label, Counter> = Family::default(),
         "connections_refused", "Connections closed because there were too many, by the config that sets the limit";
+}
+
+/// Returns buckets from a millisecond to more than an hour.
+fn job_buckets() -> impl Iterator<Item = f64> {
+    exponential_buckets(0.001, 4.0, 12)
 }
 
 /// Produced and fetched records. Clones share their counters.

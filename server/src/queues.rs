@@ -4,25 +4,26 @@
 //! (`tidelog_raft::queues`) lists the unsettled records; everything else is rebuilt by each new leader.
 //!
 //! - `dispatcher`: decides which records of a partition are delivered, and what to commit. Pure
-//! - `partition`: a partition led by this broker: its dispatcher, and the records that were read for it
-//! - `members`: the members, their credit and their outgoing messages
-//! - `commands`: commands that member sessions send to the tasks
-//! - `task`: the task of a queue
-//! - `tasks`: starts and stops the tasks as the metadata change
-//! - `dead_letters`: copies records to the dead-letter topic
-//! - `service`, `definition`: the gRPC service `Queues`
+//! - `task`: does the I/O for the dispatchers of a queue, and writes its dead letters
+//! - `partition`, `members`: the state of a task; `commands`: its interface
+//! - `record`, `reader`, `history`: records, failures and results, as read from the log
+//! - `budget`, `retention`: the limits of memory, and of how long records are held
+//! - `monitor`: collects reports for metrics and alerts
+//! - `service`: the gRPC service `Queues`
 
+mod budget;
 mod commands;
-mod dead_letters;
-mod definition;
 mod dispatcher;
-#[cfg(test)]
-mod dispatcher_tests;
+mod history;
 mod members;
+mod monitor;
 mod partition;
+mod reader;
+mod record;
+pub(crate) mod retention;
 mod service;
 mod task;
-pub(crate) mod tasks;
 
-pub(crate) use commands::QueueTasks;
+pub(crate) use commands::{QueueTasks, Report};
 pub(crate) use service::QueuesService;
+pub(crate) use task::supervisor;

@@ -55,6 +55,26 @@ pub struct Records {
     walk: RecordWalk,
 }
 
+impl Records {
+    /// Skips the records below `offset`. If the batch has no gaps in its offsets, reads only their lengths.
+    pub fn skip_to(&mut self, offset: Offset) {
+        let (delta, walk) = (offset.get().saturating_sub(self.base_offset.get()), &mut self.walk);
+        if walk.record_count.checked_sub(1) == Some(walk.last_offset_delta) {
+            while u64::from(walk.index) < delta.min(walk.record_count.into()) {
+                let mut cursor = Cursor::new(&self.bytes, walk.position..self.bytes.len());
+                // The next call of `next` returns the error.
+                let Ok(body) = cursor.length().and_then(|bytes| cursor.range(bytes)) else { return };
+                (walk.position, walk.previous_delta, walk.index) = (body.end, Some(walk.index), walk.index + 1);
+            }
+            return;
+        }
+        let mut ahead = walk.clone();
+        while matches!(ahead.next(&self.bytes), Some(Ok(layout)) if u64::from(layout.offset_delta) < delta) {
+            walk.clone_from(&ahead);
+        }
+    }
+}
+
 impl Iterator for Records {
     type Item = Result<Record, BatchError>;
 

@@ -218,6 +218,8 @@ pub enum ErrorCode {
     Overloaded = 1002,
     /// This follower has deleted the requested records. The leader may have them: see `leader`. Retriable.
     FetchFromLeader = 1003,
+    /// The delivery state of a queue has reached a limit. Retriable.
+    QueueStateFull = 1004,
 }
 impl ErrorCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -275,6 +277,7 @@ impl ErrorCode {
             Self::CorruptLog => "ERROR_CODE_CORRUPT_LOG",
             Self::Overloaded => "ERROR_CODE_OVERLOADED",
             Self::FetchFromLeader => "ERROR_CODE_FETCH_FROM_LEADER",
+            Self::QueueStateFull => "ERROR_CODE_QUEUE_STATE_FULL",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -339,6 +342,7 @@ impl ErrorCode {
             "ERROR_CODE_CORRUPT_LOG" => Some(Self::CorruptLog),
             "ERROR_CODE_OVERLOADED" => Some(Self::Overloaded),
             "ERROR_CODE_FETCH_FROM_LEADER" => Some(Self::FetchFromLeader),
+            "ERROR_CODE_QUEUE_STATE_FULL" => Some(Self::QueueStateFull),
             _ => None,
         }
     }
@@ -1054,11 +1058,11 @@ pub struct Election {
 /// A problem that requires an operator's attention.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Alert {
-    /// The alert rule: clock-skew, disk-space, group-lag, open-files, slow-sync, under-replicated or without-leader. More
-    /// rules may be added.
+    /// The alert rule: clock-skew, disk-space, group-lag, open-files, queue-dead-letters, queue-dead-letters-stuck,
+    /// queue-full, queue-retention, queue-stalled, slow-sync, under-replicated or without-leader. More rules may be added.
     #[prost(string, tag = "1")]
     pub rule: ::prost::alloc::string::String,
-    /// The affected consumer group. Absent: the alert concerns the broker that reports it.
+    /// The affected consumer group or queue. Absent: the alert concerns the broker that reports it.
     #[prost(string, optional, tag = "2")]
     pub group_id: ::core::option::Option<::prost::alloc::string::String>,
     /// Description of the problem, with the value and the limit.
@@ -5671,7 +5675,7 @@ pub mod groups_server {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConsumeRequest {
     /// Exactly one must be set.
-    #[prost(oneof = "consume_request::Step", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "consume_request::Step", tags = "1, 2, 3, 4, 5")]
     pub step: ::core::option::Option<consume_request::Step>,
 }
 /// Nested message and enum types in `ConsumeRequest`.
@@ -5692,6 +5696,10 @@ pub mod consume_request {
         /// Releases all records of the member. The broker ends the call with OK.
         #[prost(message, tag = "4")]
         Leave(super::ConsumeLeave),
+        /// Like `credit_records`, but only for records that are available now. The broker then cancels the unused credit,
+        /// and answers with `drained`. For a member that has fewer free slots than streams: see `has_available`.
+        #[prost(uint64, tag = "5")]
+        DrainRecords(u64),
     }
 }
 /// Joins a queue.
@@ -5710,7 +5718,7 @@ pub struct ConsumeOpen {
     #[prost(message, repeated, tag = "4")]
     pub acquired: ::prost::alloc::vec::Vec<AcquiredRecords>,
     /// Size limit for the unsettled records of the member on this stream, in bytes. Once it is reached, the broker waits
-    /// for settlements. The last record may exceed it. 0: 8 MiB.
+    /// for settlements. The last record may exceed it. 0: 8 MiB. Capped at 32 MiB.
     #[prost(uint32, tag = "5")]
     pub bytes_max: u32,
 }
@@ -5736,7 +5744,7 @@ pub struct Settlements {
     /// Chosen by the member, and returned in `settled`.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
-    /// The records, at most 10,000 items.
+    /// The records, at most 10,000 items and 100,000 records.
     #[prost(message, repeated, tag = "2")]
     pub items: ::prost::alloc::vec::Vec<Settlement>,
 }
@@ -5777,18 +5785,22 @@ pub mod settlement {
         /// The records cannot be processed: the queue moves them to its dead-letter topic.
         #[prost(message, tag = "8")]
         Reject(super::Reject),
-        /// The member is still processing the records: extends their locks.
+        /// The member is still processing the records: extends their locks. Also reports the records to a new leader.
         #[prost(message, tag = "9")]
         Renew(super::Renew),
     }
 }
 /// The records are processed.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Accept {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Accept {
+    /// The result of the task, at most 64 KiB, for `AwaitRecord`. Only allowed in a settlement of one record.
+    #[prost(bytes = "bytes", optional, tag = "1")]
+    pub result: ::core::option::Option<::prost::bytes::Bytes>,
+}
 /// Processing failed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Retry {
-    /// The delay until the next delivery, in milliseconds. Absent: as the queue's configs define.
+    /// The delay until the next delivery, in milliseconds, at most 7 days. Absent: as the queue's configs define.
     #[prost(uint32, optional, tag = "1")]
     pub delay_ms: ::core::option::Option<u32>,
     /// The cause, for people. Only the first 256 bytes are kept.
@@ -5826,6 +5838,16 @@ pub struct ConsumeResponse {
     /// The leaders of some partitions have changed: the member refreshes its metadata to find them.
     #[prost(bool, tag = "4")]
     pub leadership_changed: bool,
+    /// Records are available, but the member has no credit on this stream. Sent once, and again after the next credit.
+    #[prost(bool, tag = "5")]
+    pub has_available: bool,
+    /// Answers `drain_records`: after the records of this message, the stream has no credit.
+    #[prost(bool, tag = "6")]
+    pub drained: bool,
+    /// Records that were cancelled while the member processes them. Their locks stay valid: `accept` completes such a
+    /// record, and every other outcome settles it as cancelled.
+    #[prost(message, repeated, tag = "7")]
+    pub cancelled: ::prost::alloc::vec::Vec<RevokedRecord>,
 }
 /// A delivered record.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5836,7 +5858,7 @@ pub struct DeliveredRecord {
     /// The record.
     #[prost(message, optional, tag = "2")]
     pub record: ::core::option::Option<Record>,
-    /// Identifies this delivery in settlements.
+    /// Identifies this delivery in settlements. Increases within a partition, also across leaders.
     #[prost(uint64, tag = "3")]
     pub lock_id: u64,
     /// The time until the record is delivered to another member, in milliseconds, unless the lock is renewed.
@@ -5845,6 +5867,9 @@ pub struct DeliveredRecord {
     /// The number of this attempt, from 1.
     #[prost(uint32, tag = "5")]
     pub attempt: u32,
+    /// The number of this delivery, from 1. Unlike `attempt`, it also counts deliveries that were released.
+    #[prost(uint32, tag = "6")]
+    pub delivery_count: u32,
 }
 /// The answer to one `Settlements`. It is sent after a majority of the replicas has synced all outcomes that are not
 /// refused.
@@ -5897,12 +5922,17 @@ pub struct PutQueueRequest {
     #[prost(enumeration = "QueueStart", optional, tag = "3")]
     pub start: ::core::option::Option<i32>,
     /// The dead-letter topic of a new queue, which receives the records that the queue no longer delivers. Created if it
-    /// does not exist. Absent: NAME.dlq. Empty: the records are dropped.
+    /// does not exist. Absent: NAME.dlq. Empty: the records are dropped. The broker also creates the queue NAME.dlq on
+    /// that topic; its unsettled records are the dead letters that were neither redriven nor dropped.
     #[prost(string, optional, tag = "4")]
     pub dead_letter_topic: ::core::option::Option<::prost::alloc::string::String>,
     /// The configs to change.
     #[prost(message, repeated, tag = "5")]
     pub configs: ::prost::alloc::vec::Vec<ConfigChange>,
+    /// The first offsets of a new queue, one for each partition, instead of `start`. For example, the committed offsets of
+    /// a consumer group, or the offsets of a time.
+    #[prost(uint64, repeated, tag = "6")]
+    pub start_offsets: ::prost::alloc::vec::Vec<u64>,
 }
 /// The queue exists.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5913,6 +5943,9 @@ pub struct PutQueueResponse {
     /// Whether the call created the queue.
     #[prost(bool, tag = "2")]
     pub created: bool,
+    /// The number of existing offsets before the start of a new queue.
+    #[prost(uint64, tag = "3")]
+    pub skipped: u64,
 }
 /// Deletes a queue.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5986,7 +6019,7 @@ pub struct QueuePartition {
     /// The partition.
     #[prost(uint32, tag = "1")]
     pub partition: u32,
-    /// Records that were never delivered.
+    /// Records that were never delivered. Includes unread records that may turn out to be delayed or filtered out.
     #[prost(uint64, tag = "2")]
     pub undelivered: u64,
     /// Records that are delivered again as soon as a member has credit.
@@ -6004,6 +6037,51 @@ pub struct QueuePartition {
     /// Records that were moved to the dead-letter topic since the queue was created.
     #[prost(uint64, tag = "7")]
     pub dead_letters: u64,
+    /// Records that wait for their `tidelog-deliver-at`.
+    #[prost(uint64, tag = "8")]
+    pub delayed: u64,
+    /// Records that wait for an earlier record of their key.
+    #[prost(uint64, tag = "9")]
+    pub blocked: u64,
+    /// The part of `undelivered` that the leader has not read yet. The priority of these records has no effect yet.
+    #[prost(uint64, tag = "10")]
+    pub unread: u64,
+    /// Records that were accepted since the queue was created.
+    #[prost(uint64, tag = "11")]
+    pub accepted: u64,
+    /// Records that expired and were dropped.
+    #[prost(uint64, tag = "12")]
+    pub expired: u64,
+    /// Records that were cancelled.
+    #[prost(uint64, tag = "13")]
+    pub cancelled: u64,
+    /// Records that were dropped as duplicates.
+    #[prost(uint64, tag = "14")]
+    pub duplicates: u64,
+    /// Unsettled records that retention or `DeleteRecords` deleted.
+    #[prost(uint64, tag = "15")]
+    pub missed: u64,
+    /// Unsettled records that compaction removed after the queue had read them.
+    #[prost(uint64, tag = "16")]
+    pub compacted: u64,
+    /// The lowest offset that may be unsettled.
+    #[prost(uint64, tag = "17")]
+    pub first_unsettled_offset: u64,
+    /// The partition's high watermark.
+    #[prost(uint64, tag = "18")]
+    pub end_offset: u64,
+    /// The time since the oldest unsettled record was appended, in milliseconds, without delayed records. Absent: none.
+    #[prost(uint64, optional, tag = "19")]
+    pub oldest_age_ms: ::core::option::Option<u64>,
+    /// The size of the delivery state, in bytes.
+    #[prost(uint64, tag = "20")]
+    pub state_bytes: u64,
+    /// Whether new records wait because the state has reached a limit.
+    #[prost(bool, tag = "21")]
+    pub is_full: bool,
+    /// The time of the next delayed record, in milliseconds since the Unix epoch.
+    #[prost(int64, optional, tag = "22")]
+    pub next_due_ms: ::core::option::Option<i64>,
 }
 /// A member of a queue.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6017,6 +6095,154 @@ pub struct QueueMember {
     /// Records that the member processes now.
     #[prost(uint64, tag = "3")]
     pub acquired: u64,
+    /// How long the member has held its oldest record, in milliseconds. 0 without records.
+    #[prost(uint64, tag = "4")]
+    pub held_ms: u64,
+}
+/// What a queue knows about a record.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordStatus {
+    /// The state.
+    #[prost(enumeration = "RecordState", tag = "1")]
+    pub state: i32,
+    /// The number of failed attempts of an unsettled or dead record.
+    #[prost(uint32, tag = "2")]
+    pub attempts: u32,
+    /// The member that processes the record.
+    #[prost(string, optional, tag = "3")]
+    pub member_id: ::core::option::Option<::prost::alloc::string::String>,
+    /// How long that member has held the record, in milliseconds.
+    #[prost(uint64, optional, tag = "4")]
+    pub held_ms: ::core::option::Option<u64>,
+    /// When the delay or the backoff ends, in milliseconds since the Unix epoch.
+    #[prost(int64, optional, tag = "5")]
+    pub due_ms: ::core::option::Option<i64>,
+    /// The cause of the last failure: retry, rejected, timeout, member_lost, undecodable, invalid_header, expired or
+    /// retention. For a dropped record: expired, duplicate, missed or compacted.
+    #[prost(string, optional, tag = "6")]
+    pub cause: ::core::option::Option<::prost::alloc::string::String>,
+    /// The reason of the last failure, for people.
+    #[prost(string, optional, tag = "7")]
+    pub reason: ::core::option::Option<::prost::alloc::string::String>,
+    /// The number of later records of the same key that wait for this one.
+    #[prost(uint64, tag = "8")]
+    pub blocks: u64,
+}
+/// Lists records of a queue.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListRecordsRequest {
+    /// The queue.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    /// The partition.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The first offset to consider.
+    #[prost(uint64, tag = "3")]
+    pub from_offset: u64,
+    /// The offset at which the listing ends, exclusive. Absent: the high watermark.
+    #[prost(uint64, optional, tag = "4")]
+    pub to_offset: ::core::option::Option<u64>,
+    /// The states to list. Empty: all states that are not final, and dead records that block their key.
+    #[prost(enumeration = "RecordState", repeated, tag = "5")]
+    pub states: ::prost::alloc::vec::Vec<i32>,
+    /// A filter expression, as in `Fetch`. Empty: all records.
+    #[prost(string, tag = "6")]
+    pub filter: ::prost::alloc::string::String,
+    /// Lists only the records that the member with this member ID or client ID processes. Empty: all records.
+    #[prost(string, tag = "7")]
+    pub member: ::prost::alloc::string::String,
+    /// The maximum number of records in the page, at most 1,000. 0: 100.
+    #[prost(uint32, tag = "8")]
+    pub records_max: u32,
+}
+/// A page of records, of about 1 MiB at most.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListRecordsResponse {
+    /// The records, by offset. A page can be empty although more follow.
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<QueueRecord>,
+    /// The `from_offset` of the next page. Absent: the listing is complete.
+    #[prost(uint64, optional, tag = "2")]
+    pub next_offset: ::core::option::Option<u64>,
+}
+/// A record with its delivery state.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueRecord {
+    /// The record.
+    #[prost(message, optional, tag = "1")]
+    pub record: ::core::option::Option<Record>,
+    /// Its delivery state.
+    #[prost(message, optional, tag = "2")]
+    pub status: ::core::option::Option<RecordStatus>,
+}
+/// Changes records of a queue.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeRecordsRequest {
+    /// The queue.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    /// The partition.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The records, at most 1,000. An offset at or above the high watermark fails the call with OFFSET_OUT_OF_RANGE.
+    #[prost(uint64, repeated, tag = "3")]
+    pub offsets: ::prost::alloc::vec::Vec<u64>,
+    /// The change.
+    #[prost(enumeration = "RecordAction", tag = "4")]
+    pub action: i32,
+}
+/// The changes are durable.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeRecordsResponse {
+    /// The offsets that the action has changed.
+    #[prost(uint64, repeated, tag = "1")]
+    pub changed: ::prost::alloc::vec::Vec<u64>,
+    /// The offsets that cannot be reset because retention or compaction has removed their records.
+    #[prost(uint64, repeated, tag = "2")]
+    pub missing: ::prost::alloc::vec::Vec<u64>,
+}
+/// Moves a queue in one partition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SeekQueueRequest {
+    /// The queue.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    /// The partition.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The next offset to deliver, at most the high watermark. An offset below the log start means the log start.
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+}
+/// The new position is durable.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SeekQueueResponse {}
+/// Requests the status of a record.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitRecordRequest {
+    /// The queue.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    /// The partition.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The record. For a duplicate, the response describes the first record with its message ID.
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+    /// How long to wait for a final state, in milliseconds. The broker waits for 30 s at most.
+    #[prost(uint32, tag = "4")]
+    pub wait_ms: u32,
+}
+/// The status of a record.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitRecordResponse {
+    /// The status.
+    #[prost(message, optional, tag = "1")]
+    pub status: ::core::option::Option<RecordStatus>,
+    /// The result of a done record. Absent: it has none, or `result_retention_ms` has passed.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub result: ::core::option::Option<::prost::bytes::Bytes>,
 }
 /// The first record of a new queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -6051,6 +6277,121 @@ impl QueueStart {
         }
     }
 }
+/// The delivery state of a record in a queue. The states from RECORD_STATE_DONE on are final.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RecordState {
+    /// Never sent.
+    Unspecified = 0,
+    /// Waits for a member.
+    Available = 1,
+    /// Waits for its `tidelog-deliver-at`.
+    Delayed = 2,
+    /// Waits for an earlier record of its key.
+    Blocked = 3,
+    /// A member processes it.
+    Acquired = 4,
+    /// Waits for its next attempt.
+    Backoff = 5,
+    /// Accepted by a member, or settled by `ChangeRecords`.
+    Done = 6,
+    /// Not delivered again, and copied to the dead-letter topic if there is one.
+    Dead = 7,
+    /// Cancelled.
+    Cancelled = 8,
+    /// Dropped without a dead letter.
+    Dropped = 9,
+    /// Not meant for this queue: its filter or `tidelog-only-for-queue` excludes the record.
+    Skipped = 10,
+    /// Settled, and the queue does not know how: the record is too old, or before the start of the queue or of a seek.
+    Forgotten = 11,
+}
+impl RecordState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RECORD_STATE_UNSPECIFIED",
+            Self::Available => "RECORD_STATE_AVAILABLE",
+            Self::Delayed => "RECORD_STATE_DELAYED",
+            Self::Blocked => "RECORD_STATE_BLOCKED",
+            Self::Acquired => "RECORD_STATE_ACQUIRED",
+            Self::Backoff => "RECORD_STATE_BACKOFF",
+            Self::Done => "RECORD_STATE_DONE",
+            Self::Dead => "RECORD_STATE_DEAD",
+            Self::Cancelled => "RECORD_STATE_CANCELLED",
+            Self::Dropped => "RECORD_STATE_DROPPED",
+            Self::Skipped => "RECORD_STATE_SKIPPED",
+            Self::Forgotten => "RECORD_STATE_FORGOTTEN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RECORD_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "RECORD_STATE_AVAILABLE" => Some(Self::Available),
+            "RECORD_STATE_DELAYED" => Some(Self::Delayed),
+            "RECORD_STATE_BLOCKED" => Some(Self::Blocked),
+            "RECORD_STATE_ACQUIRED" => Some(Self::Acquired),
+            "RECORD_STATE_BACKOFF" => Some(Self::Backoff),
+            "RECORD_STATE_DONE" => Some(Self::Done),
+            "RECORD_STATE_DEAD" => Some(Self::Dead),
+            "RECORD_STATE_CANCELLED" => Some(Self::Cancelled),
+            "RECORD_STATE_DROPPED" => Some(Self::Dropped),
+            "RECORD_STATE_SKIPPED" => Some(Self::Skipped),
+            "RECORD_STATE_FORGOTTEN" => Some(Self::Forgotten),
+            _ => None,
+        }
+    }
+}
+/// A change of records that needs no lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RecordAction {
+    /// Not allowed.
+    Unspecified = 0,
+    /// Delivers the records at once, with 0 failed attempts, regardless of their delay and expiry. Leaves acquired, blocked
+    /// and unread records unchanged.
+    Reset = 1,
+    /// Like RECORD_ACTION_RESET, but only for dead and forgotten records, so that it can be repeated.
+    Redrive = 2,
+    /// Settles unsettled records as done, and revokes their locks. A dead record stays dead, but stops blocking its key.
+    Settle = 3,
+    /// Settles unsettled records as cancelled. For acquired records, see `ConsumeResponse.cancelled`.
+    Cancel = 4,
+    /// Moves unsettled records to the dead-letter topic, and revokes their locks.
+    DeadLetter = 5,
+}
+impl RecordAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RECORD_ACTION_UNSPECIFIED",
+            Self::Reset => "RECORD_ACTION_RESET",
+            Self::Redrive => "RECORD_ACTION_REDRIVE",
+            Self::Settle => "RECORD_ACTION_SETTLE",
+            Self::Cancel => "RECORD_ACTION_CANCEL",
+            Self::DeadLetter => "RECORD_ACTION_DEAD_LETTER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RECORD_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "RECORD_ACTION_RESET" => Some(Self::Reset),
+            "RECORD_ACTION_REDRIVE" => Some(Self::Redrive),
+            "RECORD_ACTION_SETTLE" => Some(Self::Settle),
+            "RECORD_ACTION_CANCEL" => Some(Self::Cancel),
+            "RECORD_ACTION_DEAD_LETTER" => Some(Self::DeadLetter),
+            _ => None,
+        }
+    }
+}
 /// Generated client implementations.
 #[cfg(feature = "client")]
 pub mod queues_client {
@@ -6068,6 +6409,10 @@ pub mod queues_client {
     ///
     /// A queue reads an ordinary topic. Consumer groups and other queues read the same records independently. Members of a
     /// queue share its records; a record that is not settled is delivered again. Queues need cluster version 2.
+    ///
+    /// Producers control the delivery with record headers, whose values are text: `tidelog-deliver-at` and
+    /// `tidelog-expires-at` (milliseconds since the Unix epoch), `tidelog-priority` (0 to 9, highest first),
+    /// `tidelog-message-id` (for deduplication within a partition) and `tidelog-only-for-queue` (other queues skip the record).
     #[derive(Debug, Clone)]
     pub struct QueuesClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -6189,7 +6534,7 @@ pub mod queues_client {
                 .insert(GrpcMethod::new("tidelog.v1.Queues", "PutQueue"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes a queue with its delivery state. Its topic and its dead-letter topic stay.
+        /// Deletes a queue with its delivery state, and the queue of its dead letters. Its topic and its dead-letter topic stay.
         pub async fn delete_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteQueueRequest>,
@@ -6264,6 +6609,109 @@ pub mod queues_client {
                 .insert(GrpcMethod::new("tidelog.v1.Queues", "DescribeQueue"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists one page of a partition's records with their delivery state, without acquiring them. Call the partition's
+        /// leader; other brokers return NOT_LEADER.
+        pub async fn list_records(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListRecordsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListRecordsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/ListRecords",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "ListRecords"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Resets, settles, cancels or dead-letters records without a lock. Returns after a majority has synced the change.
+        /// Call the partition's leader.
+        pub async fn change_records(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeRecordsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeRecordsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/ChangeRecords",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "ChangeRecords"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Moves a queue to an offset of a partition: earlier records are settled, all others are delivered as new ones. All
+        /// locks in the partition are revoked. Call the partition's leader.
+        pub async fn seek_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SeekQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SeekQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/SeekQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "SeekQueue"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the status and the result of a record. Can wait until its state is final. Call the partition's leader.
+        pub async fn await_record(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AwaitRecordRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AwaitRecordResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/AwaitRecord",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "AwaitRecord"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6303,7 +6751,7 @@ pub mod queues_server {
             tonic::Response<super::PutQueueResponse>,
             tonic::Status,
         >;
-        /// Deletes a queue with its delivery state. Its topic and its dead-letter topic stay.
+        /// Deletes a queue with its delivery state, and the queue of its dead letters. Its topic and its dead-letter topic stay.
         async fn delete_queue(
             &self,
             request: tonic::Request<super::DeleteQueueRequest>,
@@ -6327,11 +6775,50 @@ pub mod queues_server {
             tonic::Response<super::DescribeQueueResponse>,
             tonic::Status,
         >;
+        /// Lists one page of a partition's records with their delivery state, without acquiring them. Call the partition's
+        /// leader; other brokers return NOT_LEADER.
+        async fn list_records(
+            &self,
+            request: tonic::Request<super::ListRecordsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListRecordsResponse>,
+            tonic::Status,
+        >;
+        /// Resets, settles, cancels or dead-letters records without a lock. Returns after a majority has synced the change.
+        /// Call the partition's leader.
+        async fn change_records(
+            &self,
+            request: tonic::Request<super::ChangeRecordsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeRecordsResponse>,
+            tonic::Status,
+        >;
+        /// Moves a queue to an offset of a partition: earlier records are settled, all others are delivered as new ones. All
+        /// locks in the partition are revoked. Call the partition's leader.
+        async fn seek_queue(
+            &self,
+            request: tonic::Request<super::SeekQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SeekQueueResponse>,
+            tonic::Status,
+        >;
+        /// Returns the status and the result of a record. Can wait until its state is final. Call the partition's leader.
+        async fn await_record(
+            &self,
+            request: tonic::Request<super::AwaitRecordRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AwaitRecordResponse>,
+            tonic::Status,
+        >;
     }
     /// Queues: deliver the records of a topic one by one. Each record is settled on its own.
     ///
     /// A queue reads an ordinary topic. Consumer groups and other queues read the same records independently. Members of a
     /// queue share its records; a record that is not settled is delivered again. Queues need cluster version 2.
+    ///
+    /// Producers control the delivery with record headers, whose values are text: `tidelog-deliver-at` and
+    /// `tidelog-expires-at` (milliseconds since the Unix epoch), `tidelog-priority` (0 to 9, highest first),
+    /// `tidelog-message-id` (for deduplication within a partition) and `tidelog-only-for-queue` (other queues skip the record).
     #[derive(Debug)]
     pub struct QueuesServer<T> {
         inner: Arc<T>,
@@ -6617,6 +7104,184 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeQueueSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/ListRecords" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListRecordsSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::ListRecordsRequest>
+                    for ListRecordsSvc<T> {
+                        type Response = super::ListRecordsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListRecordsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::list_records(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListRecordsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/ChangeRecords" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeRecordsSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::ChangeRecordsRequest>
+                    for ChangeRecordsSvc<T> {
+                        type Response = super::ChangeRecordsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeRecordsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::change_records(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeRecordsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/SeekQueue" => {
+                    #[allow(non_camel_case_types)]
+                    struct SeekQueueSvc<T: Queues>(pub Arc<T>);
+                    impl<T: Queues> tonic::server::UnaryService<super::SeekQueueRequest>
+                    for SeekQueueSvc<T> {
+                        type Response = super::SeekQueueResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SeekQueueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::seek_queue(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SeekQueueSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/AwaitRecord" => {
+                    #[allow(non_camel_case_types)]
+                    struct AwaitRecordSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::AwaitRecordRequest>
+                    for AwaitRecordSvc<T> {
+                        type Response = super::AwaitRecordResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AwaitRecordRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::await_record(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AwaitRecordSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

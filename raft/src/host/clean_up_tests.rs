@@ -20,7 +20,7 @@ fn hourly() -> LogConfig {
 }
 
 async fn clean_up(group: &Group, config: &LogConfig, now_ms: i64) {
-    group.clean_up(config, now_ms, DecodeLimits::DEFAULT).await.expect("the cleanup succeeds");
+    group.clean_up(config, now_ms, DecodeLimits::DEFAULT, crate::Hold::default()).await.expect("the cleanup succeeds");
     // Segments are deleted asynchronously. The barrier waits for that.
     group.read_barrier().await.expect("the replica is the leader");
 }

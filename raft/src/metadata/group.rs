@@ -251,7 +251,7 @@ impl MetadataGroup {
     /// # Errors
     /// Fails if the snapshot files cannot be read or the group has stopped.
     pub async fn release_segments(&self) -> io::Result<()> {
-        self.local.replica.release_segments(Release::Applied).boxed().await
+        self.local.replica.release_segments(Release::Applied, None).boxed().await
     }
 
     /// Writes a snapshot, stops the group and closes its log.

@@ -74,9 +74,9 @@ impl MetadataLimit {
             Self::ProducerIdsPerBlock => ("producer_ids_per_block_max", 1_000_000),
             // Far more than is needed to set every config to its longest value.
             Self::ConfigsBytes => ("configs_bytes", 16 * 1024),
-            // The leaders of a topic keep the state of all its queues in memory.
-            Self::Queues => ("queues_max", 1_000),
-            // The metadata stores a start offset for each partition of each queue.
+            // The leaders of a topic keep the state of all its queues in memory. Dead-letter queues count too.
+            Self::Queues => ("queues_max", 2_000),
+            // The metadata contain the first offset of each.
             Self::QueuePartitions => ("queue_partitions_max", 1_000_000),
         }
     }

@@ -5,7 +5,9 @@ mod configs;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, TopicId};
 
-pub use configs::{QUEUE_CONFIGS, QueueConfigError, QueueConfigKey, QueueConfigs, QueuePolicy, canonical_queue_config};
+pub use configs::{
+    QUEUE_CONFIGS, QueueConfigError, QueueConfigKey, QueueConfigKind, QueueConfigs, QueuePolicy, canonical_queue_config,
+};
 
 use crate::queues::QueueNumber;
 

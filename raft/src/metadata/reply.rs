@@ -20,6 +20,11 @@ impl From<&MetadataError> for v1::Error {
 impl From<&QueueConfigError> for v1::Error {
     fn from(error: &QueueConfigError) -> Self {
         let config = match error {
+            QueueConfigError::Filter(_) => v1::InvalidConfig {
+                key: "filter".to_owned(),
+                value: None,
+                allowed: super::QueueConfigKind::Filter.to_string(),
+            },
             QueueConfigError::UnknownKey { key } => {
                 v1::InvalidConfig { key: key.clone(), value: None, allowed: String::new() }
             }

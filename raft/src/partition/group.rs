@@ -44,8 +44,10 @@ use crate::snapshot::format::{DataContent, StateContent};
 
 mod delivery_state;
 
-/// Maximum number of batches queued between the sequence check and Raft: enough to append many at once, yet few enough
-/// that one rejection does not fail too many. The callers limit their total size.
+pub use delivery_state::Hold;
+
+/// Maximum number of batches that are checked but not yet proposed: enough to append them together, few enough to fail
+/// them together. The callers limit their total size.
 const PROPOSALS_MAX: usize = 1024;
 
 /// How long readers stay with a replica that has no leader. Most elections end sooner.
@@ -237,18 +239,19 @@ impl Group {
         config: &'a LogConfig,
         now_ms: i64,
         limits: DecodeLimits,
+        hold: Hold,
     ) -> BoxFuture<'a, Result<(), CleanUpError>> {
         async move {
             if self.coordinator.is_some() {
                 // Snapshots contain the applied commands, so their entries are no longer needed.
-                return self.replica.release_segments(Release::Applied).await.map_err(CleanUpError::Io);
+                return self.replica.release_segments(Release::Applied, None).await.map_err(CleanUpError::Io);
             }
             if self.replica.accepting().is_ok() {
-                self.retain(config, now_ms).await?;
+                self.retain(config, now_ms, hold).await?;
             }
             let compacts = config.cleanup_policy.compacts();
             let release = if compacts { Release::Applied } else { Release::BelowLogStart };
-            self.replica.release_segments(release).await.map_err(CleanUpError::Io)?;
+            self.replica.release_segments(release, hold.index).await.map_err(CleanUpError::Io)?;
             if compacts { self.compact(now_ms, limits).await } else { Ok(()) }
         }
         .boxed()
@@ -256,11 +259,12 @@ impl Group {
 
     /// Raises the log start offset as retention demands, and seals the active segment if its records are due for
     /// deletion or compaction.
-    async fn retain(&self, config: &LogConfig, now_ms: i64) -> Result<(), CleanUpError> {
+    async fn retain(&self, config: &LogConfig, now_ms: i64, hold: Hold) -> Result<(), CleanUpError> {
         let (reader, retained) = (self.replica.log.reader.clone(), config.clone());
         let look = move || (reader.retention_start(&retained, now_ms), reader.active_segment(now_ms));
         let (start, active) = blocking(look).await.map_err(CleanUpError::Io)?;
-        let start = start.map(|start| start.min(*self.partition.high_watermark.borrow()));
+        let start =
+            start.map(|start| start.min(*self.partition.high_watermark.borrow()).min(hold.offset.unwrap_or(start)));
         if let Some(start) = start.filter(|start| *start > self.replica.log.reader.log_start_offset()) {
             self.move_start(start).await.map_err(CleanUpError::Retention)?;
         }

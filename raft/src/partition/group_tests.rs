@@ -109,7 +109,7 @@ pub(crate) fn values(group: &Group) -> Vec<String> {
 pub(crate) async fn clean_up(group: &Group, config: &LogConfig) {
     let now_ms = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_millis();
     let now_ms = i64::try_from(now_ms).expect("not that far");
-    group.clean_up(config, now_ms, DecodeLimits::DEFAULT).await.expect("it runs");
+    group.clean_up(config, now_ms, DecodeLimits::DEFAULT, crate::Hold::default()).await.expect("it runs");
 }
 
 /// Prints the log of failed tests, at the level that RUST_LOG sets.

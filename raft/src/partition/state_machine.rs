@@ -67,8 +67,8 @@ impl DataMachine {
                 let payload = frame.payload().ok_or_else(|| foreign_entry(frame))?;
                 // Fail on changes of a later release. Skipping them would make replicas diverge.
                 let change = QueueChange::decode(&payload).map_err(io::Error::other)?;
-                self.partition.queues().apply(&change);
-                Ok(Outcome::QueueChanged)
+                let is_applied = self.partition.queues().apply(&change, stamp.index);
+                Ok(if is_applied { Outcome::QueueChanged } else { Outcome::None })
             }
             FrameType::NoOp | FrameType::Membership | FrameType::CoordinatorCommand => Err(foreign_entry(frame)),
         }

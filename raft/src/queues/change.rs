@@ -3,12 +3,13 @@
 use std::fmt;
 use std::sync::Arc;
 
-use tidelog_proto::ids::{Offset, ProducerId};
+use bytes::Bytes;
+use tidelog_proto::ids::{Offset, PartitionId, ProducerId, RaftIndex};
 
-use super::Runs;
+use super::{FailureCause, OffsetMap, Runs, UnsettledRecord};
 
 /// The number of a queue. Issued by the metadata group, and never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueNumber(u32);
 
 impl QueueNumber {
@@ -31,149 +32,155 @@ impl fmt::Display for QueueNumber {
     }
 }
 
-/// A change to one queue in one partition. Lists what happened to each record. Replicas apply it without decisions of
-/// their own.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A change to one queue in one partition. Lists the new state of each record, so replicas apply it without decisions
+/// of their own.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueChange {
     /// The queue.
     pub queue: QueueNumber,
+    /// The version of the state on which the change was decided. A state with another version ignores the change.
+    pub version: u64,
     /// The queue is deleted: its state is removed, and the rest of the change is ignored.
     pub is_deleted: bool,
-    /// The first offset of the queue in this partition. Takes effect with the first change only.
-    pub start: Offset,
-    /// The new frontier; never decreases. Records between the old and the new frontier are settled, unless a field
-    /// below lists them.
+    /// Moves the queue, before the rest of the change is applied.
+    pub seek: Option<Seek>,
+    /// The new frontier, if it is higher. The records that it passes are settled, unless the state lists them.
     pub frontier: Offset,
-    /// Settled records.
+    /// Settled records without an ending.
     pub settled: Runs,
-    /// Records that a member processes.
-    pub locked: Vec<Locks>,
-    /// Records that no member has processed yet.
-    pub available: Runs,
-    /// Records that a member returned without processing them.
-    pub released: Runs,
-    /// Records whose processing failed, and which are delivered again.
-    pub failed: Vec<Failure>,
-    /// Records that are not delivered again.
-    pub dead: Vec<Death>,
-    /// The producer that writes the dead letters of this partition, once it is known.
-    pub dead_letter_producer: Option<ProducerId>,
-    /// The number of dead letters that are copied to the dead-letter topic.
-    pub dead_letters: u64,
+    /// Unsettled records with their new state.
+    pub unsettled: Vec<RecordRun>,
+    /// Records that wait for their time, each with a [`Delay`](super::Delay).
+    pub delayed: OffsetMap,
+    /// Records that wait for their key, each with its [`RecordOrder`](super::RecordOrder).
+    pub blocked: OffsetMap,
+    /// Settled records, each with its [`Ending`](super::Ending).
+    pub endings: OffsetMap,
+    /// Failures of records in `unsettled`, ordered by offset. Only the log keeps them.
+    pub failures: Vec<Failure>,
+    /// Results of accepted records. Only the log keeps them.
+    pub results: Vec<TaskResult>,
+    /// The message IDs of the records that the frontier passes, ordered by offset.
+    pub message_ids: Vec<MessageId>,
+    /// History to remove.
+    pub forget: Option<Forget>,
+    /// Raises [`QueueState::lock_blocks`](super::QueueState::lock_blocks).
+    pub lock_blocks: u64,
+    /// Sets or replaces the writer of dead letters.
+    pub dead_letter_writer: Option<DeadLetterWriter>,
+    /// The number of accepted records in this change.
+    pub accepted: u64,
+    /// The number of records that retention deleted before the queue read them.
+    pub missed: u64,
 }
 
-/// Consecutive records with consecutive lock IDs.
+/// Consecutive records in the same state. Their lock IDs are consecutive, or all 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Locks {
-    /// The first record.
+pub struct RecordRun {
+    /// The first offset.
     pub start: Offset,
-    /// The number of records, at least one.
+    /// The number of records.
     pub count: u64,
-    /// The lock ID of the first record.
-    pub first_lock_id: u64,
+    /// The state of the first record.
+    pub first: UnsettledRecord,
 }
 
-/// A record whose processing failed.
+/// A failure of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The record.
     pub offset: Offset,
-    /// The number of failures so far, including this one.
+    /// The number of failed attempts so far.
     pub attempts: u32,
-    /// The time of the next delivery, in milliseconds since 1970.
-    pub due_ms: i64,
-    /// The lock under which it was processed.
-    pub lock_id: u64,
-    /// The reason that the member reported.
+    /// The cause.
+    pub cause: FailureCause,
+    /// The member that processed the record.
+    pub member: Option<Arc<str>>,
+    /// The reason, for people.
     pub reason: Option<Arc<str>>,
+    /// The log entry with the previous failure of the record.
+    pub previous: Option<RaftIndex>,
 }
 
-/// A record that is not delivered again, but copied to the dead-letter topic.
+/// The result of an accepted record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Death {
+pub struct TaskResult {
     /// The record.
     pub offset: Offset,
-    /// The number of failures.
-    pub attempts: u32,
-    /// Why the record is not delivered again.
-    pub cause: FailureCause,
-    /// The reason that the member reported.
-    pub reason: Option<Arc<str>>,
+    /// The result.
+    pub value: Bytes,
 }
 
-/// Why a record failed.
+/// The first record with a message ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FailureCause {
-    /// A member reported a failure.
-    Retry = 1,
-    /// A member rejected the record.
-    Rejected = 2,
-    /// The lock expired before the record was settled.
-    Timeout = 3,
-    /// The member lost its connection and did not reconnect in time.
-    MemberLost = 4,
-    /// The record cannot be decoded.
-    Undecodable = 5,
+pub struct MessageId {
+    /// The record.
+    pub offset: Offset,
+    /// When it was appended, in milliseconds since 1970.
+    pub append_ms: i64,
+    /// A hash of the ID.
+    pub hash: u128,
 }
 
-impl FailureCause {
-    /// All causes, ordered by number.
-    pub const ALL: [Self; 5] = [Self::Retry, Self::Rejected, Self::Timeout, Self::MemberLost, Self::Undecodable];
-
-    /// Returns the name used in headers of dead letters and in metrics.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Retry => "retry",
-            Self::Rejected => "rejected",
-            Self::Timeout => "timeout",
-            Self::MemberLost => "member_lost",
-            Self::Undecodable => "undecodable",
-        }
-    }
+/// The history that a queue no longer keeps. All bounds are exclusive.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Forget {
+    /// The endings of records below this offset.
+    pub endings_below: Offset,
+    /// The results of records below this offset.
+    pub results_below: Offset,
+    /// The results in log entries before this one.
+    pub results_before: RaftIndex,
+    /// The message IDs of records below this offset.
+    pub ids_below: Offset,
 }
 
-impl fmt::Display for FailureCause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
+/// Moves a queue: records below the offset are settled, and all others are new.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Seek {
+    /// The new frontier.
+    pub offset: Offset,
+    /// Locks up to this one become invalid.
+    pub last_lock: u64,
+}
+
+/// The idempotent producer that writes the dead letters of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeadLetterWriter {
+    /// The producer.
+    pub producer: ProducerId,
+    /// The partition of the dead-letter topic. Fixed for a producer, because only that partition detects duplicates.
+    pub partition: PartitionId,
 }
 
 impl QueueChange {
-    /// Creates a change without effect.
-    #[must_use]
-    pub fn new(queue: QueueNumber, start: Offset) -> Self {
-        Self {
-            queue,
-            is_deleted: false,
-            start,
-            frontier: start,
-            settled: Runs::default(),
-            locked: Vec::new(),
-            available: Runs::default(),
-            released: Runs::default(),
-            failed: Vec::new(),
-            dead: Vec::new(),
-            dead_letter_producer: None,
-            dead_letters: 0,
-        }
-    }
-
     /// Creates the change that removes the state of a deleted queue.
     #[must_use]
     pub fn deletion(queue: QueueNumber) -> Self {
-        Self { is_deleted: true, ..Self::new(queue, Offset::ZERO) }
+        Self { queue, is_deleted: true, ..Self::default() }
+    }
+}
+
+impl RecordRun {
+    /// Groups records into runs. The records must be ordered by offset.
+    pub fn group(records: impl IntoIterator<Item = (Offset, UnsettledRecord)>) -> Vec<Self> {
+        let mut runs: Vec<Self> = Vec::new();
+        for (offset, record) in records {
+            match runs.last_mut() {
+                Some(last) if last.nth(last.count) == (offset, record) => last.count += 1,
+                _ => runs.push(Self { start: offset, count: 1, first: record }),
+            }
+        }
+        runs
     }
 
-    /// Adds a record that a member processes. Must be called in ascending order of offsets.
-    pub fn lock(&mut self, offset: Offset, lock_id: u64) {
-        match self.locked.last_mut() {
-            Some(last)
-                if last.start.get() + last.count == offset.get() && last.first_lock_id + last.count == lock_id =>
-            {
-                last.count += 1;
-            }
-            _ => self.locked.push(Locks { start: offset, count: 1, first_lock_id: lock_id }),
-        }
+    /// Lists the records.
+    pub fn records(&self) -> impl Iterator<Item = (Offset, UnsettledRecord)> {
+        (0..self.count).map(|place| self.nth(place))
+    }
+
+    fn nth(&self, place: u64) -> (Offset, UnsettledRecord) {
+        let lock_id = if self.first.lock_id == 0 { 0 } else { self.first.lock_id.wrapping_add(place) };
+        (self.start + place, UnsettledRecord { lock_id, ..self.first })
     }
 }

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use tidelog_proto::ids::{Offset, ProducerId};
+use tidelog_proto::ids::Offset;
 
-use self::messages::record::Phase;
+use self::messages::records::Phase;
 use super::{
-    Death, Failure, FailureCause, Locks, PartitionQueues, QueueChange, QueueNumber, QueueState, RecordPhase, Runs,
+    DeadLetterWriter, Ending, Failure, FailureCause, Forget, MessageId, OffsetMap, PartitionQueues, QueueChange,
+    QueueNumber, QueueState, QueueSummary, RecordOrder, RecordPhase, RecordRun, Runs, Seek, TaskResult, Totals,
     UnsettledRecord,
 };
 use crate::metadata::{Stored, StoredEntry, StoredError, stored_field, stored_structs};
@@ -20,7 +21,7 @@ mod messages {
     include!("../generated/tidelog.queues.rs");
 }
 
-/// The maximum number of records that a change may list individually. Limits the memory for decoding arbitrary bytes.
+/// The maximum number of records in the runs of a change or a state. Limits the memory for decoding arbitrary bytes.
 const NAMED_MAX: u64 = 1_000_000;
 
 /// Error from decoding the state of queues. Permanent: do not retry.
@@ -53,99 +54,140 @@ impl QueueChange {
 
     /// Checks whether [`QueueChange::decode`] accepts the encoded change.
     pub(crate) fn is_valid(&self) -> bool {
-        let end = |locks: &Locks| locks.start.get().checked_add(locks.count).filter(|end| *end <= Offset::MAX.get());
-        let is_lock = |locks: &Locks| end(locks).is_some() && locks.first_lock_id.checked_add(locks.count).is_some();
-        let locked = self.locked.iter().fold(0, |sum: u64, locks| sum.saturating_add(locks.count));
-        let named = locked.saturating_add(self.available.count()).saturating_add(self.released.count());
-        named <= NAMED_MAX && self.locked.iter().all(is_lock)
+        are_valid(&self.unsettled)
+            && are_known(&self.endings)
+            && self.results.iter().all(|result| result.offset < Offset::MAX)
     }
 }
 
 impl PartitionQueues {
     /// Encodes the state. Empty if no queue has state, so that a partition without queues has the same snapshot as in
     /// cluster version 1.
-    pub(crate) fn encode(&self) -> Bytes {
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
         messages::Queues { queues: self.queues.stored() }.encode_to_vec().into()
     }
 
     /// Decodes a state made by [`PartitionQueues::encode`].
-    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, StoredQueueError> {
+    ///
+    /// # Errors
+    /// Fails for any other bytes.
+    pub fn decode(bytes: &Bytes) -> Result<Self, StoredQueueError> {
         let stored = messages::Queues::decode(bytes.clone()).map_err(|_| StoredQueueError)?;
         let state = Self { queues: BTreeMap::restored(stored.queues, "queues")? };
         if state.encode() == *bytes { Ok(state) } else { Err(StoredQueueError) }
     }
 }
 
+fn are_valid(runs: &[RecordRun]) -> bool {
+    let is_in_range = |run: &RecordRun| run.start.get().saturating_add(run.count) <= Offset::MAX.get();
+    runs.iter().all(is_in_range) && runs.iter().fold(0, |sum: u64, run| sum.saturating_add(run.count)) <= NAMED_MAX
+}
+
+fn are_known(endings: &OffsetMap) -> bool {
+    endings.iter().all(|(_, bits)| Ending::from_bits(bits).is_some())
+}
+
+stored_field!(Bytes = Bytes: |bytes| bytes.clone(), |bytes| Some(bytes));
+stored_field!(u128 = Bytes: |hash| Bytes::copy_from_slice(&hash.to_le_bytes()),
+    |bytes| bytes.as_ref().try_into().ok().map(Self::from_le_bytes));
 stored_field!(QueueNumber = u32: |queue| queue.get(), |queue| Some(Self::new(queue)));
-stored_field!(Runs = Bytes: |runs| runs.encode().into(), |runs| Self::decode(&runs));
+stored_field!(Runs, OffsetMap = Bytes: |list| list.encode().into(), |bytes| Self::decode(&bytes));
 stored_field!(Arc<str> = String: |text| text.to_string(), |text| Some(text.into()));
 stored_field!(FailureCause = u32: |cause| *cause as u32,
     |number| Self::ALL.into_iter().find(|cause| *cause as u32 == number));
 
 stored_structs! {
     QueueChange = Change {
-        queue, is_deleted, start, frontier, settled, locked, available, released, failed, dead, dead_letter_producer,
-        dead_letters
+        queue, version, is_deleted, seek, frontier, settled, unsettled, delayed, blocked, endings, failures, results,
+        message_ids, forget, lock_blocks, dead_letter_writer, accepted, missed
     }
-    Locks = Locks { start, count, first_lock_id }
-    Failure = Failure { offset, attempts, due_ms, lock_id, reason }
-    Death = Death { offset, attempts, cause, reason }
+    Failure = Failure { offset, attempts, cause, member, reason, previous }
+    TaskResult = TaskResult { offset, value }
+    MessageId = MessageId { offset, append_ms, hash }
+    Forget = Forget { endings_below, results_below, results_before, ids_below }
+    Seek = Seek { offset, last_lock }
+    DeadLetterWriter = DeadLetterWriter { producer, partition }
+    Totals = Totals { accepted, dead, cancelled, expired, duplicates, missed, compacted }
 }
 
 impl StoredEntry<QueueNumber, messages::Queue> for Arc<QueueState> {
     fn stored_entry(&self, queue: &QueueNumber) -> messages::Queue {
+        let summary = &self.summary;
         messages::Queue {
             queue: queue.stored(),
-            frontier: self.frontier.stored(),
-            deaths: self.deaths,
-            dead_letters: self.dead_letters,
-            dead_letter_producer: self.dead_letter_producer.stored(),
-            unsettled: self.unsettled.stored(),
+            version: summary.version,
+            frontier: summary.frontier.stored(),
+            unsettled: RecordRun::group(self.unsettled.iter().map(|(offset, record)| (*offset, *record))).stored(),
+            delayed: summary.delayed.stored(),
+            blocked: summary.blocked.stored(),
+            endings: summary.endings.stored(),
+            results: summary.results.stored(),
+            message_ids: self.message_ids.iter().map(Stored::stored).collect(),
+            known_from: summary.known_from.stored(),
+            fenced_locks: self.fenced_locks,
+            lock_blocks: self.lock_blocks,
+            dead_letter_writer: summary.dead_letter_writer.stored(),
+            totals: Some(summary.totals.stored()),
         }
     }
 
     fn restored_entry(stored: messages::Queue) -> Result<(QueueNumber, Self), StoredError> {
+        let summary = QueueSummary {
+            version: stored.version,
+            frontier: Offset::new(stored.frontier),
+            delayed: Stored::restored(stored.delayed, "delayed")?,
+            blocked: Stored::restored(stored.blocked, "blocked")?,
+            endings: Stored::restored(stored.endings, "endings")?,
+            known_from: Offset::new(stored.known_from),
+            results: Stored::restored(stored.results, "results")?,
+            dead_letter_writer: Stored::restored(stored.dead_letter_writer, "dead_letter_writer")?,
+            totals: Stored::restored(stored.totals.unwrap_or_default(), "totals")?,
+        };
+        let runs: Vec<RecordRun> = Stored::restored(stored.unsettled, "unsettled")?;
+        if !are_valid(&runs) || !are_known(&summary.endings) {
+            return Err(StoredError::NotOurs);
+        }
         let state = QueueState {
-            frontier: Stored::restored(stored.frontier, "frontier")?,
-            unsettled: Stored::restored(stored.unsettled, "unsettled")?,
-            deaths: stored.deaths,
-            dead_letters: stored.dead_letters,
-            dead_letter_producer: stored.dead_letter_producer.map(ProducerId::new),
+            unsettled: runs.iter().flat_map(RecordRun::records).collect(),
+            message_ids: Vec::restored(stored.message_ids, "message_ids")?.into(),
+            fenced_locks: stored.fenced_locks,
+            lock_blocks: stored.lock_blocks,
+            summary,
         };
         Ok((QueueNumber::new(stored.queue), Arc::new(state)))
     }
 }
 
-impl StoredEntry<Offset, messages::Record> for UnsettledRecord {
-    fn stored_entry(&self, offset: &Offset) -> messages::Record {
-        messages::Record {
-            offset: offset.stored(),
-            attempts: self.attempts,
-            releases: self.releases,
-            lock_id: self.lock_id,
-            reason: self.reason.stored(),
-            phase: match self.phase {
-                RecordPhase::Available => None,
-                RecordPhase::Locked => Some(Phase::Locked(true)),
-                RecordPhase::Backoff { due_ms } => Some(Phase::BackoffMs(due_ms)),
-                RecordPhase::Dead { number, cause } => {
-                    Some(Phase::Dead(messages::Dead { number, cause: cause.stored() }))
-                }
-            },
-        }
+impl Stored<messages::Records> for RecordRun {
+    fn stored(&self) -> messages::Records {
+        let UnsettledRecord { phase, attempts, releases, lock_id, order, last_failure } = self.first;
+        let phase = match phase {
+            RecordPhase::Available => None,
+            RecordPhase::Locked { since_ms, is_cancelled: false } => Some(Phase::LockedSinceMs(since_ms)),
+            RecordPhase::Locked { since_ms, is_cancelled: true } => Some(Phase::CancelledSinceMs(since_ms)),
+            RecordPhase::Waiting { due_ms } => Some(Phase::DueMs(due_ms)),
+            RecordPhase::Dead { number, cause } => Some(Phase::Dead(messages::Dead { number, cause: cause.stored() })),
+            RecordPhase::Blocking => Some(Phase::Blocking(true)),
+        };
+        let (start, order, last_failure) = (self.start.get(), order.bits(), last_failure.stored());
+        messages::Records { start, count: self.count, attempts, releases, lock_id, order, last_failure, phase }
     }
 
-    fn restored_entry(stored: messages::Record) -> Result<(Offset, Self), StoredError> {
-        let phase = match stored.phase {
+    fn restored(stored: messages::Records, field: &'static str) -> Result<Self, StoredError> {
+        let messages::Records { start, count, attempts, releases, lock_id, order, last_failure, phase } = stored;
+        let phase = match phase {
             None => RecordPhase::Available,
-            Some(Phase::Locked(_)) => RecordPhase::Locked,
-            Some(Phase::BackoffMs(due_ms)) => RecordPhase::Backoff { due_ms },
+            Some(Phase::LockedSinceMs(since_ms)) => RecordPhase::Locked { since_ms, is_cancelled: false },
+            Some(Phase::CancelledSinceMs(since_ms)) => RecordPhase::Locked { since_ms, is_cancelled: true },
+            Some(Phase::DueMs(due_ms)) => RecordPhase::Waiting { due_ms },
             Some(Phase::Dead(dead)) => {
-                RecordPhase::Dead { number: dead.number, cause: Stored::restored(dead.cause, "cause")? }
+                RecordPhase::Dead { number: dead.number, cause: Stored::restored(dead.cause, field)? }
             }
+            Some(Phase::Blocking(_)) => RecordPhase::Blocking,
         };
-        let messages::Record { attempts, releases, lock_id, .. } = stored;
-        let reason = Stored::restored(stored.reason, "reason")?;
-        Ok((Offset::new(stored.offset), Self { phase, attempts, releases, lock_id, reason }))
+        let (order, last_failure) = (RecordOrder::from_bits(order), Stored::restored(last_failure, field)?);
+        let first = UnsettledRecord { phase, attempts, releases, lock_id, order, last_failure };
+        Ok(Self { start: Offset::new(start), count, first })
     }
 }

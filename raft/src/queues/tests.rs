@@ -1,187 +1,291 @@
+//! Tests of the replicated state and its encoding.
+
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use bytes::Bytes;
 use proptest::prelude::*;
-use tidelog_proto::ids::{Offset, ProducerId};
+use tidelog_proto::ids::{Offset, PartitionId, ProducerId, RaftIndex};
 
-use super::{Death, Failure, FailureCause, PartitionQueues, QueueChange, QueueNumber, RecordPhase, StoredQueueError};
+use super::*;
+use crate::snapshot::format::{StateContent, StoredState};
 
 const QUEUE: QueueNumber = QueueNumber::new(3);
+
+/// The encoding of [`full_change`], with a space after each field.
+const CHANGE: &str = "0803 1001 181e 22021505 2805 3208080f10022846400a 320608111001480a \
+    320e081210011801200230273804500c 320a081310015a0408011003 3206081410016001 320408151001 3a021642 4202174e \
+    4a0418060001 520e0812100118012201612a01623004 5a05080a120172 6216080b10021a1001000000000000000000000000000000 \
+    6a080801100218032004 7204080a1009 7801 82010408081002 880106";
+
+/// The encoding of [`full_state`].
+const STATE: &str = "0a8401 0803 1002 181e 2208080f10022846400a 220608111001480a 220e081210011801200230273807500c \
+    220a081310015a0408011003 2206081410016001 220408151001 2a021642 3202174e 3a0418060001 42020a0e \
+    4a16080b10021a1001000000000000000000000000000000 500a 5809 6001 6a0408081002 720a08051002180120013006";
+
+fn hex(text: &str) -> Bytes {
+    let digits = text.replace(' ', "");
+    (0..digits.len()).step_by(2).map(|place| u8::from_str_radix(&digits[place..place + 2], 16).unwrap()).collect()
+}
 
 fn at(offset: u64) -> Offset {
     Offset::new(offset)
 }
 
-/// A change with each kind of entry: the frontier passes 10 to 19, of which 10 to 14 are settled.
-fn change() -> QueueChange {
-    let mut change = QueueChange::new(QUEUE, at(10));
-    change.frontier = at(20);
-    [(15, 70), (16, 71)].into_iter().for_each(|(offset, lock_id)| change.lock(at(offset), lock_id));
-    change.available.push(at(17));
-    change.released.push(at(18));
-    let reason = Some(Arc::from("busy"));
-    change.failed.push(Failure { offset: at(19), attempts: 1, due_ms: 5000, lock_id: 74, reason });
-    change
+fn map(entries: &[(u64, u64)]) -> OffsetMap {
+    let mut map = OffsetMap::default();
+    entries.iter().for_each(|(offset, value)| map.insert(at(*offset), *value));
+    map
 }
 
-fn phases(queues: &PartitionQueues) -> Vec<(u64, RecordPhase)> {
-    let state = queues.get(QUEUE).unwrap();
-    state.unsettled.iter().map(|(offset, record)| (offset.get(), record.phase)).collect()
+fn record(phase: RecordPhase) -> UnsettledRecord {
+    UnsettledRecord { phase, ..UnsettledRecord::default() }
 }
 
-#[test]
-fn records_below_the_frontier_are_settled_unless_a_change_names_them() {
-    let mut queues = PartitionQueues::default();
-    queues.apply(&change());
-    let locked = RecordPhase::Locked;
-    let expected = [
-        (15, locked),
-        (16, locked),
-        (17, RecordPhase::Available),
-        (18, RecordPhase::Available),
-        (19, RecordPhase::Backoff { due_ms: 5000 }),
+fn empty(version: u64) -> QueueChange {
+    QueueChange { queue: QUEUE, version, ..QueueChange::default() }
+}
+
+/// Returns a change with every field and every phase.
+fn full_change() -> QueueChange {
+    let (order, previous) = (RecordOrder::new(Some(1 << 21), 7), Some(RaftIndex::new(4)));
+    let locked = |is_cancelled| record(RecordPhase::Locked { since_ms: 5, is_cancelled });
+    let waiting = record(RecordPhase::Waiting { due_ms: 6 });
+    let records = [
+        UnsettledRecord { lock_id: 70, ..locked(false) },
+        UnsettledRecord { lock_id: 71, ..locked(false) },
+        locked(true),
+        UnsettledRecord { attempts: 1, releases: 2, order, last_failure: previous, ..waiting },
+        record(RecordPhase::Dead { number: 1, cause: FailureCause::Timeout }),
+        record(RecordPhase::Blocking),
+        record(RecordPhase::Available),
     ];
-    assert_eq!(phases(&queues), expected);
-    let record = &queues.get(QUEUE).unwrap().unsettled[&at(16)];
-    assert_eq!((record.lock_id, record.attempts, record.releases), (71, 0, 0));
-
-    let mut settled = QueueChange::new(QUEUE, at(10));
-    settled.settled = [15, 17, 19].into_iter().map(at).collect();
-    queues.apply(&settled);
-    assert_eq!(phases(&queues), [(16, locked), (18, RecordPhase::Available)]);
-    assert_eq!(queues.get(QUEUE).unwrap().frontier, at(20), "the frontier never decreases");
-}
-
-#[test]
-fn a_dead_record_stays_until_its_copy_is_in_the_dead_letter_topic() {
-    let mut queues = PartitionQueues::default();
-    queues.apply(&change());
-    let mut died = QueueChange::new(QUEUE, at(10));
-    for (offset, cause) in [(19, FailureCause::Retry), (15, FailureCause::Timeout)] {
-        died.dead.push(Death { offset: at(offset), attempts: 5, cause, reason: None });
-    }
-    died.dead_letter_producer = Some(ProducerId::new(8));
-    queues.apply(&died);
-    let state = queues.get(QUEUE).unwrap();
-    assert_eq!(state.unsettled[&at(19)].phase, RecordPhase::Dead { number: 0, cause: FailureCause::Retry });
-    assert_eq!(state.unsettled[&at(15)].phase, RecordPhase::Dead { number: 1, cause: FailureCause::Timeout });
-
-    let mut copied = QueueChange::new(QUEUE, at(10));
-    copied.dead_letters = 1;
-    queues.apply(&copied);
-    let state = queues.get(QUEUE).unwrap();
-    assert!(!state.unsettled.contains_key(&at(19)) && state.unsettled.contains_key(&at(15)));
-    assert_eq!(state.dead_letter_producer, Some(ProducerId::new(8)));
-
-    queues.apply(&QueueChange::deletion(QUEUE));
-    assert!(queues.is_empty());
-}
-
-#[test]
-fn changes_and_state_round_trip() {
-    let mut queues = PartitionQueues::default();
-    let mut died = change();
-    died.dead.push(Death { offset: at(15), attempts: 2, cause: FailureCause::Rejected, reason: Some(Arc::from("no")) });
-    for change in [change(), died, QueueChange::new(QueueNumber::new(9), at(7)), QueueChange::deletion(QUEUE)] {
-        assert_eq!(QueueChange::decode(&change.encode()), Ok(change.clone()));
-        queues.apply(&change);
-        assert_eq!(PartitionQueues::decode(&queues.encode()), Ok(queues.clone()));
+    let (member, reason, results_before) = (Some("a".into()), Some("b".into()), RaftIndex::new(3));
+    QueueChange {
+        seek: Some(Seek { offset: at(10), last_lock: 9 }),
+        frontier: at(30),
+        settled: (10..15).map(at).collect(),
+        unsettled: RecordRun::group((15..).map(at).zip(records)),
+        delayed: map(&[(22, Delay { due_ms: 2, priority: 1 }.bits())]),
+        blocked: map(&[(23, order.bits())]),
+        endings: map(&[(24, Ending::Expired.bits()), (25, Ending::Cancelled.bits())]),
+        failures: vec![Failure { offset: at(18), attempts: 1, cause: FailureCause::Retry, member, reason, previous }],
+        results: vec![TaskResult { offset: at(10), value: "r".into() }],
+        message_ids: vec![MessageId { offset: at(11), append_ms: 1, hash: 1 }],
+        forget: Some(Forget { endings_below: at(1), results_below: at(2), results_before, ids_below: at(4) }),
+        lock_blocks: 1,
+        dead_letter_writer: Some(DeadLetterWriter { producer: ProducerId::new(8), partition: PartitionId::new(2) }),
+        accepted: 5,
+        missed: 6,
+        ..empty(1)
     }
 }
 
+fn full_state() -> PartitionQueues {
+    let mut queues = PartitionQueues::default();
+    assert!(queues.apply(&empty(0), RaftIndex::new(6)) && queues.apply(&full_change(), RaftIndex::new(7)));
+    queues
+}
+
+/// Returns [`full_state`] after one more change.
+fn after(change: &QueueChange) -> QueueState {
+    let mut queues = full_state();
+    assert!(queues.apply(change, RaftIndex::new(8)));
+    QueueState::clone(queues.get(QUEUE).unwrap())
+}
+
 #[test]
-fn changes_of_a_later_release_are_rejected() {
-    let mut bytes = change().encode().to_vec();
-    // Field 15 with the value 1.
-    bytes.extend([0x78, 1]);
-    assert_eq!(QueueChange::decode(&bytes), Err(StoredQueueError));
+fn changes_and_state_have_their_golden_bytes() {
+    for (change, bytes) in [(full_change(), CHANGE), (QueueChange::deletion(QUEUE), "0803 900101")] {
+        assert_eq!(change.encode(), hex(bytes));
+        assert_eq!(QueueChange::decode(&hex(bytes)), Ok(change));
+    }
+    assert_eq!(full_state().encode(), hex(STATE));
+    assert_eq!(PartitionQueues::decode(&hex(STATE)), Ok(full_state()));
+}
+
+#[test]
+fn a_partition_without_queues_has_the_snapshot_of_cluster_version_1() {
+    // Entry 9 of term 2, no members, high watermark 5 and log start offset 2.
+    let version_1 = hex("0a0408021009 220408051002");
+    let mut state = StoredState::decode(version_1.clone()).unwrap();
+    let StateContent::Data(content) = &mut state.content else { panic!("the snapshot is of a partition") };
+    assert!(content.queues.is_empty());
+    content.queues = full_state();
+    assert!(content.queues.apply(&QueueChange::deletion(QUEUE), RaftIndex::new(8)));
+    assert_eq!(state.encode(), version_1);
+}
+
+#[test]
+fn malformed_changes_are_rejected() {
+    for (bytes, defect) in [
+        ("0803 980101", "a field of a later release"),
+        ("1001 0803", "fields out of order"),
+        ("220215", "a truncated field"),
+        ("220115", "a run without its length"),
+        ("320410c1843d", "more than a million records"),
+        ("320c08ffffffffffffffff7f1001", "a record beyond the largest offset"),
+        ("320410016000", "a phase that is false"),
+        ("320610015a021009", "an unknown cause of death"),
+        ("320a10013080808080808040", "an order of 49 bits"),
+        ("3a0116", "an offset without a value"),
+        ("3a021601", "a negative value"),
+        ("3a09168080808080808001", "a value of 49 bits"),
+        ("4a02180e", "an unknown ending"),
+        ("52020812", "a failure without a cause"),
+        ("520518012a01ff", "a reason that is not UTF-8"),
+        ("5a0a08ffffffffffffffff7f", "a result beyond the largest offset"),
+        ("62031a0101", "a short hash"),
+    ] {
+        assert_eq!(QueueChange::decode(&hex(bytes)), Err(StoredQueueError), "{defect}");
+    }
+}
+
+#[test]
+fn malformed_states_are_rejected() {
+    assert!(PartitionQueues::decode(&hex("0a0408017200 0a0408027200")).is_ok());
+    for (bytes, defect) in [
+        ("0a0408027200 0a0408017200", "queues out of order"),
+        ("0a0408017200 0a0408017200", "a repeated queue"),
+        ("0a04 7200 7801", "a field of a later release"),
+        ("0a020801", "no totals"),
+        ("0a0a 22021002 22021001 7200", "overlapping records"),
+        ("0a08 220410c1843d 7200", "more than a million records"),
+        ("0a06 3a02180e 7200", "an unknown ending"),
+    ] {
+        assert_eq!(PartitionQueues::decode(&hex(bytes)), Err(StoredQueueError), "{defect}");
+    }
 }
 
 /// One acknowledgement shares its frame with others, and should cost few bytes.
 #[test]
 fn an_acknowledgement_takes_few_bytes() {
-    let mut acked = QueueChange::new(QUEUE, at(0));
-    acked.frontier = at(1_000_000);
-    assert!(acked.encode().len() <= 8);
+    let mut acked = QueueChange { frontier: at(1_000_000), accepted: 256, ..empty(10_000) };
+    assert!(acked.encode().len() <= 12);
     acked.settled = (0..256).map(|place| at(900_000 + 2 * place)).collect();
-    assert!(acked.encode().len() <= 8 + 3 + 256 + 3, "{}", acked.encode().len());
+    assert!(acked.encode().len() <= 12 + 3 + 256 + 3, "{}", acked.encode().len());
 }
 
-/// What a step of the random test does to a record.
-#[derive(Clone, Copy, Debug)]
-enum Step {
-    Settle,
-    Lock(u64),
-    Release,
-    Fail(i64),
+#[test]
+fn a_change_for_another_version_is_ignored() {
+    for mut queues in [PartitionQueues::default(), full_state()] {
+        let before = queues.clone();
+        assert!(!queues.apply(&full_change(), RaftIndex::new(8)));
+        assert_eq!(queues, before);
+    }
 }
 
-fn step() -> impl Strategy<Value = (u64, Step)> {
-    let step = prop_oneof![
-        Just(Step::Settle),
-        (1_u64..100).prop_map(Step::Lock),
-        Just(Step::Release),
-        (0_i64..100).prop_map(Step::Fail),
+#[test]
+fn a_change_can_replace_the_writer_but_not_lower_the_frontier_or_the_lock_blocks() {
+    let other = DeadLetterWriter { producer: ProducerId::new(9), partition: PartitionId::new(0) };
+    let state = after(&QueueChange { dead_letter_writer: Some(other), ..empty(2) });
+    assert_eq!((state.summary.frontier, state.lock_blocks), (at(30), 1));
+    assert_eq!(state.summary.dead_letter_writer, Some(other));
+    assert_eq!(after(&empty(2)).summary.dead_letter_writer, full_change().dead_letter_writer);
+}
+
+#[test]
+fn a_seek_keeps_only_the_records_that_wait_for_the_dead_letter_topic() {
+    let state = after(&QueueChange { seek: Some(Seek { offset: at(5), last_lock: 80 }), ..empty(2) });
+    assert!(state.unsettled.keys().eq([&at(19)]) && state.message_ids.is_empty());
+    let QueueSummary { frontier, delayed, blocked, endings, results, totals, .. } = state.summary;
+    assert!([delayed, blocked, endings, results].iter().all(OffsetMap::is_empty));
+    assert_eq!((frontier, state.fenced_locks, totals.dead), (at(5), 80, 2));
+}
+
+#[test]
+fn history_is_forgotten_except_for_endings_above_the_frontier() {
+    let results_before = RaftIndex::new(8);
+    let forget = Some(Forget { endings_below: at(50), results_below: at(0), results_before, ids_below: at(12) });
+    let endings = map(&[(40, Ending::Cancelled.bits())]);
+    let state = after(&QueueChange { forget, endings: endings.clone(), ..empty(2) });
+    assert!(state.summary.results.is_empty() && state.message_ids.is_empty());
+    assert_eq!((state.summary.endings, state.summary.known_from), (endings, at(30)));
+}
+
+/// The state of a record in the naive model.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Naive {
+    New,
+    Settled,
+    Unsettled(UnsettledRecord),
+    Delayed(u64),
+    Blocked(u64),
+    Ended(Ending),
+}
+
+fn naive() -> impl Strategy<Value = Naive> {
+    let phase = prop_oneof![
+        Just(RecordPhase::Available),
+        Just(RecordPhase::Blocking),
+        any::<bool>().prop_map(|is_cancelled| RecordPhase::Locked { since_ms: 1, is_cancelled }),
+        any::<i64>().prop_map(|due_ms| RecordPhase::Waiting { due_ms }),
     ];
-    (0_u64..40, step)
+    prop_oneof![
+        Just(Naive::Settled),
+        (phase, 0_u64..3).prop_map(|(phase, lock_id)| Naive::Unsettled(UnsettledRecord { lock_id, ..record(phase) })),
+        (0..=OffsetMap::VALUE_MAX).prop_map(Naive::Delayed),
+        (0..=OffsetMap::VALUE_MAX).prop_map(Naive::Blocked),
+        (0_u64..7).prop_map(|bits| Naive::Ended(Ending::from_bits(bits).unwrap())),
+    ]
+}
+
+/// Returns what each part of the state says about a record.
+fn listings(state: &QueueState, offset: Offset) -> Vec<Naive> {
+    let summary = &state.summary;
+    let mut found = Vec::from_iter(state.unsettled.get(&offset).copied().map(Naive::Unsettled));
+    found.extend(summary.delayed.get(offset).map(Naive::Delayed));
+    found.extend(summary.blocked.get(offset).map(Naive::Blocked));
+    found.extend(summary.ending(offset).map(Naive::Ended));
+    if found.is_empty() { vec![if offset < summary.frontier { Naive::Settled } else { Naive::New }] } else { found }
 }
 
 proptest! {
-    /// The model stores the phase of every offset, and no frontier.
-    #[test]
-    fn the_state_agrees_with_a_map_of_all_offsets(rounds in proptest::collection::vec(proptest::collection::vec(step(), 1..8), 0..30)) {
-        let (mut queues, mut model, mut frontier) = (PartitionQueues::default(), BTreeMap::new(), 0);
-        for steps in rounds {
-            let steps: BTreeMap<u64, Step> = steps.into_iter().collect();
-            let mut change = QueueChange::new(QUEUE, at(0));
-            let last = steps.last_key_value().map_or(0, |(offset, _)| offset + 1);
-            // The leader lists all unsettled records that the frontier passes.
-            let passed = frontier..last.max(frontier);
-            change.available = passed.clone().filter(|offset| !steps.contains_key(offset)).map(at).collect();
-            for offset in passed.filter(|offset| !steps.contains_key(offset)) {
-                model.insert(offset, RecordPhase::Available);
-            }
-            frontier = frontier.max(last);
-            change.frontier = at(frontier);
-            for (offset, step) in steps {
-                let phase = match step {
-                    Step::Settle => {
-                        change.settled.push(at(offset));
-                        None
-                    }
-                    Step::Lock(lock_id) => {
-                        change.lock(at(offset), lock_id);
-                        Some(RecordPhase::Locked)
-                    }
-                    Step::Release => {
-                        change.released.push(at(offset));
-                        Some(RecordPhase::Available)
-                    }
-                    Step::Fail(due_ms) => {
-                        change.failed.push(Failure { offset: at(offset), attempts: 1, due_ms, lock_id: 1, reason: None });
-                        Some(RecordPhase::Backoff { due_ms })
-                    }
-                };
-                model.remove(&offset);
-                model.extend(phase.map(|phase| (offset, phase)));
-            }
-            queues.apply(&QueueChange::decode(&change.encode()).unwrap());
-            prop_assert_eq!(phases(&queues), model.clone().into_iter().collect::<Vec<_>>());
-        }
-        prop_assert_eq!(PartitionQueues::decode(&queues.encode()), Ok(queues));
-    }
+    #![proptest_config(ProptestConfig::with_cases(64))]
 
+    /// The model stores the state of every offset, and no frontier.
     #[test]
-    fn any_bytes_are_decoded_or_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
-        if let Ok(change) = QueueChange::decode(&bytes) {
-            PartitionQueues::default().apply(&change);
+    fn the_state_agrees_with_a_map_of_all_offsets(
+        rounds in prop::collection::vec(prop::collection::btree_map(0_u64..30, naive(), 1..10), 0..20),
+    ) {
+        let mut queues = PartitionQueues::default();
+        let mut model: BTreeMap<u64, Naive> = (0..30).map(|offset| (offset, Naive::New)).collect();
+        for (version, steps) in (0..).zip(rounds) {
+            let (mut change, mut unsettled) = (empty(version), Vec::new());
+            for (offset, step) in steps {
+                match step {
+                    Naive::New | Naive::Settled => {
+                        change.settled.push(at(offset));
+                        change.frontier = at(offset + 1);
+                        let passed = model.range_mut(..offset).filter(|(_, state)| **state == Naive::New);
+                        passed.for_each(|(_, state)| *state = Naive::Settled);
+                    }
+                    Naive::Unsettled(record) => unsettled.push((at(offset), record)),
+                    Naive::Delayed(bits) => change.delayed.insert(at(offset), bits),
+                    Naive::Blocked(bits) => change.blocked.insert(at(offset), bits),
+                    Naive::Ended(ending) => change.endings.insert(at(offset), ending.bits()),
+                }
+                model.insert(offset, step);
+            }
+            change.unsettled = RecordRun::group(unsettled);
+            prop_assert_eq!(QueueChange::decode(&change.encode()), Ok(change.clone()));
+            prop_assert!(queues.apply(&change, RaftIndex::new(version)));
+            for (offset, expected) in &model {
+                prop_assert_eq!(listings(queues.get(QUEUE).unwrap(), at(*offset)), [*expected]);
+            }
+            prop_assert_eq!(PartitionQueues::decode(&queues.encode()), Ok(queues.clone()));
         }
     }
 }
 
 #[test]
-fn a_change_that_names_too_many_records_is_rejected() {
-    let mut change = QueueChange::new(QUEUE, at(0));
-    change.locked.push(super::Locks { start: at(0), count: 1_000_001, first_lock_id: 1 });
-    assert_eq!(QueueChange::decode(&change.encode()), Err(StoredQueueError));
+fn a_change_with_any_flipped_bit_is_rejected_or_leads_to_a_valid_state() {
+    let (golden, before) = (hex(CHANGE), full_state());
+    for bit in 0..golden.len() * 8 {
+        let mut bytes = golden.to_vec();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        let Ok(change) = QueueChange::decode(&bytes) else { continue };
+        let mut queues = before.clone();
+        queues.apply(&QueueChange { version: 2, ..change }, RaftIndex::new(8));
+        assert_eq!(PartitionQueues::decode(&queues.encode()), Ok(queues), "bit {bit}");
+    }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use tidelog_proto::ids::BrokerId;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::consensus::type_config::LogId;
@@ -19,6 +20,15 @@ const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(3);
 
 /// The timeout for the successor to commit the proposals pending here: a round trip and a sync.
 const DECIDED_WITHIN: Duration = Duration::from_secs(3);
+
+/// How long a transfer waits for all [`TransferDelay`]s.
+const PREPARED_WITHIN: Duration = Duration::from_secs(1);
+
+/// Delays a planned transfer of the leadership until it is dropped, so that a queue can commit its locks first.
+#[derive(Debug)]
+pub struct TransferDelay {
+    _alive: mpsc::Sender<()>,
+}
 
 impl Replica {
     /// Transfers the leadership to the most up-to-date replica that is up and accepted by `is_wanted`. Waits until it
@@ -45,6 +55,10 @@ impl Replica {
             able.max_by_key(|(_, matched)| **matched).map(|(id, _)| *id)
         };
         let target = target.ok_or(TransferError::NobodyElse)?;
+        self.announce_transfer().await;
+        if self.serving().map_or(true, |now| now.epoch != led.epoch) {
+            return Err(TransferError::NotLeader);
+        }
         // This replica accepts no more proposals in this term, even if the successor is never elected. In that case,
         // any replica may be elected.
         self.given_up.store(led.epoch.get().into(), Ordering::Relaxed);
@@ -56,6 +70,16 @@ impl Replica {
             Ok(Ok(now)) => now.leader.ok_or(TransferError::NotTakenOver { to: target.broker() }),
             Ok(Err(_)) | Err(_) => Err(TransferError::NotTakenOver { to: target.broker() }),
         }
+    }
+
+    /// Sends a [`TransferDelay`] to each subscriber, and waits until all are dropped.
+    async fn announce_transfer(&self) {
+        let (alive, mut dropped) = mpsc::channel(1);
+        for subscriber in self.before_transfer.lock().drain(..) {
+            drop(subscriber.send(TransferDelay { _alive: alive.clone() }));
+        }
+        drop(alive);
+        timeout(PREPARED_WITHIN, dropped.recv()).await.ok();
     }
 
     /// Waits until every proposal made here is answered, which is when the new leader's first entry is applied. Stops

@@ -7,6 +7,11 @@ pub(crate) enum AlertRule {
     DiskSpace,
     GroupLag,
     OpenFiles,
+    QueueDeadLetters,
+    QueueDeadLettersStuck,
+    QueueFull,
+    QueueRetention,
+    QueueStalled,
     SlowSync,
     UnderReplicated,
     WithoutLeader,
@@ -25,6 +30,11 @@ impl AlertRule {
             Self::DiskSpace => "disk-space",
             Self::GroupLag => "group-lag",
             Self::OpenFiles => "open-files",
+            Self::QueueDeadLetters => "queue-dead-letters",
+            Self::QueueDeadLettersStuck => "queue-dead-letters-stuck",
+            Self::QueueFull => "queue-full",
+            Self::QueueRetention => "queue-retention",
+            Self::QueueStalled => "queue-stalled",
             Self::SlowSync => "slow-sync",
             Self::UnderReplicated => "under-replicated",
             Self::WithoutLeader => "without-leader",
@@ -36,7 +46,7 @@ impl AlertRule {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
     pub(crate) rule: AlertRule,
-    /// The consumer group concerned; `None`: the broker.
+    /// The consumer group or queue concerned; `None`: the broker.
     pub(crate) group: Option<String>,
     /// Describes the violation, with the measured value and the limit.
     pub(crate) message: String,

@@ -126,6 +126,10 @@ broker_configs! {
         "alert_group_lag_seconds", number(0, 366 * 24 * 60 * 60, "seconds"), Some("300"),
         "Alert when the oldest record that a consumer group has not committed is older than this; 0 disables the \
          alert.";
+    AlertQueueDeadLetters alert_queue_dead_letters: u64 =
+        "alert_queue_dead_letters", number(0, 1_000_000_000, "records"), Some("100"),
+        "Alert when a queue has at least this many dead letters that were neither redriven nor dropped; 0 disables the \
+         alert.";
     AlertUnderReplicatedPartitions alert_under_replicated_partitions: u64 =
         "alert_under_replicated_partitions", number(0, 1_000_000, "partitions"), Some("1"),
         "Alert when at least this many partitions led by the broker are under-replicated: a replica is offline or \
@@ -144,6 +148,10 @@ broker_configs! {
     OffsetsRetentionMinutes offsets_retention: Duration =
         "offsets_retention_minutes", number(1, 10 * 366 * 24 * 60, "minutes"), Some("10080"),
         "How long the committed offsets of a consumer group without members are kept.";
+    QueueMemoryBytesMax queue_memory_bytes_max: u64 =
+        "queue_memory_bytes_max", number(16 * MIB, 1024 * GIB, "bytes"), Some("268435456"),
+        "Memory for the queues of all partitions that the broker leads. At the limit, queues read no new records until \
+         others are settled.";
     CleanupIntervalMs cleanup_interval: Duration =
         "cleanup_interval_ms", milliseconds(100, 60 * MINUTE_MS), Some("30000"),
         "How often the broker deletes and compacts old segments.";

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::groups_client::GroupsClient;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, TopicName};
@@ -93,6 +94,38 @@ impl Node {
                 Err(v1::Error::new(ErrorCode::LeaderNotAvailable, "the group's coordinator has no leader now"))
             }
         }
+    }
+
+    /// Asks the coordinator, here or on another broker, whether a consumer group exists.
+    ///
+    /// # Errors
+    /// The coordinator is not available now.
+    pub(crate) async fn has_group(&self, group_id: &GroupId) -> Result<bool, v1::Error> {
+        if topic(&self.metadata.state().borrow()).is_none() {
+            return Ok(false);
+        }
+        let unavailable =
+            || v1::Error::new(ErrorCode::CoordinatorNotAvailable, "the group coordinator is not available");
+        let leader = match self.groups_of(group_id) {
+            Ok(groups) => return Ok(groups.coordinator.look(|state| state.group(group_id).is_some())),
+            Err(error) => BrokerId::new(error.leader.ok_or_else(unavailable)?.broker_id),
+        };
+        let mut client = GroupsClient::new(self.peers().channel(leader).await.map_err(|_| unavailable())?);
+        match client.describe_group(v1::DescribeGroupRequest { group_id: group_id.to_string() }).await {
+            Ok(_) => Ok(true),
+            Err(status) if status.code() == tonic::Code::NotFound => Ok(false),
+            Err(_) => Err(unavailable()),
+        }
+    }
+
+    /// Rejects a new consumer group with the name of a queue.
+    pub(crate) fn check_not_queue(&self, groups: &Groups, group_id: &GroupId) -> Result<(), v1::Error> {
+        let is_queue = self.metadata.state().borrow().queue(group_id).is_some();
+        if is_queue && groups.coordinator.look(|state| state.group(group_id).is_none()) {
+            let message = format!("{group_id} is the name of a queue; choose another name for the consumer group");
+            return Err(v1::Error::new(ErrorCode::InvalidGroupId, message));
+        }
+        Ok(())
     }
 
     /// Returns the coordinators of all partitions that this broker leads.

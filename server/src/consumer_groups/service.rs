@@ -76,6 +76,7 @@ impl GroupsApi for GroupsService {
     ) -> Result<Response<v1::CommitOffsetsResponse>, Status> {
         let request = request.into_inner();
         let (groups, group_id) = self.groups(&request.group_id).await?;
+        self.node.check_not_queue(&groups, &group_id).map_err(|error| status(&error))?;
         let offsets = committed(&request.offsets, &groups.metadata.borrow().clone(), now_ms());
         let offsets = offsets.map_err(|error| status(&error))?;
         let outcome = groups.change(&group_id, GroupChange::Commit { by: None, offsets }).await;
@@ -156,6 +157,7 @@ async fn serve(node: Arc<Node>, mut requests: Streaming<v1::JoinRequest>, answer
         let Some(first) = requests.message().await? else { return Ok(None) };
         let subscription = Subscription::read(&first).map_err(|error| status(&error))?;
         let groups = node.groups_of(&subscription.group_id).map_err(|error| status(&error))?;
+        node.check_not_queue(&groups, &subscription.group_id).map_err(|error| status(&error))?;
         Membership::join(groups, subscription).await.map(Some).map_err(|error| status(&error))
     };
     let membership = match select(Box::pin(membership), Box::pin(crate::data_plane::ended(&mut ending))).await {

@@ -11,6 +11,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::ReplicatedLog as _;
 
+use crate::metrics::queues::QueueMetrics;
 use crate::metrics::{Label, Metrics, NAMES_MAX, OTHER_TOPICS};
 use crate::replicas::Node;
 use crate::replicas::health::{PartitionHealth, metadata_is_led};
@@ -31,6 +32,7 @@ pub(crate) fn register(metrics: &Metrics, node: &Arc<Node>) {
     let won = "Elections won by replicas on this broker";
     metrics.register("elections_won", won, replication.elections.won.clone());
     metrics.register_collector(Gauges(Arc::downgrade(node)));
+    metrics.register_collector(QueueMetrics(Arc::downgrade(node)));
 }
 
 #[derive(Debug)]

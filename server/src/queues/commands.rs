@@ -1,59 +1,90 @@
-//! Commands of member sessions to the tasks of queues.
+//! The handles to the tasks of queues, their commands, and their reports.
 
 use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
 use tidelog_proto::api::v1;
-use tidelog_proto::group::{GroupId, MemberId};
+use tidelog_proto::group::GroupId;
+use tidelog_proto::ids::{Offset, PartitionId};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::budget::Budget;
+use super::dispatcher::CleanUp;
 use super::members::{Answers, StreamId};
+use super::partition::LedPartition;
+use super::reader::RecordReader;
+use crate::alerts::Finding;
+use crate::blocking_pool::BlockingPool;
 
-/// A command of a session.
-#[derive(Debug)]
+/// A command to the task of a queue.
 pub(super) enum Command {
-    Join {
-        stream: StreamId,
-        member: MemberId,
-        open: v1::ConsumeOpen,
-        answers: Answers,
-    },
+    Join(StreamId, v1::ConsumeOpen, Answers),
     Grant {
         stream: StreamId,
         total: u64,
+        drains: bool,
     },
-    Settle {
-        stream: StreamId,
-        settlements: v1::Settlements,
-    },
-    Leave {
-        stream: StreamId,
-    },
+    Settle(StreamId, v1::Settlements),
+    Leave(StreamId),
     /// The connection ended without [`Command::Leave`].
-    Lost {
-        stream: StreamId,
+    Lost(StreamId),
+    Report(oneshot::Sender<Report>),
+    CleanUp {
+        partition: PartitionId,
+        demands: CleanUp,
+        is_holding_long: bool,
     },
-    Describe(oneshot::Sender<v1::DescribeQueueResponse>),
+    /// Runs a function on a partition. Dropped if this broker does not lead the partition.
+    Visit(PartitionId, Box<dyn FnOnce(&mut LedPartition) + Send>),
 }
 
-/// The running tasks of all queues, by queue.
+/// The state of a queue on this broker.
 #[derive(Debug, Default)]
-pub(crate) struct QueueTasks(watch::Sender<BTreeMap<GroupId, mpsc::Sender<Command>>>);
+pub(crate) struct Report {
+    pub(crate) described: v1::DescribeQueueResponse,
+    pub(crate) counters: Counters,
+    pub(crate) findings: Vec<Finding>,
+    /// Whether the configs allow deliveries at least twice a minute.
+    pub(super) should_deliver: bool,
+    /// The oldest unsettled record of each described partition, until its age is looked up.
+    pub(super) oldest: Vec<(RecordReader, Offset)>,
+}
 
-impl QueueTasks {
-    /// Returns the task of a queue that exists. Waits until it runs.
-    pub(super) async fn get(&self, queue: &GroupId) -> Option<mpsc::Sender<Command>> {
-        let mut running = self.0.subscribe();
-        let running = running.wait_for(|running| running.contains_key(queue)).await.ok()?;
-        running.get(queue).cloned()
-    }
+/// What a queue has done on this broker since the broker started.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Counters {
+    pub(crate) delivered: u64,
+    /// By outcome.
+    pub(crate) settled: BTreeMap<&'static str, u64>,
+    /// By cause.
+    pub(crate) failures: BTreeMap<&'static str, u64>,
+}
 
-    /// Adds a task.
-    pub(super) fn insert(&self, queue: GroupId, commands: mpsc::Sender<Command>) {
-        self.0.send_modify(|running| drop(running.insert(queue, commands)));
-    }
+/// The running tasks of all queues, and what they share.
+#[derive(Debug, Default)]
+pub(crate) struct QueueTasks {
+    pub(super) running: watch::Sender<BTreeMap<GroupId, mpsc::Sender<Command>>>,
+    pub(super) budget: Budget,
+    /// Replaced by the monitor every few seconds; read by metrics and alerts.
+    pub(crate) reports: Mutex<BTreeMap<GroupId, Report>>,
+}
 
-    /// Removes a task.
-    pub(super) fn remove(&self, queue: &GroupId) {
-        self.0.send_modify(|running| drop(running.remove(queue)));
+/// Returns the report of a task; `None` if the task has ended.
+pub(super) async fn report(task: &mpsc::Sender<Command>, pool: &BlockingPool) -> Option<Report> {
+    let (reply, report) = oneshot::channel();
+    task.send(Command::Report(reply)).await.ok()?;
+    let mut report: Report = report.await.ok()?;
+    let (oldest, now_ms) = (std::mem::take(&mut report.oldest), crate::data_plane::now_ms());
+    if report.described.partitions.iter().all(|partition| partition.first_unsettled_offset >= partition.end_offset) {
+        return Some(report);
     }
+    let add_ages = move || {
+        for (partition, (reader, offset)) in report.described.partitions.iter_mut().zip(oldest) {
+            let appended = reader.hosted.log().reader().append_time_ms(offset, Offset::new(partition.end_offset));
+            let age_ms = |append_ms: i64| u64::try_from(now_ms.saturating_sub(append_ms)).unwrap_or(0);
+            partition.oldest_age_ms = appended.ok().flatten().map(age_ms);
+        }
+        report
+    };
+    pool.run(add_ages).await
 }

@@ -1,244 +1,285 @@
-//! The members of a queue that are connected to this broker.
+//! The members of a queue that are connected to this broker: their credit, and their outgoing messages.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
+use prost::Message as _;
 use tidelog_proto::api::v1;
-use tidelog_proto::group::MemberId;
-use tidelog_proto::ids::{Offset, PartitionId};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 use tonic::Status;
 
-/// The default of `ConsumeOpen.bytes_max`.
-const BYTES_MAX: u64 = 8 * 1024 * 1024;
+use super::dispatcher::Holder;
+use crate::reply_error::{overloaded, status};
+
+/// The default and the maximum of `ConsumeOpen.bytes_max`.
+const HELD_BYTES_DEFAULT: usize = 8 * 1024 * 1024;
+const HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// The size of the unread messages at which a stream is ended.
+const UNREAD_BYTES_MAX: usize = 2 * HELD_BYTES_MAX;
 
 /// Maximum size of the records in one message, unless it has only one. Most gRPC clients accept 4 MiB.
-const RECORDS_BYTES_MAX: u64 = 3 * 1024 * 1024;
+const RECORDS_BYTES_MAX: usize = 3 * 1024 * 1024;
+
+/// The most that a delivery adds to the size of its record.
+const DELIVERY_BYTES: usize = 48;
 
 /// Identifies a stream of a member. A member gets a new stream ID each time it connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct StreamId(pub(super) u64);
 
-/// Sends messages to a member. Bounded by the member's credit.
-pub(super) type Answers = mpsc::UnboundedSender<Result<v1::ConsumeResponse, Status>>;
+/// Sends messages to a member. Each message has a permit for its size, which bounds the channel.
+pub(super) type Answers = mpsc::UnboundedSender<Result<(v1::ConsumeResponse, OwnedSemaphorePermit), Status>>;
 
-/// The connected members, and those whose connection is lost.
+/// The connected members, and those whose connection is lost. The lists may name streams that have ended.
 #[derive(Debug, Default)]
 pub(super) struct Members {
-    by_id: BTreeMap<MemberId, Member>,
-    by_stream: BTreeMap<StreamId, MemberId>,
-    /// Members that may have credit, in the order in which they get records.
-    turns: VecDeque<MemberId>,
-    /// Members that may have an outgoing message.
-    touched: BTreeSet<MemberId>,
-    /// Members whose connection is lost, with the time at which they lose their records unless they reconnect.
-    lost: BTreeMap<MemberId, Instant>,
+    by_stream: BTreeMap<StreamId, Member>,
+    by_id: BTreeMap<Arc<str>, StreamId>,
+    /// Members with credit, in the order in which they get records.
+    turns: VecDeque<StreamId>,
+    /// Members with credit that hold too many bytes for another record.
+    laden: Vec<StreamId>,
+    /// Members without credit that were not sent `has_available` yet.
+    uninformed: BTreeSet<StreamId>,
+    /// Members whose credit ends once no record is available.
+    draining: BTreeSet<StreamId>,
+    /// Members with an outgoing message.
+    touched: BTreeSet<StreamId>,
+    /// When disconnected members lose their records.
+    lost: BTreeSet<(Instant, StreamId)>,
 }
 
 #[derive(Debug)]
-struct Member {
-    client_id: String,
-    stream: StreamId,
-    answers: Answers,
-    is_connected: bool,
-    /// Whether the member is in `turns`.
-    has_turn: bool,
+pub(super) struct Member {
+    pub(super) holder: Arc<Holder>,
+    /// `None` once the connection is lost.
+    answers: Option<Answers>,
+    unread: Arc<Semaphore>,
+    /// Whether the member is in `turns` or `laden`.
+    is_queued: bool,
     /// Records granted and delivered on the stream.
     granted: u64,
     delivered: u64,
-    bytes_max: u64,
-    /// Sizes of the unsettled records.
-    held: BTreeMap<(PartitionId, Offset), u64>,
-    held_bytes: u64,
+    bytes_max: usize,
     outgoing: v1::ConsumeResponse,
     /// Size of the records in `outgoing`.
-    outgoing_bytes: u64,
+    outgoing_bytes: usize,
 }
 
 impl Members {
-    /// Adds a member, or replaces its stream, which ends the older one.
-    pub(super) fn join(&mut self, id: &MemberId, open: &v1::ConsumeOpen, stream: StreamId, answers: Answers) {
-        self.remove(id);
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_stream.is_empty()
+    }
+
+    /// Adds a member, or replaces its stream. Returns `None` if the member has a newer stream already.
+    pub(super) fn join(&mut self, stream: StreamId, open: &v1::ConsumeOpen, answers: Answers) -> Option<Arc<Holder>> {
+        let replaced = || Err(Status::aborted("the member has opened a newer stream"));
+        let other = self.stream_of(&open.member_id);
+        if other > Some(stream) {
+            drop(answers.send(replaced()));
+            return None;
+        }
+        let older = other.and_then(|other| self.by_stream.remove(&other));
+        older.iter().flat_map(|older| &older.answers).for_each(|answers| drop(answers.send(replaced())));
+        let holder = older.map_or_else(|| Holder::new(&open.member_id, &open.client_id), |older| older.holder);
         let member = Member {
-            client_id: open.client_id.clone(),
-            stream,
-            answers,
-            is_connected: true,
-            has_turn: false,
+            holder: Arc::clone(&holder),
+            answers: Some(answers),
+            unread: Arc::new(Semaphore::new(UNREAD_BYTES_MAX)),
+            is_queued: false,
             granted: 0,
             delivered: 0,
-            bytes_max: if open.bytes_max == 0 { BYTES_MAX } else { open.bytes_max.into() },
-            held: BTreeMap::new(),
-            held_bytes: 0,
+            bytes_max: if open.bytes_max == 0 {
+                HELD_BYTES_DEFAULT
+            } else {
+                HELD_BYTES_MAX.min(open.bytes_max as usize)
+            },
             outgoing: v1::ConsumeResponse::default(),
             outgoing_bytes: 0,
         };
-        self.by_stream.insert(stream, id.clone());
-        self.by_id.insert(id.clone(), member);
+        other.into_iter().for_each(|other| self.unlist(other));
+        self.by_id.insert(Arc::clone(&holder.member_id), stream);
+        self.by_stream.insert(stream, member);
+        self.uninformed.insert(stream);
+        Some(holder)
     }
 
     /// Removes a member, which ends its stream.
-    pub(super) fn remove(&mut self, id: &MemberId) {
-        self.lost.remove(id);
-        if let Some(member) = self.by_id.remove(id) {
-            self.by_stream.remove(&member.stream);
-        }
+    pub(super) fn remove(&mut self, stream: StreamId) -> Option<Arc<Holder>> {
+        self.flush();
+        let holder = self.by_stream.remove(&stream)?.holder;
+        self.by_id.remove(&holder.member_id);
+        self.unlist(stream);
+        Some(holder)
     }
 
-    /// Returns the member that uses this stream.
-    pub(super) fn of_stream(&self, stream: StreamId) -> Option<MemberId> {
-        self.by_stream.get(&stream).cloned()
+    pub(super) fn holder(&self, stream: StreamId) -> Option<Arc<Holder>> {
+        self.by_stream.get(&stream).map(|member| Arc::clone(&member.holder))
+    }
+
+    /// Lists the members, ordered by ID.
+    pub(super) fn holders(&self) -> impl Iterator<Item = Arc<Holder>> {
+        self.by_id.values().filter_map(|stream| self.holder(*stream))
+    }
+
+    pub(super) fn stream_of(&self, member_id: &str) -> Option<StreamId> {
+        self.by_id.get(member_id).copied()
     }
 
     /// Grants credit. `total` is the number of records that may be delivered on the stream since its start.
-    pub(super) fn grant(&mut self, id: &MemberId, total: u64) {
-        if let Some(member) = self.by_id.get_mut(id) {
-            member.granted = member.granted.max(total);
-        }
-        self.offer_turn(id);
-    }
-
-    /// Notes that the connection of a member is lost.
-    pub(super) fn lose(&mut self, id: &MemberId, until: Instant) {
-        if let Some(member) = self.by_id.get_mut(id) {
-            member.is_connected = false;
-            self.lost.insert(id.clone(), until);
+    pub(super) fn grant(&mut self, stream: StreamId, total: u64, drains: bool) {
+        let Some(member) = self.by_stream.get_mut(&stream) else { return };
+        member.granted = member.granted.max(total);
+        self.draining.extend(drains.then_some(stream));
+        if member.has_credit() {
+            self.uninformed.remove(&stream);
+            if !std::mem::replace(&mut member.is_queued, true) {
+                self.turns.push_back(stream);
+            }
         }
     }
 
-    /// Returns the members that did not reconnect in time.
-    pub(super) fn expired(&self, now: Instant) -> Vec<MemberId> {
-        self.lost.iter().filter(|(_, until)| **until <= now).map(|(id, _)| id.clone()).collect()
+    /// Notes that the connection of a member is lost. The member keeps its records until the given time.
+    pub(super) fn lose(&mut self, stream: StreamId, until: Instant) {
+        if let Some(member) = self.by_stream.get_mut(&stream) {
+            member.answers = None;
+            self.lost.insert((until, stream));
+        }
+    }
+
+    /// Removes the next member that did not reconnect in time.
+    pub(super) fn next_expired(&mut self, now: Instant) -> Option<Arc<Holder>> {
+        while self.next_due()? <= now {
+            if let Some(holder) = self.lost.pop_first().and_then(|(_, stream)| self.remove(stream)) {
+                return Some(holder);
+            }
+        }
+        None
     }
 
     /// Returns when the next disconnected member expires.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.lost.values().min().copied()
+        self.lost.first().map(|(until, _)| *until)
     }
 
-    /// Checks whether any member can take a record.
-    pub(super) fn has_credit(&mut self) -> bool {
-        while let Some(id) = self.turns.front() {
-            match self.by_id.get_mut(id) {
-                Some(member) if member.has_credit() => return true,
-                Some(member) => member.has_turn = false,
-                None => {}
-            }
-            self.turns.pop_front();
-        }
-        false
+    /// Returns members to the turns that held too many bytes. They may have settled records since.
+    pub(super) fn recheck_laden(&mut self) {
+        self.turns.extend(self.laden.drain(..));
     }
 
-    /// Returns the member that gets the next record, if one has credit. Members take turns.
-    pub(super) fn next(&mut self) -> Option<MemberId> {
-        if !self.has_credit() {
-            return None;
-        }
-        let id = self.turns.pop_front()?;
-        if let Some(member) = self.by_id.get_mut(&id) {
-            member.has_turn = false;
-        }
-        Some(id)
-    }
-
-    /// Adds a record to the next message of a member.
-    pub(super) fn deliver(&mut self, id: &MemberId, record: v1::DeliveredRecord, bytes: u64) {
-        let offset = record.record.as_ref().map_or(0, |record| record.offset);
-        if let Some(member) = self.by_id.get_mut(id) {
-            member.hold((PartitionId::new(record.partition), Offset::new(offset)), bytes);
-            member.delivered += 1;
-            if member.outgoing_bytes > 0 && member.outgoing_bytes + bytes > RECORDS_BYTES_MAX {
-                member.send();
-            }
-            member.outgoing_bytes += bytes;
-        }
-        self.tell(id, |outgoing| outgoing.records.push(record));
-        self.offer_turn(id);
-    }
-
-    /// Notes that a member still processes a record that was delivered earlier.
-    pub(super) fn keep(&mut self, id: &MemberId, partition: PartitionId, offset: Offset) {
-        if let Some(member) = self.by_id.get_mut(id) {
-            member.hold((partition, offset), 0);
-        }
-    }
-
-    /// Notes that a member has settled or lost a record.
-    pub(super) fn settled(&mut self, id: &MemberId, partition: PartitionId, offset: Offset) {
-        if let Some(member) = self.by_id.get_mut(id)
-            && let Some(bytes) = member.held.remove(&(partition, offset))
+    /// Calls `deliver` with the next member that can take a record, and the number of members that wait for one. Returns
+    /// `false` if there is no such member.
+    pub(super) fn take_turn(&mut self, deliver: impl FnOnce(&mut Member, usize)) -> bool {
+        let mut deliver = Some(deliver);
+        while deliver.is_some()
+            && let Some(stream) = self.turns.pop_front()
         {
-            member.held_bytes -= bytes;
+            let Some(member) = self.by_stream.get_mut(&stream) else { continue };
+            if let Some(deliver) = deliver.take_if(|_| member.can_take()) {
+                deliver(member, self.turns.len() + 1);
+                self.touched.insert(stream);
+                self.uninformed.extend((!member.has_credit()).then_some(stream));
+            }
+            member.is_queued = member.has_credit();
+            if member.can_take() {
+                self.turns.push_back(stream);
+            } else if member.is_queued {
+                self.laden.push(stream);
+            }
         }
-        self.offer_turn(id);
+        deliver.is_none()
     }
 
-    /// Adds a revoked record to the next message of a member.
-    pub(super) fn revoke(&mut self, id: &MemberId, record: v1::RevokedRecord) {
-        self.settled(id, PartitionId::new(record.partition), Offset::new(record.offset));
-        self.tell(id, |outgoing| outgoing.revoked.push(record));
+    /// Answers `drain_records`. While `is_reading`, members that can take a record keep waiting for it.
+    pub(super) fn end_drains(&mut self, is_reading: bool) {
+        self.draining.retain(|stream| {
+            let Some(member) = self.by_stream.get_mut(stream) else { return false };
+            let waits = is_reading && member.can_take();
+            if !waits {
+                (member.granted, member.outgoing.drained) = (member.delivered, true);
+                self.touched.insert(*stream);
+                self.uninformed.insert(*stream);
+            }
+            waits
+        });
     }
 
-    /// Adds an answer to the next message on a stream, unless the stream has ended.
-    pub(super) fn answer(&mut self, stream: StreamId, result: v1::SettlementResult) {
-        if let Some(id) = self.of_stream(stream) {
-            self.tell(&id, |outgoing| outgoing.settled.push(result));
+    /// Informs the members without credit that records are available.
+    pub(super) fn announce_available(&mut self) {
+        self.uninformed.retain(|stream| {
+            let Some(member) = self.by_stream.get_mut(stream) else { return false };
+            // Credit is of no use to a member that holds too many bytes.
+            let is_laden = member.holder.bytes() >= member.bytes_max;
+            if !is_laden {
+                member.outgoing.has_available = true;
+                self.touched.insert(*stream);
+            }
+            is_laden
+        });
+    }
+
+    /// Informs all members that leaders have changed.
+    pub(super) fn announce_leadership(&mut self) {
+        self.by_stream.values_mut().for_each(|member| member.outgoing.leadership_changed = true);
+        self.touched.extend(self.by_stream.keys());
+    }
+
+    /// Adds to the next message on a stream, unless the stream has ended.
+    pub(super) fn tell(&mut self, stream: StreamId, change: impl FnOnce(&mut v1::ConsumeResponse)) {
+        if let Some(member) = self.by_stream.get_mut(&stream) {
+            change(&mut member.outgoing);
+            self.touched.insert(stream);
         }
-    }
-
-    /// Notifies all members that leaders have changed.
-    pub(super) fn tell_leadership_changed(&mut self) {
-        let all: Vec<MemberId> = self.by_id.keys().cloned().collect();
-        all.iter().for_each(|id| self.tell(id, |outgoing| outgoing.leadership_changed = true));
     }
 
     /// Sends all messages.
     pub(super) fn flush(&mut self) {
-        for id in std::mem::take(&mut self.touched) {
-            if let Some(member) = self.by_id.get_mut(&id).filter(|member| member.is_connected) {
-                member.send();
-            }
+        while let Some(stream) = self.touched.pop_first() {
+            self.by_stream.entry(stream).and_modify(Member::send);
         }
     }
 
-    /// Describes the members, ordered by ID.
-    pub(super) fn describe(&self) -> Vec<v1::QueueMember> {
-        let describe = |(id, member): (&MemberId, &Member)| v1::QueueMember {
-            member_id: id.to_string(),
-            client_id: member.client_id.clone(),
-            acquired: member.held.len() as u64,
-        };
-        self.by_id.iter().map(describe).collect()
-    }
-
-    fn tell(&mut self, id: &MemberId, change: impl FnOnce(&mut v1::ConsumeResponse)) {
-        if let Some(member) = self.by_id.get_mut(id) {
-            change(&mut member.outgoing);
-            self.touched.insert(id.clone());
-        }
-    }
-
-    fn offer_turn(&mut self, id: &MemberId) {
-        if let Some(member) = self.by_id.get_mut(id).filter(|member| !member.has_turn && member.has_credit()) {
-            member.has_turn = true;
-            self.turns.push_back(id.clone());
-        }
+    /// Removes a stream from the lists that an idle queue never visits.
+    fn unlist(&mut self, stream: StreamId) {
+        self.turns.retain(|other| *other != stream);
+        self.uninformed.remove(&stream);
     }
 }
 
 impl Member {
-    fn send(&mut self) {
-        self.outgoing_bytes = 0;
-        // Fails if the stream has ended, which its session reports.
-        drop(self.answers.send(Ok(std::mem::take(&mut self.outgoing))));
+    /// Checks whether the member has credit, and room for another record.
+    pub(super) fn can_take(&self) -> bool {
+        self.has_credit() && self.holder.bytes() < self.bytes_max
+    }
+
+    /// Adds a record of this size to the next message.
+    pub(super) fn deliver(&mut self, record: v1::DeliveredRecord, bytes: usize) {
+        if self.outgoing_bytes + bytes > RECORDS_BYTES_MAX {
+            self.send();
+        }
+        self.delivered += 1;
+        self.outgoing_bytes += bytes + DELIVERY_BYTES;
+        self.outgoing.records.push(record);
     }
 
     fn has_credit(&self) -> bool {
-        self.is_connected && self.delivered < self.granted && self.held_bytes < self.bytes_max
+        self.answers.is_some() && self.delivered < self.granted
     }
 
-    fn hold(&mut self, record: (PartitionId, Offset), bytes: u64) {
-        let before = self.held.insert(record, bytes);
-        self.held_bytes = self.held_bytes + bytes - before.unwrap_or(0);
+    fn send(&mut self) {
+        let mut message = std::mem::take(&mut self.outgoing);
+        // The size of the records is known already.
+        let records = std::mem::take(&mut message.records);
+        let bytes = std::mem::take(&mut self.outgoing_bytes) + message.encoded_len() + size_of_val(&message);
+        let Some(answers) = &self.answers else { return };
+        // Sending fails if the stream has ended, which its session reports.
+        if let Ok(permit) = Arc::clone(&self.unread).try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX)) {
+            drop(answers.send(Ok((v1::ConsumeResponse { records, ..message }, permit))));
+        } else {
+            drop(answers.send(Err(status(&overloaded("the member does not read its responses")))));
+            self.answers = None;
+        }
     }
 }

@@ -1,135 +1,132 @@
-//! The state of one queue in a partition that this broker leads.
+//! One queue in a partition that this broker leads: its dispatcher, and the requests that wait for commits.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
-use tidelog_log::{ReadBatches, ReadError};
+use tidelog_log::ReadPlace;
 use tidelog_proto::api::v1;
-use tidelog_proto::batch::RecordBatch;
 use tidelog_proto::ids::{LeaderEpoch, Offset};
-use tidelog_raft::Group;
+use tidelog_raft::{Group, ReplicatedLog as _, TransferDelay};
+use tokio::sync::{oneshot, watch};
 
-use super::dispatcher::Dispatcher;
-use super::members::StreamId;
-use crate::partitions::hosted::HostedPartition;
+use super::budget::Share;
+use super::dispatcher::{Dispatcher, Now, Ticket};
+use super::reader::RecordReader;
 
-/// Bytes of batches per read.
-const READ_BYTES: u64 = 256 * 1024;
+/// A lock that is more epochs ahead of this leader is invalid.
+const LATER_EPOCHS_MAX: u64 = 1024;
 
-/// Records per read. A compressed batch can contain many more.
-const READ_RECORDS: usize = 20_000;
+/// Returns the current time.
+pub(super) fn now() -> Now {
+    Now { instant: tokio::time::Instant::now(), ms: crate::data_plane::now_ms() }
+}
 
 /// A partition that this broker leads.
 #[derive(Debug)]
 pub(super) struct LedPartition {
     pub(super) group: Arc<Group>,
-    pub(super) hosted: Arc<HostedPartition>,
-    /// The epoch of this leadership. Events of earlier ones are ignored.
     pub(super) epoch: LeaderEpoch,
+    /// Counts the dispatchers of the task. Events of an earlier dispatcher are ignored.
+    pub(super) generation: u64,
     pub(super) dispatcher: Dispatcher,
-    /// Records that were read and are about to be delivered.
-    pub(super) loaded: BTreeMap<Offset, v1::Record>,
+    pub(super) share: Share,
+    pub(super) reader: RecordReader,
+    /// Where the last read of new records ended.
+    pub(super) place: ReadPlace,
+    pub(super) high_watermark: watch::Receiver<Offset>,
+    pub(super) activity: Activity,
+    pub(super) waiters: Waiters,
+    /// Dropped with the partition, which ends the futures that wait on its behalf.
+    pub(super) alive: watch::Sender<()>,
+}
+
+/// The operations in flight, and the problems for alerts.
+#[derive(Debug, Default)]
+pub(super) struct Activity {
     pub(super) is_reading: bool,
     /// Whether the task waits for new records.
-    pub(super) is_watched: bool,
+    pub(super) is_watching: bool,
     pub(super) is_copying: bool,
-    /// Settlements that are answered once the outcome of their record is committed, by offset.
-    pub(super) waiting: BTreeMap<Offset, Vec<SettlementId>>,
+    /// Why the last attempt to write dead letters failed.
+    pub(super) copy_error: Option<String>,
+    /// Whether the queue has held back retention for half of `retention_hold_ms`.
+    pub(super) is_holding_long: bool,
 }
 
-/// Identifies a message with settlements: the stream, and the sequence number that the member gave it.
-pub(super) type SettlementId = (StreamId, u64);
+/// Everything that waits for a commit. If the dispatcher is discarded, the senders are dropped.
+#[derive(Debug, Default)]
+pub(super) struct Waiters {
+    /// Ordered by ticket.
+    pub(super) by_ticket: VecDeque<(Ticket, Waiter)>,
+    pub(super) by_record: BTreeMap<Offset, Vec<oneshot::Sender<()>>>,
+    pub(super) seeks: Vec<oneshot::Sender<()>>,
+}
 
-/// Records read from the log.
+/// Identifies a message with settlements within the task.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct MessageNumber(pub(super) u64);
+
+/// Waits until a ticket is committed.
 #[derive(Debug)]
-pub(super) struct ReadRecords {
-    /// The first offset that was read.
-    pub(super) from: Offset,
-    pub(super) records: Vec<v1::Record>,
-    /// Offsets of undecodable batches. `records` has one record for each, with the whole batch as its value.
-    pub(super) undecodable: BTreeSet<Offset>,
-    /// The offset where the next read starts.
-    pub(super) next_offset: Offset,
-}
-
-impl ReadRecords {
-    /// Returns a result without records.
-    const fn new(from: Offset, next_offset: Offset) -> Self {
-        Self { from, records: Vec::new(), undecodable: BTreeSet::new(), next_offset }
-    }
-
-    /// Returns a result that changes nothing.
-    pub(super) const fn nothing() -> Self {
-        Self::new(Offset::MAX, Offset::MAX)
-    }
+pub(super) enum Waiter {
+    /// The outcomes of these records are then durable.
+    Settled(MessageNumber, Range<u64>),
+    /// The settlement of one record is then repeated.
+    Deferred(MessageNumber, v1::Settlement),
+    Call(oneshot::Sender<()>),
+    Transfer(TransferDelay),
 }
 
 impl LedPartition {
     /// Returns the first offset that is not committed.
-    pub(super) fn high_watermark(&self) -> Offset {
-        *self.hosted.log().high_watermark().borrow()
+    pub(super) fn end(&self) -> Offset {
+        *self.high_watermark.borrow()
     }
 
-    /// Takes records that were read. Keeps those that can be delivered.
-    pub(super) fn take(&mut self, read: ReadRecords) {
-        let ReadRecords { from, records, undecodable, next_offset } = read;
-        if from == self.dispatcher.position() {
-            let offsets = records.iter().map(|record| Offset::new(record.offset)).collect();
-            self.dispatcher.read(&offsets, next_offset);
-        } else if from < self.dispatcher.position()
-            && records.first().is_none_or(|record| Offset::new(record.offset) != from)
-        {
-            self.dispatcher.vanished(from);
-        }
-        undecodable.into_iter().for_each(|offset| self.dispatcher.undecodable(offset));
-        for record in records {
-            let offset = Offset::new(record.offset);
-            if self.dispatcher.is_available(offset) {
-                self.loaded.insert(offset, record);
-            }
-        }
+    /// Checks whether a later leader may have issued a lock. This broker may have been replaced without knowing it yet.
+    pub(super) fn is_of_later_leader(&self, lock_id: u64) -> bool {
+        (1..=LATER_EPOCHS_MAX).contains(&(lock_id >> 32).saturating_sub(self.dispatcher.last_lock() >> 32))
+    }
+
+    /// Passes the current log start offset to the dispatcher.
+    pub(super) fn follow_log_start(&mut self) {
+        self.dispatcher.evict(self.group.reader().log_start_offset());
+    }
+
+    /// Adds a waiter for all decisions so far.
+    pub(super) fn wait(&mut self, waiter: Waiter) {
+        self.waiters.by_ticket.push_back((self.dispatcher.ticket(), waiter));
+    }
+
+    /// Returns a receiver that resolves once all decisions so far are committed.
+    pub(super) fn commit(&mut self) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.wait(Waiter::Call(sender));
+        receiver
+    }
+
+    /// Returns a receiver that resolves once the next decision about a record is committed.
+    pub(super) fn watch(&mut self, offset: Offset) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.waiters.by_record.entry(offset).or_default().push(sender);
+        receiver
     }
 }
 
-/// Reads records from `from` on, at most up to `limit`. Blocks.
-pub(super) fn read(partition: &HostedPartition, from: Offset, limit: Offset) -> Result<ReadRecords, ReadError> {
-    let ReadBatches { batches, next_offset } = match partition.log().reader().read(from, limit, READ_BYTES) {
-        Ok(found) => found,
-        // Retention has deleted the records.
-        Err(ReadError::OffsetOutOfRange { log_start_offset, .. }) if log_start_offset > from => {
-            return Ok(ReadRecords::new(from, log_start_offset));
+impl Waiters {
+    /// Wakes the calls that watch a record.
+    pub(super) fn decided(&mut self, offset: Offset) {
+        for watcher in self.by_record.remove(&offset).into_iter().flatten() {
+            watcher.send(()).ok();
         }
-        Err(error) => return Err(error),
-    };
-    let mut read = ReadRecords::new(from, next_offset);
-    for batch in batches.iter().filter(|batch| !batch.header().is_control()) {
-        let records = records(partition, batch).unwrap_or_else(|| {
-            read.undecodable.insert(batch.header().base_offset().max(from));
-            vec![whole(batch, from)]
+    }
+
+    /// Removes the watchers whose calls have ended.
+    pub(super) fn prune(&mut self) {
+        self.by_record.retain(|_, watchers| {
+            watchers.retain(|watcher| !watcher.is_closed());
+            !watchers.is_empty()
         });
-        read.records.extend(records.into_iter().filter(|record| record.offset >= from.get()));
-        if let Some(excess) = read.records.get(READ_RECORDS) {
-            read.next_offset = Offset::new(excess.offset);
-            read.records.truncate(READ_RECORDS);
-            read.undecodable.retain(|offset| *offset < read.next_offset);
-            break;
-        }
-    }
-    Ok(read)
-}
-
-/// Decodes a batch; `None` if it is malformed.
-fn records(partition: &HostedPartition, batch: &RecordBatch) -> Option<Vec<v1::Record>> {
-    let timestamp_type = batch.header().attributes().timestamp_type();
-    let records = batch.records(partition.decode_limits()).ok()?;
-    records.map(|record| record.ok().map(|record| v1::Record::from_batch(record, timestamp_type))).collect()
-}
-
-/// Returns a record with the whole batch as its value.
-fn whole(batch: &RecordBatch, from: Offset) -> v1::Record {
-    v1::Record {
-        offset: batch.header().base_offset().max(from).get(),
-        value: Some(batch.bytes().clone()),
-        ..v1::Record::default()
     }
 }

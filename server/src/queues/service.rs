@@ -1,22 +1,23 @@
 //! The gRPC service `tidelog.v1.Queues`.
 
+mod definition;
+mod records;
+
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use futures_util::Stream;
 use futures_util::stream::poll_fn;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::queues_server::{Queues, QueuesServer};
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::group::{GroupId, MemberId};
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::timeout;
+use tidelog_proto::group::MemberId;
+use tokio::sync::{mpsc, watch};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::commands::Command;
-use super::definition::{delete_queue, list_queues, put_queue, queue_name, unknown};
+use self::definition::{delete_queue, list_queues, put_queue, task, unknown};
+use super::commands::{Command, report};
 use super::members::{Answers, StreamId};
 use crate::admin::noted;
 use crate::data_plane::ended;
@@ -27,11 +28,11 @@ use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
 /// Maximum number of items in a message with settlements.
 const SETTLEMENTS_MAX: usize = 10_000;
 
-/// How long a call waits for a queue that is missing in this broker's metadata, which may lag behind.
-const METADATA_LAG_MAX: Duration = Duration::from_secs(1);
-
 /// Maximum number of records that a member may report or settle in one message.
 const RECORDS_MAX: u64 = 100_000;
+
+/// Maximum length of a client ID, which every description of the queue contains.
+const CLIENT_ID_BYTES_MAX: usize = 1024;
 
 /// Implements `tidelog.v1.Queues`.
 #[derive(Debug)]
@@ -57,22 +58,15 @@ impl QueuesService {
         self.node.joined().await;
         &self.node
     }
-}
 
-/// Returns the task of a queue.
-async fn task(node: &Node, queue: &str) -> Result<mpsc::Sender<Command>, Status> {
-    let name = queue_name(queue).map_err(|error| status(&error))?;
-    if !is_known(node, &name).await {
-        return Err(status(&unknown(queue)));
+    /// Runs a call that may wait, unless the broker shuts down first.
+    async fn respond<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<Response<T>, Status> {
+        let mut ending = self.node.path.ending();
+        tokio::select! {
+            response = call => response.map(Response::new),
+            () = ended(&mut ending) => Err(reply_error::shutting_down()),
+        }
     }
-    node.queues.get(&name).await.ok_or_else(reply_error::shutting_down)
-}
-
-/// Checks whether a queue exists. The metadata of this broker may lag behind, so it waits for a new queue.
-async fn is_known(node: &Node, name: &GroupId) -> bool {
-    let mut state = node.metadata.state();
-    let known = timeout(METADATA_LAG_MAX, state.wait_for(|state| state.queue(name).is_some())).await;
-    matches!(known, Ok(Ok(_)))
 }
 
 type Responses = Pin<Box<dyn Stream<Item = Result<v1::ConsumeResponse, Status>> + Send>>;
@@ -94,17 +88,13 @@ impl Queues for QueuesService {
                 drop(answers.send(Err(status)));
             }
         });
-        Ok(Response::new(Box::pin(poll_fn(move |context| receiver.poll_recv(context)))))
+        Ok(Response::new(Box::pin(poll_fn(move |context| {
+            receiver.poll_recv(context).map_ok(|(response, _permit)| response)
+        }))))
     }
 
     async fn put_queue(&self, request: Request<v1::PutQueueRequest>) -> Result<Response<v1::PutQueueResponse>, Status> {
         let (node, request) = (self.node().await, noted(request));
-        // Without a topic, the queue must exist.
-        if request.topic.is_none()
-            && let Ok(name) = queue_name(&request.name)
-        {
-            is_known(node, &name).await;
-        }
         let put = put_queue(node, request).await;
         put.map(Response::new).map_err(|error| status(&error))
     }
@@ -125,10 +115,37 @@ impl Queues for QueuesService {
         &self,
         request: Request<v1::DescribeQueueRequest>,
     ) -> Result<Response<v1::DescribeQueueResponse>, Status> {
-        let task = task(self.node().await, &request.get_ref().name).await?;
-        let (reply, described) = oneshot::channel();
-        task.send(Command::Describe(reply)).await.map_err(|_| status(&unknown(&request.get_ref().name)))?;
-        described.await.map(Response::new).map_err(|_| reply_error::shutting_down())
+        let (node, name) = (self.node().await, &request.get_ref().name);
+        let report = report(&task(node, name).await?.1, &node.path.blocking).await;
+        report.map(|report| Response::new(report.described)).ok_or_else(reply_error::shutting_down)
+    }
+
+    async fn list_records(
+        &self,
+        request: Request<v1::ListRecordsRequest>,
+    ) -> Result<Response<v1::ListRecordsResponse>, Status> {
+        self.respond(records::list(self.node().await, request.into_inner())).await
+    }
+
+    async fn change_records(
+        &self,
+        request: Request<v1::ChangeRecordsRequest>,
+    ) -> Result<Response<v1::ChangeRecordsResponse>, Status> {
+        self.respond(records::change(self.node().await, request.into_inner())).await
+    }
+
+    async fn seek_queue(
+        &self,
+        request: Request<v1::SeekQueueRequest>,
+    ) -> Result<Response<v1::SeekQueueResponse>, Status> {
+        self.respond(records::seek(self.node().await, request.into_inner())).await
+    }
+
+    async fn await_record(
+        &self,
+        request: Request<v1::AwaitRecordRequest>,
+    ) -> Result<Response<v1::AwaitRecordResponse>, Status> {
+        self.respond(records::wait(self.node().await, request.into_inner())).await
     }
 }
 
@@ -146,12 +163,16 @@ async fn serve(
         else {
             return Err(invalid_request("the first request must be open", Some("open".to_owned())));
         };
-        let member = MemberId::new(open.member_id.as_str())
+        MemberId::new(open.member_id.as_str())
             .map_err(|error| invalid_request(format!("member_id: {error}"), Some("open.member_id".to_owned())))?;
+        let bytes = open.client_id.len();
+        reply_error::check_limit("client_id_bytes", CLIENT_ID_BYTES_MAX, bytes, || {
+            format!("client_id has {bytes} bytes")
+        })?;
         check_count(open.acquired.iter().map(|acquired| acquired.count))?;
-        let task = task(&node, &open.queue).await?;
+        let (_, task) = task(&node, &open.queue).await?;
         let queue = open.queue.clone();
-        let join = Command::Join { stream, member, open, answers: answers.clone() };
+        let join = Command::Join(stream, open, answers.clone());
         task.send(join).await.map_err(|_| status(&unknown(&queue)))?;
         Ok((task, queue))
     };
@@ -163,10 +184,10 @@ async fn serve(
     drop(node);
     let outcome = forward(requests, stream, &task, &mut ending).await;
     match outcome {
-        Ok(true) => drop(task.send(Command::Leave { stream }).await),
-        _ => drop(task.send(Command::Lost { stream }).await),
+        Ok(true) => drop(task.send(Command::Leave(stream)).await),
+        _ => drop(task.send(Command::Lost(stream)).await),
     }
-    if task.is_closed() { Err(status(&unknown(&queue))) } else { outcome.map(drop) }
+    if task.is_closed() && !*ending.borrow() { Err(status(&unknown(&queue))) } else { outcome.map(drop) }
 }
 
 /// Passes the requests of a member to the task of the queue. Returns whether the member has left.
@@ -185,7 +206,8 @@ async fn forward(
         };
         let Some(request) = request else { return Ok(false) };
         let command = match request.step {
-            Some(v1::consume_request::Step::CreditRecords(total)) => Command::Grant { stream, total },
+            Some(v1::consume_request::Step::CreditRecords(total)) => Command::Grant { stream, total, drains: false },
+            Some(v1::consume_request::Step::DrainRecords(total)) => Command::Grant { stream, total, drains: true },
             Some(v1::consume_request::Step::Settle(settlements)) => {
                 if settlements.items.len() > SETTLEMENTS_MAX {
                     let count = settlements.items.len();
@@ -194,7 +216,7 @@ async fn forward(
                     return Err(reply_error::passed_limit(format!("request has {count} settlements"), limit));
                 }
                 check_count(settlements.items.iter().map(|item| item.count))?;
-                Command::Settle { stream, settlements }
+                Command::Settle(stream, settlements)
             }
             Some(v1::consume_request::Step::Leave(_)) => return Ok(true),
             Some(v1::consume_request::Step::Open(_)) => {

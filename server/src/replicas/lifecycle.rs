@@ -63,8 +63,8 @@ impl Node {
         // This task ends by itself instead of being cancelled, as a replica must not be dropped while it is opened or
         // closed.
         self.tasks.lock().push(tokio::spawn(reconcile::run(Arc::clone(self))));
-        // This task is not cancelled either. It ends by itself once the tasks that it started have ended.
-        self.tasks.lock().push(tokio::spawn(queues::tasks::run(Arc::clone(self))));
+        // This task also ends by itself, after the tasks that it has started.
+        self.tasks.lock().push(tokio::spawn(queues::supervisor::run(Arc::clone(self))));
         self.spawn(maintenance::run(Arc::clone(self)));
         self.spawn(maintenance::watch_disk(Arc::clone(self)));
         self.spawn(scrub::run(Arc::clone(self)));

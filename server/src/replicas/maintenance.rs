@@ -15,6 +15,7 @@ use crate::broker::clock_skew;
 use crate::broker::clock_skew::DeletionClock;
 use crate::consumer_groups::coordinator_topic;
 use crate::data_plane::now_ms;
+use crate::queues::retention;
 use crate::replicas::rebuild::replace;
 
 /// Interval of checkpoints.
@@ -114,7 +115,8 @@ async fn clean_up(node: &Node, known: &mut Known, now_ms: i64) {
         let settings = partition.hosted.settings();
         let limits = settings.produce_limits(0).decode;
         let config = settings.log_config(&LogConfig::default());
-        if let Err(error) = partition.group.clean_up(&config, now_ms, limits).await {
+        let hold = retention::hold(node, &partition.group, &config, now_ms).await;
+        if let Err(error) = partition.group.clean_up(&config, now_ms, limits, hold).await {
             node.path.metrics.cleanups_failed.inc();
             tracing::warn!(partition = ?partition.group, %error, "retention or compaction failed, will retry");
         }

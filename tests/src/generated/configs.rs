@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use tidelog_raft::metadata::TopicConfigKey;
+use tidelog_raft::metadata::{QUEUE_CONFIGS, TopicConfigKey};
 use tidelog_server::config::BrokerConfigKey;
 
 use super::{cell, check};
@@ -32,6 +32,15 @@ broker's file sets the defaults of all topics.
 |---|---|---|---|
 ";
 
+const QUEUES: &str = "
+## Queue configs
+
+`tidelog queue create Q -c KEY=VALUE` and `tidelog queue alter Q -c KEY=VALUE` set them for one [queue](QUEUES.md).
+
+| Key | Default | Values | What it does |
+|---|---|---|---|
+";
+
 #[test]
 fn configs_are_documented() {
     let mut text = BEGINNING.to_owned();
@@ -47,6 +56,12 @@ fn configs_are_documented() {
     for key in TopicConfigKey::ALL {
         let values = values(key.kind().to_string(), key.unit());
         writeln!(text, "| `{key}` | `{}` | {values} | {} |", key.default_value(), key.description())
+            .expect("writing to a string never fails");
+    }
+    text.push_str(QUEUES);
+    for key in QUEUE_CONFIGS {
+        let values = values(key.kind.to_string(), key.unit);
+        writeln!(text, "| `{}` | `{}` | {values} | {} |", key.name, key.default, key.description)
             .expect("writing to a string never fails");
     }
     check("docs/CONFIG.md", &text);

@@ -15,10 +15,11 @@ const COLUMNS: usize = 3;
 const PANEL_HEIGHT: usize = 8;
 
 /// Rows with the prefixes of their metrics. The last row takes all remaining metrics.
-const ROWS: [(&str, &[&str]); 6] = [
+const ROWS: [(&str, &[&str]); 7] = [
     ("Is all well?", &["alerts_", "partitions", "replica_", "elections_", "metadata_", "group_lag", "disk_"]),
     ("Producers", &["produce_"]),
     ("Consumers", &["fetch_", "group"]),
+    ("Queues", &["queue_"]),
     ("Replication", &["replication_"]),
     ("Disk", &["storage_", "log_", "cleaned_", "cleanups_", "damaged_", "deleted_"]),
     ("The process and its connections", &[""]),

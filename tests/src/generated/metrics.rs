@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_client::{Client, NewTopic, Position, Producer, Record};
+use tidelog_client::{Client, NewTopic, Position, Producer, QueueConsumer, Record};
 use tidelog_server::TestCluster;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -106,6 +106,22 @@ async fn all(cluster: &TestCluster) -> Told {
     told
 }
 
+/// Lets a queue deliver a delayed record, which fails and stays unsettled, and a record that is accepted. Returns the
+/// member, which is still connected.
+async fn use_a_queue(client: &Client) -> QueueConsumer {
+    client.admin().create_topic(NewTopic::new("tasks").partitions(1)).await.expect("the topic is created");
+    let queue = client.queue("jobs").topic("tasks").open().await.expect("the queue is created");
+    let mut member = queue.consumer().build();
+    let mut deliver = async |record| {
+        queue.submit(record).await.expect("the record is stored");
+        timeout(PATIENCE, member.next()).await.expect("no timeout").expect("there is no end").expect("a job")
+    };
+    let delayed = deliver(Record::task("later").deliver_in(Duration::from_millis(50))).await;
+    delayed.retry_after(PATIENCE * 10, "busy").await.expect("the failure is stored");
+    deliver(Record::task("now")).await.accept().await.expect("the record is settled");
+    member
+}
+
 /// Uses every feature that has metrics. Returns a producer that is still open.
 async fn use_everything(client: &Client) -> Producer {
     let topic = NewTopic::new("orders").partitions(3).config("segment_bytes", "4096").config("retention_bytes", "8192");
@@ -141,6 +157,7 @@ async fn every_documented_metric_is_exported_and_changes() {
     let client = Client::connect(cluster.bootstrap()).await.expect("the broker responds");
     // The first request for a group creates the topic of the coordinators.
     drop(client.admin().describe_group("none").await);
+    let _member = use_a_queue(&client).await;
     let producer = use_everything(&client).await;
 
     let (mut moved, mut has_killed) = (BTreeSet::new(), false);

@@ -6,7 +6,8 @@ use super::samples::{
 };
 use crate::batch::varint::put_varint;
 use crate::batch::{
-    BatchError, Compression, DecodeLimits, DecompressError, NewRecord, RecordBatch, RecordFault, stamp_log_append_time,
+    BatchError, Compression, DecodeLimits, DecompressError, NewRecord, RecordBatch, RecordFault, Retained,
+    retain_records, stamp_log_append_time,
 };
 use crate::ids::{LeaderEpoch, Offset};
 
@@ -262,5 +263,33 @@ proptest! {
         if let Ok(read) = read_all(bytes.into()) {
             prop_assert_eq!(read.len(), samples.len());
         }
+    }
+}
+
+#[test]
+fn skipping_returns_the_records_from_an_offset_on_with_and_without_gaps() {
+    let samples: Vec<Sample> = (0..9).map(|place| Sample::of_value(&vec![7; 30 * place])).collect();
+    let whole = with_field(&build(Compression::None, &samples), 0, &100_i64.to_be_bytes());
+    let compacted = retain_records(&whole, DecodeLimits::DEFAULT, |record| record.offset.get() % 4 > 1).unwrap();
+    let Retained::Some(compacted) = compacted else { panic!("some records are kept") };
+    for batch in [whole, compacted] {
+        let all = batch.records(DecodeLimits::DEFAULT).unwrap();
+        for (taken, offset) in (99..111).map(Offset::new).chain([Offset::MAX]).flat_map(|to| [(0, to), (2, to)]) {
+            let mut records = all.clone();
+            records.by_ref().take(taken).for_each(drop);
+            records.skip_to(offset);
+            let expected = all.clone().skip(taken).filter(|record| record.as_ref().unwrap().offset >= offset);
+            assert!(records.eq(expected), "to {offset} after {taken} records");
+        }
+    }
+}
+
+#[test]
+fn skipping_stops_at_a_record_with_an_invalid_length() {
+    for last_offset_delta in [1, 5] {
+        let bytes = raw_batch(0, last_offset_delta, 2, &[EMPTY_RECORD, [100, 0, 0, 2, 1, 1, 0]].concat());
+        let mut records = RecordBatch::parse(bytes.into()).unwrap().records(DecodeLimits::DEFAULT).unwrap();
+        records.skip_to(Offset::new(9));
+        assert!(matches!(records.next(), Some(Err(BatchError::Record { record: 1, .. }))));
     }
 }

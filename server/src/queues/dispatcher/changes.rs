@@ -1,209 +1,186 @@
-//! Collects decisions and locks into changes of the replicated state, and applies them after the commit.
+//! Collects steps into changes of the replicated state, and applies them here after the commit.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
-use tidelog_proto::ids::{Offset, ProducerId};
-use tidelog_raft::queues::{Death, Failure, FailureCause, QueueChange};
-use tokio::time::Instant;
+use tidelog_proto::ids::{Offset, RaftIndex};
+use tidelog_raft::queues::{
+    Delay, Ending, Forget, OffsetMap, QueueChange, QueueSummary, RecordPhase, RecordRun, Seek, TaskResult,
+    UnsettledRecord,
+};
 
-use super::{Decision, Dispatcher, LOCK_VOLATILE_FOR, Phase, Tracked};
+use super::{Decision, Dispatcher, LOCK_BLOCK, Now, Step, Ticket, next_delayed_ms};
 
-/// Maximum number of decisions, and of new locks, in one change.
-const DECISIONS_MAX: usize = 20_000;
+/// The estimated size at which a change takes no further steps.
+const CHANGE_BYTES_MAX: usize = 256 * 1024;
 
-/// Maximum number of records that the frontier passes in one change. The change lists those that are not settled.
-const PASSED_MAX: usize = 100_000;
-
-/// The parts of a change that are applied here after its commit.
-#[derive(Debug)]
-pub(super) struct Changing {
-    decided: Vec<Offset>,
-    /// Offsets of dead records, in the order of their dead-letter numbers.
-    died: Vec<Offset>,
-    frontier: Offset,
-    dead_letters: u64,
-    producer: Option<ProducerId>,
-}
-
-/// A record to copy to the dead-letter topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in super::super) struct DeadRecord {
-    pub(in super::super) number: u64,
-    pub(in super::super) offset: Offset,
-    pub(in super::super) attempts: u32,
-    pub(in super::super) cause: FailureCause,
-    pub(in super::super) reason: Option<Arc<str>>,
-}
+/// The maximum number of endings and of results. Beyond it, the oldest tenth is forgotten.
+const ENDINGS_MAX: usize = 100_000;
+const RESULTS_MAX: usize = 1_000_000;
 
 impl Dispatcher {
-    /// Returns the next change to commit, if there is one. Returns `None` until [`Dispatcher::committed`] has completed
-    /// the previous change.
-    pub(in super::super) fn next_change(&mut self, now: Instant) -> Option<QueueChange> {
-        if self.paused_until.is_some_and(|until| until <= now) {
-            self.paused_until = None;
-        }
-        if self.changing.is_some() {
+    /// Returns the ticket of the last decision.
+    pub(crate) fn ticket(&self) -> Ticket {
+        Ticket(self.done.0 + self.steps.len() as u64)
+    }
+
+    /// Checks whether all decisions up to a ticket are committed.
+    pub(crate) fn is_committed(&self, ticket: Ticket) -> bool {
+        ticket <= self.done
+    }
+
+    /// Returns the next change to commit, if there is one. Returns `None` while the previous change is in flight.
+    pub(crate) fn next_change(&mut self, now: Now) -> Option<QueueChange> {
+        if self.in_flight.is_some() || (self.steps.is_empty() && self.seek.is_none()) {
             return None;
         }
-        // The frontier may need several changes to reach a decision.
-        let excess = if self.records.len() > PASSED_MAX {
-            self.records.range(self.frontier..).nth(PASSED_MAX).map(|(offset, _)| *offset)
-        } else {
-            None
-        };
-        let limit = excess.map_or(self.position, |offset| offset.min(self.position));
-        let aged = self.take_aged_locks(now, limit);
-        let decided: Vec<Offset> = self.undecided.range(..limit).take(DECISIONS_MAX).copied().collect();
-        let is_behind = decided.len() < DECISIONS_MAX && self.undecided.range(limit..self.position).next().is_some();
-        let has_letters = self.dead_letters.0 > self.dead_letters.1;
-        let has_producer = self.producer.is_some_and(|(_, is_committed)| !is_committed);
-        if decided.is_empty() && aged.is_empty() && !is_behind && !has_letters && !has_producer {
-            return None;
-        }
-        let last = decided.last().copied().max(aged.last().copied());
-        let frontier = if is_behind { Some(limit) } else { last.map(Offset::next) };
-        let frontier = frontier.map_or(self.frontier, |frontier| frontier.max(self.frontier));
-        let mut change = QueueChange::new(self.queue, self.start);
-        let mut changing = Changing {
-            decided: Vec::new(),
-            died: Vec::new(),
+        let QueueSummary { version, frontier, .. } = self.committed;
+        let mut change = QueueChange {
+            queue: self.takeover.queue,
+            version,
             frontier,
-            dead_letters: self.dead_letters.0,
-            producer: self.producer.map(|(producer, _)| producer),
+            seek: (version == 0).then_some(Seek { offset: frontier, last_lock: 0 }),
+            // Reserves the next block of lock IDs when half of the current one is used.
+            lock_blocks: ((self.last_lock + LOCK_BLOCK / 2) / LOCK_BLOCK)
+                .saturating_sub(self.takeover.epoch.get().into()),
+            dead_letter_writer: self.new_writer,
+            ..QueueChange::default()
         };
-        // The change must list every unsettled record that the frontier passes. Records that it does not list are
-        // settled.
-        let passed = self.records.range(self.frontier..frontier).map(|(offset, _)| *offset);
-        let named: BTreeSet<Offset> = passed.chain(decided.iter().copied()).chain(aged).collect();
-        let decided: BTreeSet<Offset> = decided.into_iter().collect();
-        for offset in named {
-            let Some(record) = self.records.get(&offset) else { continue };
-            let Phase::Decided(decision) = record.phase.clone() else {
-                match record.phase {
-                    Phase::Available => change.available.push(offset),
-                    _ => change.lock(offset, record.lock_id),
-                }
-                continue;
-            };
-            if !decided.contains(&offset) {
-                // The decision waits for the next change. Until then, the record stays locked.
-                change.lock(offset, record.lock_id);
-                continue;
-            }
-            let (attempts, lock_id, reason) = (record.attempts, record.lock_id, record.reason.clone());
-            match decision {
-                Decision::Settle if offset >= self.frontier => {}
-                Decision::Settle => change.settled.push(offset),
-                Decision::Release => change.released.push(offset),
-                Decision::Fail { due_ms, .. } => {
-                    change.failed.push(Failure { offset, attempts, due_ms, lock_id, reason });
-                }
-                Decision::Die { cause } => {
-                    change.dead.push(Death { offset, attempts, cause, reason });
-                    changing.died.push(offset);
-                }
-            }
-            changing.decided.push(offset);
+        if let Some(offset) = self.seek.filter(|_| self.steps.is_empty()) {
+            self.in_flight = Some((0, now.instant));
+            return Some(QueueChange {
+                frontier: offset,
+                seek: Some(Seek { offset, last_lock: self.last_lock }),
+                ..change
+            });
         }
-        change.frontier = frontier;
-        change.dead_letters = self.dead_letters.0;
-        change.dead_letter_producer = self.producer.map(|(producer, _)| producer);
-        self.undecided.retain(|offset| !decided.contains(offset));
-        self.changing = Some(changing);
+        let taken = self.collect_steps(&mut change);
+        change.message_ids = self.message_ids.within(frontier..change.frontier);
+        change.forget = self.take_forget(taken == self.steps.len());
+        self.in_flight = Some((taken, now.instant));
         Some(change)
     }
 
-    /// Applies the last change after its commit. Returns the records whose outcome is now durable.
-    pub(in super::super) fn committed(&mut self) -> Vec<Offset> {
-        let Some(changing) = self.changing.take() else { return Vec::new() };
-        let Changing { decided, died, frontier, dead_letters, producer } = changing;
-        self.frontier = frontier;
-        for offset in died {
-            let number = self.deaths;
-            self.deaths += 1;
-            if let Some(Tracked { phase: Phase::Decided(Decision::Die { cause }), .. }) = self.records.get(&offset) {
-                let cause = *cause;
-                self.enter(offset, Phase::Dead { number, cause });
+    /// Checks whether the change in flight is a seek. After its commit, a new dispatcher must replace this one.
+    pub(crate) fn is_seeking(&self) -> bool {
+        matches!(self.in_flight, Some((0, _)))
+    }
+
+    /// Applies the change in flight, which the log entry at `index` has committed. `summary` is the state after that
+    /// entry. Calls `decided` for each record whose decision is now durable.
+    pub(crate) fn committed(
+        &mut self,
+        index: RaftIndex,
+        summary: QueueSummary,
+        now: Now,
+        mut decided: impl FnMut(Offset),
+    ) {
+        let Some((taken, _)) = self.in_flight.take() else { return };
+        self.next_delayed_ms = next_delayed_ms(&summary);
+        self.new_writer.take_if(|writer| summary.dead_letter_writer == Some(*writer));
+        self.committed = summary;
+        self.done.0 += taken as u64;
+        let mut keys = Vec::new();
+        for _ in 0..taken {
+            let Some(Step::Record { offset, decision: Some(decision), .. }) = self.steps.pop_front() else { continue };
+            decided(offset);
+            if let Decision::Keep(state, failure) = decision {
+                let last_failure = failure.map(|_| index).or(state.last_failure);
+                self.records.entry(offset).and_modify(|record| {
+                    record.state = UnsettledRecord { order: record.state.order, last_failure, ..state };
+                });
+                self.enter(offset, now);
+            } else if let Some(order) = self.records.remove(&offset).map(|record| record.state.order) {
+                match decision {
+                    Decision::Block => self.keys.parked(order, offset),
+                    _ => self.keys.deactivate(order),
+                }
+                keys.extend(order.key().map(|_| order));
             }
         }
-        for offset in &decided {
-            match self.records.get(offset).map(|record| &record.phase) {
-                Some(Phase::Decided(Decision::Settle)) => drop(self.records.remove(offset)),
-                Some(Phase::Decided(Decision::Release)) => {
-                    if let Some(record) = self.records.get_mut(offset) {
-                        record.releases += 1;
+        keys.into_iter().for_each(|order| self.unblock(order, now));
+        if self.steps.is_empty() {
+            self.steps.shrink_to(1024);
+        }
+    }
+
+    /// Adds the oldest steps to a change. Returns their number.
+    fn collect_steps(&self, change: &mut QueueChange) -> usize {
+        let (mut unsettled, mut settled, mut untracked) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let (mut taken, mut bytes) = (0, 0);
+        while let Some(step) = self.steps.get(taken).filter(|_| bytes < CHANGE_BYTES_MAX) {
+            taken += 1;
+            let (offset, is_read, decision) = match step {
+                Step::Record { offset, is_read, decision } => (*offset, *is_read, decision),
+                Step::Pass { frontier, missed } => {
+                    (change.frontier, change.missed) = (change.frontier.max(*frontier), *missed);
+                    break;
+                }
+            };
+            bytes += 16;
+            if is_read {
+                change.frontier = change.frontier.max(offset.next());
+            }
+            let current = || self.records.get(&offset).map(|record| record.state).unwrap_or_default();
+            match decision {
+                None if matches!(current().phase, RecordPhase::Locked { .. }) => {
+                    unsettled.insert(offset, current());
+                }
+                None => {}
+                Some(Decision::Keep(state, failure)) => {
+                    unsettled.insert(offset, UnsettledRecord { order: current().order, ..*state });
+                    change.failures.extend(failure.as_deref().cloned());
+                    bytes += if failure.is_some() { 256 } else { 0 };
+                }
+                Some(Decision::End(ending, result)) => {
+                    change.accepted += u64::from(*ending == Ending::Accepted);
+                    change.results.extend(result.clone().map(|value| TaskResult { offset, value }));
+                    bytes += result.as_ref().map_or(0, bytes::Bytes::len);
+                    match ending {
+                        Ending::Accepted if is_read => settled.push(offset),
+                        _ => change.endings.insert(offset, ending.bits()),
                     }
-                    self.enter(*offset, Phase::Available);
                 }
-                Some(Phase::Decided(Decision::Fail { due, .. })) => {
-                    let due = *due;
-                    self.enter(*offset, Phase::Backoff { due });
+                Some(Decision::Delay(due_ms)) => {
+                    change
+                        .delayed
+                        .insert(offset, Delay { due_ms: *due_ms, priority: current().order.priority() }.bits());
                 }
-                _ => {}
+                Some(Decision::Block) => change.blocked.insert(offset, current().order.bits()),
+            }
+            if !matches!(decision, None | Some(Decision::Keep(..))) {
+                unsettled.remove(&offset);
+                untracked.push(offset);
             }
         }
-        self.dead_letters.1 = dead_letters;
-        let later = self.dead.split_off(&dead_letters);
-        for offset in std::mem::replace(&mut self.dead, later).into_values() {
-            self.records.remove(&offset);
+        untracked.sort_unstable();
+        // The change must list every unsettled record that the frontier passes, or the record would count as settled.
+        for (offset, record) in self.records.range(self.committed.frontier..change.frontier) {
+            // A record with an ending, or a parked one, stays so until its own step is committed.
+            let is_listed = || self.committed.ending(*offset).is_some() || self.is_parked(*offset);
+            if untracked.binary_search(offset).is_err() && !is_listed() {
+                unsettled.entry(*offset).or_insert(record.state);
+            }
         }
-        if let Some((known, is_committed)) = &mut self.producer {
-            *is_committed |= producer == Some(*known);
-        }
-        decided
+        settled.sort_unstable();
+        change.settled = settled.into_iter().collect();
+        change.unsettled = RecordRun::group(unsettled);
+        change.failures.sort_by_key(|failure| failure.offset);
+        taken
     }
 
-    /// Returns the oldest dead record that has no dead letter yet.
-    pub(in super::super) fn next_dead(&self) -> Option<DeadRecord> {
-        let (number, offset) = self.dead.range(self.dead_letters.0..).next()?;
-        let record = self.records.get(offset)?;
-        let Phase::Dead { cause, .. } = record.phase else { return None };
-        let (attempts, reason) = (record.attempts, record.reason.clone());
-        Some(DeadRecord { number: *number, offset: *offset, attempts, cause, reason })
-    }
-
-    /// Returns the committed producer of dead letters.
-    pub(in super::super) fn dead_letter_producer(&self) -> Option<ProducerId> {
-        self.producer.filter(|(_, is_committed)| *is_committed).map(|(producer, _)| producer)
-    }
-
-    /// Checks whether dead letters need a producer ID.
-    pub(in super::super) fn lacks_producer(&self) -> bool {
-        self.producer.is_none() && !self.dead.is_empty()
-    }
-
-    /// Sets the producer of dead letters. No effect if it is already set.
-    pub(in super::super) fn set_producer(&mut self, producer: ProducerId) {
-        self.producer.get_or_insert((producer, false));
-    }
-
-    /// Records that the dead letter with this number was written, or that the queue has no dead-letter topic.
-    pub(in super::super) fn copied(&mut self, number: u64) {
-        self.dead_letters.0 = self.dead_letters.0.max(number + 1);
-    }
-
-    /// Takes locks below `limit` that are old enough to be committed, in the order of their offsets.
-    fn take_aged_locks(&mut self, now: Instant, limit: Offset) -> BTreeSet<Offset> {
-        let later = self.waiting_locks.split_off(&limit);
-        let waiting = std::mem::replace(&mut self.waiting_locks, later);
-        let is_held = |records: &BTreeMap<Offset, Tracked>, offset: Offset, lock_id: u64| {
-            let record = records.get(&offset).filter(|record| record.lock_id == lock_id);
-            record.is_some_and(|record| matches!(record.phase, Phase::Acquired(_)))
+    /// Returns the history to remove with the next change.
+    fn take_forget(&mut self, has_all_steps: bool) -> Option<Forget> {
+        let excess = |map: &OffsetMap, max: usize| {
+            let first_kept = map.len().checked_sub(max).and_then(|over| map.iter().nth(over + max / 10));
+            first_kept.map_or(Offset::ZERO, |(offset, _)| offset)
         };
-        let waiting = waiting.into_iter().filter(|(offset, lock_id)| is_held(&self.records, *offset, *lock_id));
-        let mut aged: BTreeSet<Offset> = waiting.map(|(offset, _)| offset).collect();
-        while let Some((since, offset, lock_id)) = self.volatile.front().copied() {
-            if now < since + LOCK_VOLATILE_FOR || aged.len() >= DECISIONS_MAX {
-                break;
-            }
-            self.volatile.pop_front();
-            if offset >= limit {
-                self.waiting_locks.insert(offset, lock_id);
-            } else if is_held(&self.records, offset, lock_id) {
-                aged.insert(offset);
-            }
+        let mut forget = std::mem::take(&mut self.forget);
+        forget.endings_below = forget.endings_below.max(excess(&self.committed.endings, ENDINGS_MAX));
+        forget.results_below = forget.results_below.max(excess(&self.committed.results, RESULTS_MAX));
+        // An ID must stay until its duplicates are committed, or the next leader would deliver them.
+        if has_all_steps {
+            forget.ids_below = self.message_ids.remove_forgotten();
         }
-        aged
+        (forget != Forget::default()).then_some(forget)
     }
 }

@@ -1,29 +1,47 @@
 //! Starts and stops serving partitions as their leaders change.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{FutureExt as _, ready};
-use tidelog_log::LogIdentity;
-use tidelog_proto::ids::PartitionId;
-use tidelog_raft::{Group, Leadership, ReplicatedLog as _};
+use futures_util::future::FutureExt as _;
+use tidelog_log::{LogIdentity, ReadPlace};
+use tidelog_proto::ids::{LeaderEpoch, PartitionId};
+use tidelog_raft::queues::QueueState;
+use tidelog_raft::{Leadership, ReplicatedLog as _, TransferDelay};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::super::dispatcher::Dispatcher;
-use super::super::partition::LedPartition;
-use super::settlements::not_leader;
-use super::{Event, QueueTask, RETRY};
-use crate::data_plane::now_ms;
+use super::{Done, Event, QueueTask, RETRY};
 use crate::partitions::hosted::HostedPartition;
+use crate::queues::dispatcher::{Dispatcher, Takeover};
+use crate::queues::partition::{Activity, LedPartition, Waiter, Waiters, now};
+use crate::queues::reader::RecordReader;
+use crate::replicas::open_partition::OpenPartition;
+
+/// How long deliveries pause for a planned transfer. If this broker still leads then, the transfer has failed.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(4);
 
 impl QueueTask {
-    /// Watches the leadership of all replicas on this broker.
+    /// Applies the current configs, and watches the leadership of all replicas on this broker.
     pub(super) fn refresh(&mut self) {
-        let partitions = self.metadata.borrow().topic(self.queue.topic_id).map_or(0, |topic| topic.partition_count());
-        for number in (0..partitions).map(PartitionId::new) {
-            if self.node.partitions().contains_key(&self.identity(number)) && self.watched.insert(number) {
-                self.events.push(ready(Event::Leadership(number)).boxed());
+        let metadata = self.metadata.borrow_and_update().clone();
+        let queue = metadata.queue(&self.queue.name).filter(|queue| queue.number == self.queue.number);
+        if let Some(queue) = queue.filter(|queue| queue.configs != self.queue.configs) {
+            (self.queue, self.policy) = (Arc::clone(queue), Arc::new(queue.configs.policy()));
+        }
+        for led in self.led.values_mut() {
+            led.reader.policy = Arc::clone(&self.policy);
+            led.dispatcher.configure(Arc::clone(&self.policy), retention(&led.reader.hosted));
+        }
+        let count = metadata.topic(self.queue.topic_id).map_or(0, |topic| topic.partition_count());
+        if std::mem::replace(&mut self.partition_count, count) != count {
+            // The leader of a new partition may be a broker to which the members have no stream.
+            self.members.announce_leadership();
+        }
+        for number in (0..count).map(PartitionId::new) {
+            let is_here = self.node.partitions().contains_key(&self.identity(number));
+            if is_here && self.watched.insert(number) {
+                self.follow(number);
             }
         }
     }
@@ -34,12 +52,12 @@ impl QueueTask {
 
     /// Follows the leadership of a replica on this broker.
     pub(super) fn follow(&mut self, number: PartitionId) {
-        let Some(now) = self.update(number) else {
+        let open = self.node.partitions().get(&self.identity(number)).cloned();
+        let (Some(now), Some(open)) = (self.update(number), open) else {
             // The replica was closed. A new one is watched after the next reconciliation.
             self.watched.remove(&number);
             return;
         };
-        let Some(open) = self.node.partitions().get(&self.identity(number)).cloned() else { return };
         let mut leadership = open.group.leadership();
         let changed = move |later: &Leadership| later.is_serving != now.is_serving || later.epoch != now.epoch;
         let watch = async move {
@@ -64,51 +82,73 @@ impl QueueTask {
         if !self.led.get(&number).is_some_and(is_same) {
             self.give_up(number);
             if now.is_serving {
-                self.take_over(number, &open.group, &open.hosted, now);
+                self.take_over(number, &open, now.epoch);
             }
         }
         Some(now)
     }
 
-    fn take_over(
-        &mut self,
-        number: PartitionId,
-        group: &Arc<Group>,
-        hosted: &Arc<HostedPartition>,
-        leadership: Leadership,
-    ) {
-        let (queue, start) = (self.queue.number, self.queue.start(number));
-        let state = group.look_at_queues(|queues| queues.get(queue).cloned());
-        let times = (Instant::now(), now_ms());
-        let policy = self.queue.configs.policy();
-        let locks = (leadership.epoch, self.last_locks.get(&number).copied().unwrap_or(0));
-        let dispatcher = Dispatcher::new((queue, start), state.as_deref(), policy, locks, times);
+    fn take_over(&mut self, number: PartitionId, open: &OpenPartition, epoch: LeaderEpoch) {
+        let (queue, high_watermark) = (self.queue.number, open.group.high_watermark());
+        let state = open.group.look_at_queues(|queues| queues.get(queue).cloned());
+        let delivered_end = *high_watermark.borrow();
+        // After a recovery with loss of data, the log can end before the start of the queue.
+        let state = state.unwrap_or_else(|| Arc::new(QueueState::new(self.queue.start(number).min(delivered_end))));
+        let last_lock = self.last_locks.get(&number).copied().unwrap_or(0);
+        let takeover =
+            Takeover { queue, epoch, last_lock, delivered_end, jitter_seed: self.node.host.environment().random_u64() };
+        let mut dispatcher = Dispatcher::new(takeover, &state, Arc::clone(&self.policy), now());
+        dispatcher.configure(Arc::clone(&self.policy), retention(&open.hosted));
+        if let Some((_, until)) =
+            self.handed_over.get(&number).filter(|(of, until)| *of == epoch && *until > Instant::now())
+        {
+            dispatcher.hand_over(*until);
+        }
+        let memory_bytes_max = usize::try_from(self.node.config.queue_memory_bytes_max).unwrap_or(usize::MAX);
+        self.last_generation += 1;
         let led = LedPartition {
-            group: Arc::clone(group),
-            hosted: Arc::clone(hosted),
-            epoch: leadership.epoch,
+            group: Arc::clone(&open.group),
+            epoch,
+            generation: self.last_generation,
+            place: ReadPlace::at(dispatcher.position()),
             dispatcher,
-            loaded: BTreeMap::new(),
-            is_reading: false,
-            is_watched: false,
-            is_copying: false,
-            waiting: BTreeMap::new(),
+            share: self.node.queues.budget.share(self.identity(number), memory_bytes_max),
+            reader: RecordReader {
+                hosted: Arc::clone(&open.hosted),
+                queue: self.queue.name.clone(),
+                policy: Arc::clone(&self.policy),
+            },
+            high_watermark,
+            activity: Activity::default(),
+            waiters: Waiters::default(),
+            alive: watch::Sender::new(()),
         };
         self.led.insert(number, led);
-        self.members.tell_leadership_changed();
+        self.await_transfer(number);
+        self.members.announce_leadership();
+    }
+
+    fn await_transfer(&mut self, number: PartitionId) {
+        let Some(transfer) = self.led.get(&number).map(|led| led.group.next_transfer()) else { return };
+        self.start(number, async { transfer.await.ok().map(Done::Transfer) });
+    }
+
+    /// Stops deliveries before a planned transfer, and delays the transfer until all locks are committed.
+    pub(super) fn hand_over(&mut self, number: PartitionId, delay: TransferDelay) {
+        let Some(led) = self.led.get_mut(&number) else { return };
+        led.dispatcher.hand_over(Instant::now() + TRANSFER_PAUSE);
+        led.wait(Waiter::Transfer(delay));
+        self.handed_over.insert(number, (led.epoch, Instant::now() + TRANSFER_PAUSE));
+        self.await_transfer(number);
     }
 
     /// Stops serving a partition. Members send unanswered settlements to the new leader.
     pub(super) fn give_up(&mut self, number: PartitionId) {
+        self.send_notices(number);
         let Some(led) = self.led.remove(&number) else { return };
         self.last_locks.insert(number, led.dispatcher.last_lock());
-        for (offset, waiting) in led.waiting {
-            for settlement in waiting {
-                self.refuse(settlement, number, offset, not_leader(number));
-                self.answered(settlement);
-            }
-        }
-        self.members.tell_leadership_changed();
+        led.waiters.by_ticket.into_iter().for_each(|(_, waiter)| self.abandon(number, waiter));
+        self.members.announce_leadership();
     }
 
     /// Resumes from the replicated state later, if this broker still leads the partition.
@@ -123,4 +163,10 @@ impl QueueTask {
         };
         self.events.push(settled.boxed());
     }
+}
+
+/// Returns after which time retention deletes the records of a partition.
+fn retention(hosted: &HostedPartition) -> Option<Duration> {
+    let settings = hosted.settings();
+    settings.retention_ms.filter(|_| settings.cleanup_policy.deletes()).map(Duration::from_millis)
 }

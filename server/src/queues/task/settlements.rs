@@ -1,125 +1,211 @@
 //! Settles records for members, and answers once the outcomes are committed.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::group::MemberId;
 use tidelog_proto::ids::{Offset, PartitionId};
-use tokio::time::Instant;
+use tidelog_proto::queue::{RESULT_BYTES_MAX, RETRY_DELAY_MAX};
 
-use super::super::dispatcher::{Outcome, Settled};
-use super::super::members::StreamId;
-use super::super::partition::SettlementId;
-use super::{QueueTask, random};
-use crate::data_plane::now_ms;
-
-/// The pending answer to a message with settlements. It is sent once all outcomes are committed.
-#[derive(Debug, Default)]
-pub(super) struct Unanswered {
-    remaining: usize,
-    refused: Vec<v1::RefusedSettlement>,
-}
-
-impl QueueTask {
-    pub(super) fn settle(&mut self, stream: StreamId, settlements: v1::Settlements) {
-        let Some(member) = self.members.of_stream(stream) else { return };
-        let settlement = (stream, settlements.sequence);
-        self.unanswered.insert(settlement, Unanswered { remaining: 1, refused: Vec::new() });
-        for item in settlements.items {
-            self.settle_item(&member, settlement, item);
-        }
-        self.answered(settlement);
-    }
-
-    fn settle_item(&mut self, member: &MemberId, settlement: SettlementId, item: v1::Settlement) {
-        let number = PartitionId::new(item.partition);
-        let times = (Instant::now(), now_ms());
-        let outcome = outcome(item.outcome);
-        for place in 0..u64::from(item.count.max(1)) {
-            let (offset, lock_id) = (item.offset.saturating_add(place), item.lock_id.saturating_add(place));
-            let offset = Offset::new(offset);
-            let Some(led) = self.led.get_mut(&number) else {
-                self.refuse(settlement, number, offset, not_leader(number));
-                continue;
-            };
-            let is_renewal = outcome.is_none();
-            let settled = match outcome.clone() {
-                _ if offset >= led.high_watermark() => Settled::Refused,
-                Some(outcome) => led.dispatcher.settle(offset, lock_id, outcome, times, random(&self.node)),
-                None if led.dispatcher.renew(offset, lock_id, times.0) => Settled::Already,
-                None => Settled::Refused,
-            };
-            match settled {
-                Settled::Pending => {
-                    led.waiting.entry(offset).or_default().push(settlement);
-                    if let Some(unanswered) = self.unanswered.get_mut(&settlement) {
-                        unanswered.remaining += 1;
-                    }
-                }
-                Settled::Already => {}
-                Settled::Refused => {
-                    let message = format!("lock {lock_id} of record {number}@{offset} is no longer valid");
-                    self.refuse(settlement, number, offset, v1::Error::new(ErrorCode::InvalidRecordState, message));
-                }
-            }
-            if !is_renewal || settled == Settled::Refused {
-                self.members.settled(member, number, offset);
-            }
-        }
-    }
-
-    pub(super) fn refuse(
-        &mut self,
-        settlement: SettlementId,
-        partition: PartitionId,
-        offset: Offset,
-        error: v1::Error,
-    ) {
-        if let Some(unanswered) = self.unanswered.get_mut(&settlement) {
-            let refused =
-                v1::RefusedSettlement { partition: partition.get(), offset: offset.get(), error: Some(error) };
-            unanswered.refused.push(refused);
-        }
-    }
-
-    /// Notes the outcome of one item, and answers the message after the last one.
-    pub(super) fn answered(&mut self, settlement: SettlementId) {
-        let Some(unanswered) = self.unanswered.get_mut(&settlement) else { return };
-        unanswered.remaining -= 1;
-        if unanswered.remaining == 0
-            && let Some(Unanswered { refused, .. }) = self.unanswered.remove(&settlement)
-        {
-            self.members.answer(settlement.0, v1::SettlementResult { sequence: settlement.1, refused });
-        }
-    }
-}
-
-/// Converts an outcome; `None` for a renewal. An outcome that this broker does not know, from a newer client, also
-/// counts as a renewal.
-fn outcome(outcome: Option<v1::settlement::Outcome>) -> Option<Outcome> {
-    match outcome? {
-        v1::settlement::Outcome::Accept(_) => Some(Outcome::Accept),
-        v1::settlement::Outcome::Retry(retry) => Some(Outcome::Retry {
-            delay: retry.delay_ms.map(|delay_ms| Duration::from_millis(delay_ms.into())),
-            reason: reason(&retry.reason),
-        }),
-        v1::settlement::Outcome::Release(_) => Some(Outcome::Release),
-        v1::settlement::Outcome::Reject(reject) => Some(Outcome::Reject { reason: reason(&reject.reason) }),
-        v1::settlement::Outcome::Renew(_) => None,
-    }
-}
+use super::{QueueTask, Unanswered};
+use crate::queues::dispatcher::{Now, Outcome, Settled};
+use crate::queues::members::{Answers, StreamId};
+use crate::queues::partition::{MessageNumber, Waiter, now};
+use crate::reply_error::overloaded;
 
 /// The maximum length of a stored reason in bytes.
 const REASON_BYTES_MAX: usize = 256;
 
-/// Returns the beginning of a reason; `None` if it is empty.
-fn reason(text: &str) -> Option<Arc<str>> {
-    let end = text.floor_char_boundary(REASON_BYTES_MAX);
-    Some(&text[..end]).filter(|text| !text.is_empty()).map(Arc::from)
+/// The number of waiters in a partition from which on settlements are refused instead of deferred.
+const WAITERS_MAX: usize = 4096;
+
+impl QueueTask {
+    /// Adds a member. It keeps the records that it reports, and releases all others.
+    pub(super) fn join(&mut self, stream: StreamId, open: &v1::ConsumeOpen, answers: Answers) {
+        let is_back = self.members.stream_of(&open.member_id).is_some();
+        let Some(holder) = self.members.join(stream, open, answers) else { return };
+        let (now, mut kept) = (now(), BTreeMap::<u32, BTreeSet<Offset>>::new());
+        for &v1::AcquiredRecords { partition, offset: first, count, lock_id } in &open.acquired {
+            let led = self.led.get_mut(&PartitionId::new(partition));
+            let Some(led) = led.filter(|led| !led.is_of_later_leader(lock_id)) else { continue };
+            for (offset, lock_id) in deliveries(first, count, lock_id) {
+                if led.dispatcher.renew(Offset::new(offset), lock_id, &holder, now) {
+                    kept.entry(partition).or_default().insert(Offset::new(offset));
+                } else {
+                    self.members.tell(stream, |outgoing| {
+                        outgoing.revoked.push(v1::RevokedRecord { partition, offset, lock_id });
+                    });
+                }
+            }
+        }
+        for (number, led) in self.led.iter_mut().filter(|_| is_back) {
+            led.dispatcher.release_all(&holder, &kept.remove(&number.get()).unwrap_or_default());
+        }
+    }
+
+    pub(super) fn settle(&mut self, stream: StreamId, settlements: v1::Settlements) {
+        let Some(holder) = self.members.holder(stream) else { return };
+        self.last_message.0 += 1;
+        let (message, now) = (self.last_message, now());
+        let result = v1::SettlementResult { sequence: settlements.sequence, refused: Vec::new() };
+        self.unanswered.insert(message, Unanswered { stream, holder, received: now.instant, remaining: 1, result });
+        settlements.items.iter().for_each(|item| self.settle_item(message, item, now));
+        self.answer(message);
+    }
+
+    /// Continues the requests whose decisions are committed.
+    pub(super) fn resume_waiters(&mut self, number: PartitionId, now: Now) {
+        while let Some(led) = self.led.get_mut(&number)
+            && let Some((_, waiter)) =
+                led.waiters.by_ticket.pop_front_if(|(ticket, _)| led.dispatcher.is_committed(*ticket))
+        {
+            match waiter {
+                Waiter::Settled(message, _) => {
+                    let took = self.answer(message).map(|received| now.instant.saturating_duration_since(received));
+                    took.into_iter()
+                        .for_each(|took| self.node.path.metrics.queue_ack_seconds.observe(took.as_secs_f64()));
+                }
+                Waiter::Deferred(message, item) => {
+                    self.settle_item(message, &item, now);
+                    self.answer(message);
+                }
+                Waiter::Call(caller) => drop(caller.send(())),
+                Waiter::Transfer(delay) => drop(delay),
+            }
+        }
+    }
+
+    /// Refuses a waiting settlement whose dispatcher is discarded. The member repeats it at the next leader.
+    pub(super) fn abandon(&mut self, number: PartitionId, waiter: Waiter) {
+        let (message, offsets): (_, Range<u64>) = match waiter {
+            Waiter::Settled(message, offsets) => (message, offsets),
+            Waiter::Deferred(message, item) => (message, item.offset..item.offset + 1),
+            Waiter::Call(_) | Waiter::Transfer(_) => return,
+        };
+        if let Some(unanswered) = self.unanswered.get_mut(&message) {
+            offsets.for_each(|offset| unanswered.refuse(number.get(), offset, not_leader()));
+        }
+        self.answer(message);
+    }
+
+    fn settle_item(&mut self, message: MessageNumber, item: &v1::Settlement, now: Now) {
+        let Some(unanswered) = self.unanswered.get_mut(&message) else { return };
+        let (partition, records) = (item.partition, deliveries(item.offset, item.count, item.lock_id));
+        let led = self
+            .led
+            .get_mut(&PartitionId::new(partition))
+            .filter(|led| !led.is_of_later_leader(item.lock_id))
+            .ok_or_else(not_leader);
+        let (outcome, led) = match outcome(item).and_then(|outcome| Ok((outcome, led?))) {
+            Ok(both) => both,
+            Err(error) => return records.for_each(|(offset, _)| unanswered.refuse(partition, offset, error.clone())),
+        };
+        let mut pending: Option<Range<u64>> = None;
+        for (offset, lock_id) in records {
+            let settled = match outcome.clone() {
+                Some(outcome) => led.dispatcher.settle(Offset::new(offset), lock_id, &unanswered.holder, outcome, now),
+                None if led.dispatcher.renew(Offset::new(offset), lock_id, &unanswered.holder, now) => Settled::Already,
+                None => {
+                    let record = v1::RevokedRecord { partition, offset, lock_id };
+                    self.members.tell(unanswered.stream, |outgoing| outgoing.revoked.push(record));
+                    Settled::Refused
+                }
+            };
+            match settled {
+                Settled::Pending { held_ms } => {
+                    pending.get_or_insert(offset..offset).end = offset + 1;
+                    if let Some(held_ms) = held_ms {
+                        self.node
+                            .path
+                            .metrics
+                            .queue_processing_seconds
+                            .observe(Duration::from_millis(held_ms).as_secs_f64());
+                    }
+                }
+                Settled::Later if led.waiters.by_ticket.len() >= WAITERS_MAX => {
+                    unanswered.refuse(partition, offset, overloaded("too many settlements wait"));
+                }
+                Settled::Later => {
+                    led.wait(Waiter::Deferred(message, v1::Settlement { offset, lock_id, count: 1, ..item.clone() }));
+                    unanswered.remaining += 1;
+                }
+                Settled::Already => {}
+                Settled::Refused => {
+                    unanswered.refuse(
+                        partition,
+                        offset,
+                        v1::Error::new(ErrorCode::InvalidRecordState, "the lock is not valid"),
+                    );
+                }
+            }
+        }
+        if let Some(offsets) = pending {
+            led.wait(Waiter::Settled(message, offsets));
+            unanswered.remaining += 1;
+        }
+    }
+
+    /// Notes that one part of a message is done. After the last part, answers the message and returns when it arrived.
+    fn answer(&mut self, message: MessageNumber) -> Option<tokio::time::Instant> {
+        let unanswered = self.unanswered.get_mut(&message)?;
+        unanswered.remaining -= 1;
+        if unanswered.remaining > 0 {
+            return None;
+        }
+        let Unanswered { stream, result, received, .. } = self.unanswered.remove(&message)?;
+        let has_refusals = !result.refused.is_empty();
+        self.members.tell(stream, |outgoing| outgoing.settled.push(result));
+        if has_refusals {
+            // The refusals of several answers could exceed the maximum size of a message.
+            self.members.flush();
+        }
+        Some(received)
+    }
 }
 
-pub(super) fn not_leader(partition: PartitionId) -> v1::Error {
-    v1::Error::new(ErrorCode::NotLeader, format!("this broker does not lead partition {partition}"))
+impl Unanswered {
+    fn refuse(&mut self, partition: u32, offset: u64, error: v1::Error) {
+        self.result.refused.push(v1::RefusedSettlement { partition, offset, error: Some(error) });
+    }
+}
+
+/// Lists the offsets and lock IDs of consecutive deliveries.
+fn deliveries(offset: u64, count: u32, lock_id: u64) -> impl Iterator<Item = (u64, u64)> {
+    (0..u64::from(count.max(1))).map(move |place| (offset.saturating_add(place), lock_id.saturating_add(place)))
+}
+
+/// Validates the outcome of a settlement; `None` for a renewal.
+fn outcome(item: &v1::Settlement) -> Result<Option<Outcome>, v1::Error> {
+    use v1::settlement::Outcome::{Accept, Reject, Release, Renew, Retry};
+    let invalid = |message: &str| Err(v1::Error::new(ErrorCode::InvalidRequest, message));
+    let delay = |retry: &v1::Retry| retry.delay_ms.map(|delay_ms| Duration::from_millis(delay_ms.into()));
+    match &item.outcome {
+        None => invalid("the outcome is missing or unknown"),
+        Some(Accept(accept)) if accept.result.is_some() && item.count > 1 => invalid("a result belongs to one record"),
+        Some(Accept(v1::Accept { result: Some(result) })) if result.len() > RESULT_BYTES_MAX => {
+            invalid("the result is larger than 64 KiB")
+        }
+        Some(Retry(retry)) if delay(retry) > Some(RETRY_DELAY_MAX) => invalid("the delay is longer than 7 days"),
+        // The copy lets the buffer of the request go.
+        Some(Accept(accept)) => {
+            Ok(Some(Outcome::Accept { result: accept.result.as_deref().map(Bytes::copy_from_slice) }))
+        }
+        Some(Retry(retry)) => Ok(Some(Outcome::Retry { delay: delay(retry), reason: reason(&retry.reason) })),
+        Some(Release(_)) => Ok(Some(Outcome::Release)),
+        Some(Reject(reject)) => Ok(Some(Outcome::Reject { reason: reason(&reject.reason) })),
+        Some(Renew(_)) => Ok(None),
+    }
+}
+
+/// Returns the beginning of a reason; `None` if it is empty.
+fn reason(text: &str) -> Option<Arc<str>> {
+    Some(&text[..text.floor_char_boundary(REASON_BYTES_MAX)]).filter(|text| !text.is_empty()).map(Arc::from)
+}
+
+fn not_leader() -> v1::Error {
+    v1::Error::new(ErrorCode::NotLeader, "this broker is not the leader")
 }

@@ -9,7 +9,8 @@ use tidelog_raft::queues::{QueueChange, QueueNumber};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::task::QueueTask;
+use super::QueueTask;
+use crate::queues::monitor;
 use crate::replicas::Node;
 
 /// Capacity of the channel to a queue's task. If it is full, sessions wait.
@@ -19,26 +20,28 @@ const COMMANDS_MAX: usize = 1024;
 pub(crate) async fn run(node: Arc<Node>) {
     let (mut metadata, mut stopping) = (node.metadata.state(), node.stopping.subscribe());
     let mut tasks: BTreeMap<QueueNumber, (GroupId, JoinHandle<()>)> = BTreeMap::new();
+    let mut monitor = std::pin::pin!(monitor::run(&node));
     loop {
         let now = metadata.borrow_and_update().clone();
         let deleted: Vec<QueueNumber> =
             tasks.keys().filter(|number| now.queues().all(|queue| queue.number != **number)).copied().collect();
         for (name, task) in deleted.iter().filter_map(|number| tasks.remove(number)) {
             task.abort();
-            node.queues.remove(&name);
+            node.queues.running.send_modify(|running| drop(running.remove(&name)));
         }
         for queue in now.queues().filter(|queue| !tasks.contains_key(&queue.number)).cloned().collect::<Vec<_>>() {
             let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
             let (number, name) = (queue.number, queue.name.clone());
-            let task = tokio::spawn(QueueTask::new(Arc::clone(&node), queue, receiver).run());
+            let task = tokio::spawn(QueueTask::new(Arc::clone(&node), queue).run(receiver));
             tasks.insert(number, (name.clone(), task));
-            node.queues.insert(name, commands);
+            node.queues.running.send_modify(|running| drop(running.insert(name, commands)));
         }
         forget_deleted(&node, &now);
         tokio::select! {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => break,
             changed = metadata.changed() => if changed.is_err() { break },
+            () = &mut monitor => break,
         }
     }
     for (_, task) in tasks.into_values() {

@@ -1,0 +1,47 @@
+//! The record headers and limits of queues. All header values are text, so every producer can set them.
+
+use std::time::Duration;
+
+/// Header: the earliest time of the delivery, in milliseconds since 1970.
+pub const DELIVER_AT: &str = "tidelog-deliver-at";
+/// Header: the time at which the record expires, in milliseconds since 1970.
+pub const EXPIRES_AT: &str = "tidelog-expires-at";
+/// Header: the priority, from 0 (the default) to [`PRIORITY_MAX`].
+pub const PRIORITY: &str = "tidelog-priority";
+/// Header: an ID by which queues detect duplicates within a partition.
+pub const MESSAGE_ID: &str = "tidelog-message-id";
+/// Header: the only queue that delivers the record.
+pub const ONLY_FOR_QUEUE: &str = "tidelog-only-for-queue";
+
+/// The prefix of all headers that a queue adds to a dead letter.
+pub const DLQ_PREFIX: &str = "tidelog-dlq-";
+/// Header of a dead letter: the queue in which the record failed.
+pub const DLQ_QUEUE: &str = "tidelog-dlq-queue";
+/// Header of a dead letter: the original record, as `TOPIC/PARTITION@OFFSET`. Queues ignore the delivery headers of a
+/// record that has this header.
+pub const DLQ_SOURCE: &str = "tidelog-dlq-source";
+/// Header of a dead letter: the ID of the original topic. A topic that is created again has another ID.
+pub const DLQ_TOPIC_ID: &str = "tidelog-dlq-topic-id";
+/// Header of a dead letter: the cause of the last failure, such as `timeout`.
+pub const DLQ_CAUSE: &str = "tidelog-dlq-cause";
+/// Header of a dead letter: the last reason that was reported for a failure.
+pub const DLQ_REASON: &str = "tidelog-dlq-reason";
+/// Header of a dead letter: the number of failed attempts.
+pub const DLQ_ATTEMPTS: &str = "tidelog-dlq-attempts";
+/// Header of a dead letter: the last 8 failures, oldest first, as a JSON array of objects with `time_ms`, `member`,
+/// `cause` and `reason`.
+pub const DLQ_HISTORY: &str = "tidelog-dlq-history";
+/// Header of a dead letter that lacks the value and the headers of its record: `too_large` or `deleted`.
+pub const DLQ_INCOMPLETE: &str = "tidelog-dlq-incomplete";
+
+/// The suffix that turns the name of a queue into the name of its dead-letter queue and default dead-letter topic.
+pub const DLQ_SUFFIX: &str = ".dlq";
+
+/// The highest priority.
+pub const PRIORITY_MAX: u8 = 9;
+/// The maximum size of a task's result.
+pub const RESULT_BYTES_MAX: usize = 64 * 1024;
+/// The maximum delay of a retry.
+pub const RETRY_DELAY_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// The maximum number of records in a `ChangeRecords` call, and in a page of `ListRecords`.
+pub const RECORDS_PER_CALL_MAX: usize = 1_000;

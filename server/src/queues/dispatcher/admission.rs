@@ -1,0 +1,224 @@
+//! Admits the records that were read: filter, deduplication, order by key, delay and expiry.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_proto::ids::Offset;
+use tidelog_proto::queue::PRIORITY_MAX;
+use tidelog_raft::queues::{Delay, Ending, FailureCause, MessageId, RecordPhase, UnsettledRecord};
+
+use super::{Decision, Dispatcher, Now, Step};
+use crate::queues::record::{QueuedRecord, Terms, millis};
+
+/// The number of available records below which a queue with members reads on.
+const READ_AHEAD: usize = 1024;
+
+/// Records per read, with and without members. Without members, the queue only looks for expired and delayed records.
+const READ_RECORDS: (usize, usize) = (4096, 64);
+
+/// The number of uncommitted steps at which the dispatcher stops reading, which bounds its memory.
+const STEPS_MAX: usize = 4096;
+
+/// The number of offsets by which reading may run ahead of the frontier. Bounds the size of a change.
+const UNPASSED_MAX: u64 = 16_384;
+
+/// The maximum number of records that are read again together.
+const RELOAD_MAX: usize = 256;
+
+/// The longest delay, even without retention.
+const DELAY_MAX: Duration = Duration::from_secs(3_650 * 24 * 60 * 60);
+
+/// Why a record cannot be delivered now.
+enum Obstacle {
+    Dead(FailureCause, Option<Arc<str>>),
+    Dropped(Ending),
+    NotDue(i64),
+}
+
+impl Dispatcher {
+    /// Returns how many new records the dispatcher wants to read; 0 if it has enough, or no room.
+    pub(crate) fn wanted(&self, has_members: bool) -> usize {
+        let is_short = self.available.len() < READ_AHEAD && !self.loaded.is_full();
+        let reads_ahead = self.policy.has_priority || (has_members && is_short);
+        let is_busy = self.steps.len() >= STEPS_MAX || self.has_overdue || self.seek.is_some();
+        if is_busy || !(reads_ahead || self.available.len() == 0) {
+            return 0;
+        }
+        // While all records are parked or skipped, small reads would take too long.
+        let is_scanning = !self.steps.is_empty() || self.policy.filter.is_some();
+        let batch = if has_members || is_scanning { READ_RECORDS.0 } else { READ_RECORDS.1 };
+        // Near the limit, waits for more room: each read costs at least one batch.
+        let room_min = if self.available.len() < READ_AHEAD { 0 } else { READ_AHEAD / 4 };
+        // Records that are tracked before they are read must not keep the queue from reading them.
+        let read = self.records.len() - self.records.range(self.position..).count();
+        let room = self.policy.unsettled_max.saturating_sub(read);
+        if room < room_min { 0 } else { batch.min(room) }
+    }
+
+    /// Returns how many more records can be tracked.
+    pub(super) fn room(&self) -> usize {
+        self.policy.unsettled_max.saturating_sub(self.records.len())
+    }
+
+    /// Adds the records that were read from [`Dispatcher::position`] up to `next_offset`. Offsets without a record are
+    /// settled. Returns the number of records that are not meant for this queue.
+    pub(crate) fn admit(&mut self, records: Vec<QueuedRecord>, next_offset: Offset, now: Now) -> u64 {
+        let (from, mut skipped) = (self.position, 0);
+        self.position = from.max(next_offset);
+        let blocking = self
+            .records
+            .range(from..self.position)
+            .filter(|(_, record)| record.state.phase == RecordPhase::Blocking && !record.is_pending);
+        let blocking: Vec<Offset> = blocking.map(|(offset, _)| *offset).collect();
+        for record in records.into_iter().filter(|record| record.content.offset >= from.get()) {
+            if record.terms.is_excluded {
+                skipped += 1;
+            } else {
+                self.admit_one(record, now);
+            }
+        }
+        blocking.into_iter().for_each(|offset| self.enter(offset, now));
+        if self.position.get() - self.passed.max(self.committed.frontier).get() >= UNPASSED_MAX {
+            self.pass(self.position, 0);
+        }
+        skipped
+    }
+
+    fn admit_one(&mut self, record: QueuedRecord, now: Now) {
+        let (offset, order) = (Offset::new(record.content.offset), record.terms.order);
+        let id = record.terms.message_id.map(|(hash, append_ms)| MessageId { offset, append_ms, hash });
+        let first = id.and_then(|id| self.message_ids.add(id, millis(self.policy.dedup_window)));
+        if self.records.contains_key(&offset) {
+            return self.learn_order(offset, order);
+        }
+        if self.committed.ending(offset).is_some() || self.is_parked(offset) {
+            return;
+        }
+        let (is_blocked, state) = (self.keys.is_busy(order), UnsettledRecord { order, ..UnsettledRecord::default() });
+        self.track(offset, state);
+        if let Some(first) = first {
+            self.end(offset, Ending::Duplicate { distance: offset.get().saturating_sub(first.get()) });
+        } else if is_blocked {
+            self.decide(offset, Decision::Block);
+        } else if let Some(obstacle) = self.obstacle(offset, &state, &record.terms, now) {
+            self.hold_back(offset, obstacle);
+        } else {
+            self.enter(offset, now);
+            self.loaded.offer(record);
+        }
+    }
+
+    /// Queues a step that raises the frontier.
+    pub(super) fn pass(&mut self, frontier: Offset, missed: u64) {
+        self.passed = self.passed.max(frontier);
+        self.steps.push_back(Step::Pass { frontier, missed });
+    }
+
+    /// Returns the records to read again: the next available one if its content is missing, and some that follow it.
+    pub(crate) fn unloaded(&self) -> Vec<Offset> {
+        let is_missing = |offset: &Offset| self.loaded.get(*offset).is_none();
+        if self.available.next().filter(is_missing).is_none() {
+            return Vec::new();
+        }
+        let mut offsets: Vec<Offset> = self.available.upcoming().take(RELOAD_MAX).filter(is_missing).collect();
+        // The next record stays first, because a read may stop early.
+        offsets[1..].sort_unstable();
+        offsets
+    }
+
+    /// Adds the records that were read again. `None`: the log no longer has the record.
+    pub(crate) fn load(&mut self, records: Vec<(Offset, Option<QueuedRecord>)>) {
+        if self.loaded.is_full() {
+            self.loaded.clear();
+        }
+        for (offset, record) in records {
+            let known = self.records.get(&offset);
+            if known.is_some_and(|known| known.state.phase == RecordPhase::Available && !known.is_pending) {
+                match record {
+                    Some(record) => self.loaded.offer(record),
+                    None if offset < self.log_start => self.end(offset, Ending::Missed),
+                    None => self.end(offset, Ending::Compacted),
+                }
+            }
+        }
+    }
+
+    /// Returns the next available record, if its content is loaded. First sets aside the records ahead of it that
+    /// cannot be delivered now.
+    pub(super) fn next_deliverable(&mut self, now: Now) -> Option<Offset> {
+        loop {
+            let offset = self.available.next()?;
+            match self.obstacle(offset, &self.records.get(&offset)?.state, &self.loaded.get(offset)?.terms, now) {
+                Some(obstacle) => self.hold_back(offset, obstacle),
+                None => return Some(offset),
+            }
+        }
+    }
+
+    /// Makes delayed records available whose time has come. `may_grow`: whether the state is below its size limit.
+    pub(crate) fn wake(&mut self, now: Now, may_grow: bool) {
+        if self.done < self.woken || self.seek.is_some() {
+            return;
+        }
+        self.has_overdue = self.next_delayed_ms.is_some_and(|due_ms| due_ms <= now.ms);
+        // A full state shrinks only if some of its records are delivered.
+        let room =
+            if may_grow { self.room() } else { READ_RECORDS.1.saturating_sub(self.records.len()).min(self.room()) };
+        let is_short = self.policy.has_priority || self.available.len() < READ_AHEAD;
+        if !self.has_overdue || !is_short || room == 0 {
+            return;
+        }
+        let count = room.min(READ_AHEAD);
+        let due = self.committed.delayed.smallest(Delay { due_ms: now.ms, priority: PRIORITY_MAX }.bits(), count);
+        self.has_overdue = due.len() == count;
+        for offset in due {
+            if self.unpark(offset) {
+                self.move_to(offset, RecordPhase::Available);
+            }
+        }
+        self.woken = self.ticket();
+    }
+
+    fn obstacle(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<Obstacle> {
+        let is_reset = state.order.is_reset();
+        match &terms.defect {
+            Some((FailureCause::InvalidHeader, _)) if is_reset => {}
+            Some((cause, reason)) => return Some(Obstacle::Dead(*cause, Some(Arc::clone(reason)))),
+            None => {}
+        }
+        // The limit may have been lowered since the last failure.
+        if self.policy.attempts_max.is_some_and(|attempts_max| state.attempts >= attempts_max) {
+            return Some(Obstacle::Dead(FailureCause::Retry, None));
+        }
+        if is_reset {
+            return None;
+        }
+        if terms.expires_ms.is_some_and(|expires_ms| expires_ms <= now.ms) {
+            let dead = Obstacle::Dead(FailureCause::Expired, None);
+            return Some(if self.policy.drops_expired { Obstacle::Dropped(Ending::Expired) } else { dead });
+        }
+        if offset < self.evict_below {
+            return Some(Obstacle::Dead(FailureCause::Retention, None));
+        }
+        let due_ms = terms.deliver_ms.filter(|due_ms| *due_ms > now.ms)?;
+        let kept = self.retention.map_or(DELAY_MAX, |retention| retention.saturating_add(self.policy.retention_hold));
+        if due_ms - now.ms > millis(kept.min(DELAY_MAX)) {
+            let reason = "the delay is longer than retention_ms plus retention_hold_ms, or than 10 years";
+            return Some(Obstacle::Dead(FailureCause::Retention, Some(reason.into())));
+        }
+        Some(Obstacle::NotDue(due_ms.min(terms.expires_ms.unwrap_or(due_ms))))
+    }
+
+    fn hold_back(&mut self, offset: Offset, obstacle: Obstacle) {
+        // A parked record has no key, no lock and no failures.
+        let can_park = |state: &UnsettledRecord| state.order.key().is_none() && state.lock_id == 0;
+        match obstacle {
+            Obstacle::Dead(cause, reason) => self.kill(offset, cause, reason),
+            Obstacle::Dropped(ending) => self.end(offset, ending),
+            Obstacle::NotDue(due_ms) if self.records.get(&offset).is_some_and(|record| can_park(&record.state)) => {
+                self.decide(offset, Decision::Delay(due_ms));
+            }
+            Obstacle::NotDue(due_ms) => self.move_to(offset, RecordPhase::Waiting { due_ms }),
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Order by key: which keys are in use, and how many records wait for each.
+
+use std::collections::BTreeMap;
+
+use tidelog_proto::ids::Offset;
+use tidelog_raft::queues::{KeyHash, OffsetMap, RecordOrder};
+
+/// The keys with unsettled records. All methods ignore records without a key.
+#[derive(Debug, Default)]
+pub(super) struct Keys(BTreeMap<KeyHash, Key>);
+
+#[derive(Debug)]
+struct Key {
+    /// The tracked records that hold the key: one, plus blocked ones that are being cancelled or dead-lettered.
+    active: u64,
+    /// The blocked records, committed or not.
+    blocked: u64,
+    /// No blocked record of the key is below this offset.
+    blocked_from: Offset,
+}
+
+impl Keys {
+    /// Checks whether a further record of this key must wait.
+    pub(super) fn is_busy(&self, order: RecordOrder) -> bool {
+        order.key().is_some_and(|key| self.0.contains_key(&key))
+    }
+
+    /// Checks whether a key has more than one unsettled record.
+    pub(super) fn is_shared(&self, order: RecordOrder) -> bool {
+        order.key().and_then(|key| self.0.get(&key)).is_some_and(|key| key.active + key.blocked > 1)
+    }
+
+    /// Returns the number of blocked records of a key.
+    pub(super) fn blocked(&self, order: RecordOrder) -> u64 {
+        order.key().and_then(|key| self.0.get(&key)).map_or(0, |key| key.blocked)
+    }
+
+    pub(super) fn activate(&mut self, order: RecordOrder) {
+        self.change(order, |key| key.active += 1);
+    }
+
+    pub(super) fn deactivate(&mut self, order: RecordOrder) {
+        self.change(order, |key| key.active -= 1);
+    }
+
+    pub(super) fn block(&mut self, order: RecordOrder, offset: Offset) {
+        self.change(order, |key| (key.blocked, key.blocked_from) = (key.blocked + 1, key.blocked_from.min(offset)));
+    }
+
+    pub(super) fn unblock(&mut self, order: RecordOrder) {
+        self.change(order, |key| key.blocked -= 1);
+    }
+
+    /// Returns the first record of a key in `blocked`, unless a record holds the key.
+    pub(super) fn next_blocked(&mut self, order: RecordOrder, blocked: &OffsetMap) -> Option<Offset> {
+        let key = self.0.get_mut(&order.key()?).filter(|key| key.active == 0)?;
+        let is_same = |(_, bits): &(Offset, u64)| RecordOrder::from_bits(*bits).key() == order.key();
+        key.blocked_from = blocked.iter_from(key.blocked_from).find(is_same)?.0;
+        Some(key.blocked_from)
+    }
+
+    /// Notes that a blocked record is committed. After a reset, it can be older than all others of its key.
+    pub(super) fn parked(&mut self, order: RecordOrder, offset: Offset) {
+        self.change(order, |key| key.blocked_from = key.blocked_from.min(offset));
+    }
+
+    fn change(&mut self, order: RecordOrder, change: impl FnOnce(&mut Key)) {
+        let Some(hash) = order.key() else { return };
+        let key = self.0.entry(hash).or_insert(Key { active: 0, blocked: 0, blocked_from: Offset::MAX });
+        change(key);
+        if key.active == 0 && key.blocked == 0 {
+            self.0.remove(&hash);
+        }
+    }
+}

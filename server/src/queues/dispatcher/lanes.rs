@@ -1,0 +1,58 @@
+//! The available records, in the order of their delivery.
+
+use std::collections::BTreeSet;
+
+use tidelog_proto::ids::Offset;
+use tidelog_proto::queue::PRIORITY_MAX;
+
+use super::tracked::Tracked;
+
+/// One in this many deliveries takes the oldest record regardless of its priority, so that no record starves.
+const OLDEST_EVERY: u64 = 8;
+
+/// Records by rank and offset.
+type Lane = BTreeSet<(i64, Offset)>;
+
+/// One lane for each priority.
+#[derive(Debug, Default)]
+pub(super) struct Lanes {
+    lanes: [Lane; PRIORITY_MAX as usize + 1],
+    deliveries: u64,
+}
+
+impl Lanes {
+    pub(super) fn len(&self) -> usize {
+        self.lanes.iter().map(Lane::len).sum()
+    }
+
+    pub(super) fn insert(&mut self, offset: Offset, record: &Tracked) {
+        self.lanes[usize::from(record.state.order.priority())].insert((record.rank, offset));
+    }
+
+    pub(super) fn remove(&mut self, offset: Offset, record: &Tracked) {
+        self.lanes[usize::from(record.state.order.priority())].remove(&(record.rank, offset));
+    }
+
+    /// Returns the record to deliver next.
+    pub(super) fn next(&self) -> Option<Offset> {
+        self.next_lane()?.first().map(|(_, offset)| *offset)
+    }
+
+    /// Lists the record to deliver next, and those behind it in its lane.
+    pub(super) fn upcoming(&self) -> impl Iterator<Item = Offset> {
+        self.next_lane().into_iter().flatten().map(|(_, offset)| *offset)
+    }
+
+    pub(super) fn count_delivery(&mut self) {
+        self.deliveries += 1;
+    }
+
+    fn next_lane(&self) -> Option<&Lane> {
+        let mut used = self.lanes.iter().filter(|lane| !lane.is_empty());
+        if (self.deliveries + 1).is_multiple_of(OLDEST_EVERY) {
+            used.min_by_key(|lane| lane.first())
+        } else {
+            used.next_back()
+        }
+    }
+}

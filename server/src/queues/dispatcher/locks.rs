@@ -1,0 +1,298 @@
+//! Locks: delivery, renewal, settlement and expiry.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_proto::ids::Offset;
+use tidelog_raft::queues::{Ending, Failure, FailureCause, RecordPhase, UnsettledRecord};
+use tokio::time::Instant;
+
+use super::tracked::Lease;
+use super::{Decision, Dispatcher, Holder, LOCK_VOLATILE_FOR, Notice, Now, Step};
+use crate::queues::record::{QueuedRecord, millis};
+
+/// How often a record can be released without a failed attempt. Further releases count as failed attempts, so that no
+/// record is redelivered forever.
+const RELEASES_FREE: u32 = 100;
+
+/// How long a commit may take before deliveries stop. A leader that cannot commit may have been replaced.
+const COMMIT_OVERDUE: Duration = Duration::from_millis(500);
+
+/// The outcome of a delivery, as reported by the member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Accept { result: Option<Bytes> },
+    Retry { delay: Option<Duration>, reason: Option<Arc<str>> },
+    Release,
+    Reject { reason: Option<Arc<str>> },
+}
+
+/// The result of a settlement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Settled {
+    /// The outcome is durable once the current [`Dispatcher::ticket`] is committed.
+    Pending {
+        /// The time since the delivery, if the record was still locked.
+        held_ms: Option<u64>,
+    },
+    /// Another decision is pending. Repeat the settlement once the current ticket is committed.
+    Later,
+    /// The delivery had a durable outcome before.
+    Already,
+    /// The lock is not valid.
+    Refused,
+}
+
+impl Dispatcher {
+    /// Returns the number of available records if [`Dispatcher::acquire`] would succeed, and otherwise 0.
+    pub(crate) fn deliverable(&mut self, now: Now) -> usize {
+        if self.next_deliverable(now).is_some() && !self.is_paused(now) { self.available.len() } else { 0 }
+    }
+
+    /// Locks the next record for a member. Returns it with its new state.
+    pub(crate) fn acquire(&mut self, holder: &Arc<Holder>, now: Now) -> Option<(Box<QueuedRecord>, UnsettledRecord)> {
+        let offset = self.next_deliverable(now).filter(|_| !self.is_paused(now))?;
+        let (content, record) = (self.loaded.take(offset)?, self.records.get_mut(&offset)?);
+        self.available.remove(offset, record);
+        self.available.count_delivery();
+        self.last_lock += 1;
+        record.state.lock_id = self.last_lock;
+        record.state.phase = RecordPhase::Locked { since_ms: now.ms, is_cancelled: false };
+        record.lease = Some(Lease::new(holder, content.bytes, now.instant + self.policy.lock_max));
+        // The timer starts when the lock is committed. Most records are settled before that.
+        self.volatile.push_back((now.instant, offset, self.last_lock));
+        Some((content, record.state))
+    }
+
+    /// Extends a lock, or adopts one that an earlier leader has issued. Returns `false` if the lock is not valid.
+    pub(crate) fn renew(&mut self, offset: Offset, lock_id: u64, holder: &Arc<Holder>, now: Now) -> bool {
+        self.adopt(offset, lock_id, now);
+        let Some(record) = self.records.get_mut(&offset) else { return false };
+        let RecordPhase::Locked { since_ms, is_cancelled } = record.state.phase else { return false };
+        let is_foreign = record.member_id().is_some_and(|member_id| *member_id != holder.member_id);
+        if record.is_pending || record.state.lock_id != lock_id || is_foreign {
+            return false;
+        }
+        let lease = record.lease.get_or_insert_with(|| {
+            // At least one lock duration remains, because the clocks of two leaders may differ.
+            let left = self.policy.lock_max.saturating_sub(Duration::from_millis(now.ms_since(since_ms)));
+            Lease::new(holder, 0, now.instant + left.max(self.policy.lock))
+        });
+        let expires = (now.instant + self.policy.lock).min(lease.renewable_until);
+        if let Some(earlier) = record.timer.replace(expires) {
+            self.timers.remove(&(earlier, offset));
+        }
+        self.timers.insert((expires, offset));
+        if is_cancelled {
+            // The first notice may have been lost with a stream.
+            self.notify(offset, true);
+        }
+        true
+    }
+
+    /// Applies the outcome that a member reports for a record.
+    pub(crate) fn settle(
+        &mut self,
+        offset: Offset,
+        lock_id: u64,
+        holder: &Holder,
+        outcome: Outcome,
+        now: Now,
+    ) -> Settled {
+        self.adopt(offset, lock_id, now);
+        let is_accept = matches!(outcome, Outcome::Accept { .. });
+        let Some(record) = self.records.get(&offset) else {
+            let was_issued = (*self.earlier_locks.start()..=self.last_lock).contains(&lock_id);
+            let is_settled = match self.committed.ending(offset) {
+                Some(ending) => ending == Ending::Accepted || !is_accept,
+                None => offset < self.position && !self.is_parked(offset),
+            };
+            return if was_issued && is_settled { Settled::Already } else { Settled::Refused };
+        };
+        if record.is_pending {
+            return Settled::Later;
+        }
+        let is_foreign = record.member_id().is_some_and(|member_id| *member_id != holder.member_id);
+        if lock_id == 0 || record.state.lock_id != lock_id || is_foreign {
+            return Settled::Refused;
+        }
+        let held_ms = match (record.state.phase, &outcome) {
+            (RecordPhase::Locked { since_ms, .. }, _) => Some(now.ms_since(since_ms)),
+            (RecordPhase::Dead { .. } | RecordPhase::Blocking, Outcome::Accept { .. }) => return Settled::Refused,
+            // The lock has ended, but the record was not delivered again. So the member's work still counts.
+            (RecordPhase::Available | RecordPhase::Waiting { .. }, Outcome::Accept { .. } | Outcome::Reject { .. }) => {
+                None
+            }
+            _ => return Settled::Already,
+        };
+        let member = || Some(Arc::clone(&holder.member_id));
+        match outcome {
+            Outcome::Accept { result } => {
+                let result = result.filter(|_| !self.policy.result_retention.is_zero());
+                self.decide(offset, Decision::End(Ending::Accepted, result));
+            }
+            Outcome::Release if record.state.releases < RELEASES_FREE => self.release(offset),
+            Outcome::Release => {
+                self.fail(offset, FailureCause::Retry, (member(), Some("released too often".into())), None, now);
+            }
+            Outcome::Retry { delay, reason } => self.fail(offset, FailureCause::Retry, (member(), reason), delay, now),
+            Outcome::Reject { reason } if held_ms.is_none() => self.kill(offset, FailureCause::Rejected, reason),
+            Outcome::Reject { reason } => self.fail(offset, FailureCause::Rejected, (member(), reason), None, now),
+        }
+        Settled::Pending { held_ms }
+    }
+
+    /// Releases the records of a member, except those in `kept`.
+    pub(crate) fn release_all(&mut self, holder: &Holder, kept: &BTreeSet<Offset>) {
+        self.held_by(holder)
+            .into_iter()
+            .filter(|offset| !kept.contains(offset))
+            .for_each(|offset| self.release(offset));
+    }
+
+    /// Counts a failed attempt for each record of a member that did not reconnect in time.
+    pub(crate) fn fail_all(&mut self, holder: &Holder, now: Now) {
+        for offset in self.held_by(holder) {
+            self.fail(offset, FailureCause::MemberLost, (Some(Arc::clone(&holder.member_id)), None), None, now);
+        }
+    }
+
+    /// Stops deliveries until a time, and commits all locks. The next leader then repeats no delivery.
+    pub(crate) fn hand_over(&mut self, until: Instant) {
+        self.paused_until = Some(until);
+        self.commit_locks(|_| true);
+    }
+
+    /// Commits locks that are old enough, and handles expired locks and waits that have ended.
+    pub(crate) fn run_timers(&mut self, now: Now) {
+        self.paused_until.take_if(|until| *until <= now.instant);
+        self.commit_locks(|since| since + LOCK_VOLATILE_FOR <= now.instant);
+        while let Some((_, offset)) = self.timers.first().copied().filter(|(due, _)| *due <= now.instant) {
+            self.timers.pop_first();
+            let Some(record) = self.records.get_mut(&offset) else { continue };
+            record.timer = None;
+            if let RecordPhase::Waiting { .. } = record.state.phase {
+                record.state.phase = RecordPhase::Available;
+                self.enter(offset, now);
+            } else if let Some(member) = record.member_id().cloned() {
+                self.notify(offset, false);
+                self.fail(offset, FailureCause::Timeout, (Some(member), None), None, now);
+            } else {
+                // No member has reported the lock to the new leader. A failover never counts as a failed attempt.
+                self.release(offset);
+            }
+        }
+    }
+
+    /// Queues a notice for the member that holds a record, if there is one.
+    pub(super) fn notify(&mut self, offset: Offset, is_cancellation: bool) {
+        let Some(record) = self.records.get(&offset) else { return };
+        let lock_id = record.state.lock_id;
+        self.notices.extend(record.member_id().cloned().map(|member_id| Notice {
+            member_id,
+            offset,
+            lock_id,
+            is_cancellation,
+        }));
+    }
+
+    /// Queues the lock of a record for the commit.
+    pub(super) fn commit_lock(&mut self, offset: Offset) {
+        self.steps.push_back(Step::Record { offset, is_read: offset < self.position, decision: None });
+    }
+
+    fn commit_locks(&mut self, is_due: impl Fn(Instant) -> bool) {
+        while let Some((since, offset, lock_id)) = self.volatile.front().copied() {
+            let held = self.records.get_mut(&offset);
+            if let Some(record) = held.filter(|record| record.state.lock_id == lock_id && record.lease.is_some()) {
+                if !is_due(since) {
+                    return;
+                }
+                self.timers.insert((*record.timer.get_or_insert(since + self.policy.lock), offset));
+                self.commit_lock(offset);
+            }
+            self.volatile.pop_front();
+        }
+    }
+
+    fn is_paused(&self, now: Now) -> bool {
+        let is_overdue = self.in_flight.is_some_and(|(_, since)| since + COMMIT_OVERDUE <= now.instant);
+        self.policy.is_paused || self.paused_until.is_some() || self.seek.is_some() || is_overdue
+    }
+
+    /// Locks a record if an earlier leader has delivered it under this lock without committing the lock.
+    fn adopt(&mut self, offset: Offset, lock_id: u64, now: Now) {
+        if !self.earlier_locks.contains(&lock_id) || offset >= self.takeover.delivered_end {
+            return;
+        }
+        let is_cancelled = match self.records.get(&offset) {
+            Some(record) if record.is_pending || record.state.lock_id >= lock_id => return,
+            Some(record) => match record.state.phase {
+                RecordPhase::Dead { .. } | RecordPhase::Blocking => return,
+                RecordPhase::Locked { is_cancelled, .. } => is_cancelled,
+                RecordPhase::Available | RecordPhase::Waiting { .. } => false,
+            },
+            None => {
+                let is_new =
+                    offset >= self.position && self.committed.ending(offset).is_none() && !self.is_parked(offset);
+                if !is_new || self.records.len() >= 2 * self.policy.unsettled_max {
+                    return;
+                }
+                self.track(offset, UnsettledRecord::default());
+                false
+            }
+        };
+        self.notify(offset, false);
+        if let Some(record) = self.leave(offset) {
+            (record.state.phase, record.state.lock_id) =
+                (RecordPhase::Locked { since_ms: now.ms, is_cancelled }, lock_id);
+        }
+        self.enter(offset, now);
+        self.commit_lock(offset);
+    }
+
+    fn held_by(&self, holder: &Holder) -> Vec<Offset> {
+        let held = self.records.iter().filter(|(_, record)| record.member_id() == Some(&holder.member_id));
+        held.map(|(offset, _)| *offset).collect()
+    }
+
+    /// Returns the state of a record whose delivery ends without success. Settles a cancelled record instead.
+    fn unless_cancelled(&mut self, offset: Offset) -> Option<UnsettledRecord> {
+        let state = self.records.get(&offset)?.state;
+        if let RecordPhase::Locked { is_cancelled: true, .. } = state.phase {
+            self.end(offset, Ending::Cancelled);
+            return None;
+        }
+        Some(state)
+    }
+
+    fn release(&mut self, offset: Offset) {
+        let Some(state) = self.unless_cancelled(offset) else { return };
+        let (phase, releases) = (RecordPhase::Available, state.releases.saturating_add(1));
+        self.decide(offset, Decision::Keep(UnsettledRecord { phase, releases, ..state }, None));
+    }
+
+    /// Counts a failed attempt. The record is delivered again after a delay, or is dead if it has no attempts left.
+    fn fail(
+        &mut self,
+        offset: Offset,
+        cause: FailureCause,
+        (member, reason): (Option<Arc<str>>, Option<Arc<str>>),
+        delay: Option<Duration>,
+        now: Now,
+    ) {
+        let Some(state) = self.unless_cancelled(offset) else { return };
+        let attempts = state.attempts.saturating_add(1);
+        let phase = if cause == FailureCause::Rejected || self.policy.attempts_max.is_some_and(|max| attempts >= max) {
+            self.dead_phase(cause)
+        } else {
+            let backoff = self.policy.backoff.saturating_mul(1 << state.attempts.min(30)).min(self.policy.backoff_max);
+            let delay = delay.unwrap_or_else(|| backoff.mul_f64(0.5 + self.jitter.f64() / 2.0));
+            RecordPhase::Waiting { due_ms: now.ms.saturating_add(millis(delay)) }
+        };
+        let failure = Failure { offset, attempts, cause, member, reason, previous: state.last_failure };
+        self.decide(offset, Decision::Keep(UnsettledRecord { phase, attempts, ..state }, Some(Box::new(failure))));
+    }
+}

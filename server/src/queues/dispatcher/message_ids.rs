@@ -1,0 +1,72 @@
+//! Deduplication: the message IDs of recent records.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use tidelog_proto::ids::Offset;
+use tidelog_raft::queues::MessageId;
+
+/// The maximum number of IDs. Beyond it, the oldest ones are forgotten before their window ends.
+const IDS_MAX: usize = 100_000;
+
+#[derive(Debug, Default)]
+pub(super) struct MessageIds {
+    /// Ordered by offset.
+    recent: VecDeque<MessageId>,
+    by_hash: BTreeMap<u128, Offset>,
+    /// How many of the oldest IDs no longer detect duplicates. They stay until their duplicates are committed.
+    forgotten: usize,
+}
+
+impl MessageIds {
+    pub(super) fn len(&self) -> usize {
+        self.recent.len()
+    }
+
+    /// Adds the ID of the next record. If an earlier record within the window has it, returns that record instead.
+    pub(super) fn add(&mut self, id: MessageId, window_ms: i64) -> Option<Offset> {
+        self.forget_before(id.append_ms.saturating_sub(window_ms));
+        let first = self.by_hash.get(&id.hash).copied();
+        if first.is_none() {
+            self.by_hash.insert(id.hash, id.offset);
+            self.recent.push_back(id);
+        }
+        first
+    }
+
+    /// Forgets the IDs of records that were appended before a time, and the oldest IDs beyond the maximum number.
+    pub(super) fn forget_before(&mut self, time_ms: i64) {
+        while let Some(id) = self.recent.get(self.forgotten)
+            && (id.append_ms < time_ms || self.len() - self.forgotten > IDS_MAX)
+        {
+            if self.by_hash.get(&id.hash) == Some(&id.offset) {
+                self.by_hash.remove(&id.hash);
+            }
+            self.forgotten += 1;
+        }
+    }
+
+    pub(super) fn has_forgotten(&self) -> bool {
+        self.forgotten > 0
+    }
+
+    /// Removes the forgotten IDs. Returns the offset after the last of them, or 0.
+    pub(super) fn remove_forgotten(&mut self) -> Offset {
+        let last = self.recent.drain(..std::mem::take(&mut self.forgotten)).next_back();
+        self.recent.shrink_to(2 * self.recent.len().next_power_of_two());
+        last.map_or(Offset::ZERO, |id| id.offset.next())
+    }
+
+    /// Lists the IDs of a range of records.
+    pub(super) fn within(&self, range: Range<Offset>) -> Vec<MessageId> {
+        let first = self.recent.partition_point(|id| id.offset < range.start);
+        self.recent.range(first..).take_while(|id| id.offset < range.end).copied().collect()
+    }
+}
+
+impl FromIterator<MessageId> for MessageIds {
+    fn from_iter<I: IntoIterator<Item = MessageId>>(ids: I) -> Self {
+        let recent: VecDeque<MessageId> = ids.into_iter().collect();
+        Self { by_hash: recent.iter().map(|id| (id.hash, id.offset)).collect(), recent, forgotten: 0 }
+    }
+}

@@ -1,0 +1,93 @@
+//! Reads failures and results back from the log entries that committed them. The delivery state only has the indexes of
+//! these entries. All reads may block.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use tidelog_log::{LogReader, ReadError};
+use tidelog_proto::frame::Frame;
+use tidelog_proto::ids::{Offset, RaftIndex};
+use tidelog_raft::queues::{Failure, QueueChange};
+
+/// The maximum number of failures that are read for a record.
+const FAILURES_MAX: usize = 8;
+
+/// The maximum number of decoded entries in memory.
+const DECODED_MAX: usize = 32;
+
+/// Reads failures. Records that failed together share an entry, which is decoded once.
+pub(super) struct History<'a> {
+    log: &'a LogReader,
+    /// The append time and the failures of each entry.
+    decoded: BTreeMap<RaftIndex, (i64, Vec<Failure>)>,
+}
+
+impl<'a> History<'a> {
+    pub(super) fn new(log: &'a LogReader) -> Self {
+        Self { log, decoded: BTreeMap::new() }
+    }
+
+    /// Returns the last failures of a record with their times, the newest first. Ends at a deleted entry.
+    pub(super) fn failures(
+        &mut self,
+        offset: Offset,
+        mut next: Option<RaftIndex>,
+    ) -> Result<Vec<(i64, Failure)>, ReadError> {
+        if self.decoded.len() > DECODED_MAX {
+            self.decoded.clear();
+        }
+        let mut found = Vec::new();
+        while let Some(index) = next.filter(|_| found.len() < FAILURES_MAX) {
+            if !self.decoded.contains_key(&index) {
+                self.decoded
+                    .extend(change(self.log, index)?.map(|(time_ms, change)| (index, (time_ms, change.failures))));
+            }
+            let Some((time_ms, failures)) = self.decoded.get(&index) else { break };
+            let Ok(place) = failures.binary_search_by_key(&offset, |failure| failure.offset) else { break };
+            next = failures[place].previous;
+            found.push((*time_ms, failures[place].clone()));
+        }
+        Ok(found)
+    }
+}
+
+/// Returns the result of a record, if the entry at `index` still exists and was appended at or after `since_ms`.
+pub(super) fn result(
+    log: &LogReader,
+    offset: Offset,
+    index: RaftIndex,
+    since_ms: i64,
+) -> Result<Option<Bytes>, ReadError> {
+    let results = change(log, index)?.filter(|(time_ms, _)| *time_ms >= since_ms).map(|(_, change)| change.results);
+    Ok(results.into_iter().flatten().find(|result| result.offset == offset).map(|result| result.value))
+}
+
+/// Returns the first committed entry from `from` on that was appended at or after `since_ms`, or the end of the
+/// committed entries.
+pub(super) fn first_entry_since(log: &LogReader, from: RaftIndex, since_ms: i64) -> Result<RaftIndex, ReadError> {
+    let (mut low, mut high) = (from.get(), log.committed_end().get());
+    // The first entry is usually recent enough, so the search starts there.
+    let mut probe = low;
+    while low < high {
+        if entry(log, RaftIndex::new(probe))?.is_some_and(|frame| frame.stamp().append_time_ms >= since_ms) {
+            high = probe;
+        } else {
+            low = probe + 1;
+        }
+        probe = low.midpoint(high);
+    }
+    Ok(RaftIndex::new(low))
+}
+
+fn change(log: &LogReader, index: RaftIndex) -> Result<Option<(i64, QueueChange)>, ReadError> {
+    let decode = |frame: Frame| Some((frame.stamp().append_time_ms, QueueChange::decode(&frame.payload()?).ok()?));
+    Ok(entry(log, index)?.and_then(decode))
+}
+
+fn entry(log: &LogReader, index: RaftIndex) -> Result<Option<Frame>, ReadError> {
+    match log.read_entries(index, index.next(), 1) {
+        Ok(frames) => Ok(frames.into_iter().next()),
+        Err(ReadError::IndexOutOfRange { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}

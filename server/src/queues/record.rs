@@ -1,0 +1,91 @@
+//! A record as a queue sees it: its content, and what its headers mean for the delivery.
+
+use std::sync::Arc;
+
+use siphasher::{sip, sip128};
+use tidelog_proto::api::v1;
+use tidelog_proto::batch::Record;
+use tidelog_proto::queue::{DELIVER_AT, DLQ_SOURCE, EXPIRES_AT, MESSAGE_ID, ONLY_FOR_QUEUE, PRIORITY, PRIORITY_MAX};
+use tidelog_raft::metadata::QueuePolicy;
+use tidelog_raft::queues::{FailureCause, RecordOrder};
+
+/// Times in headers must be after March 1973, so that seconds and durations are not mistaken for times long ago.
+/// The rule does not apply if the broker's own clock is that early.
+const TIME_MS_MIN: i64 = 100_000_000_000;
+
+/// A record that was read for a queue.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct QueuedRecord {
+    pub(crate) content: v1::Record,
+    /// The encoded size of the content.
+    pub(crate) bytes: usize,
+    pub(crate) terms: Terms,
+}
+
+/// The terms on which a queue delivers a record. Times are in milliseconds since 1970.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Terms {
+    /// Whether the filter or `tidelog-only-for-queue` excludes the record.
+    pub(crate) is_excluded: bool,
+    pub(crate) order: RecordOrder,
+    pub(crate) deliver_ms: Option<i64>,
+    pub(crate) expires_ms: Option<i64>,
+    /// The hash of the message ID, and the append time of the record.
+    pub(crate) message_id: Option<(u128, i64)>,
+    /// Why the record cannot be delivered.
+    pub(crate) defect: Option<(FailureCause, Arc<str>)>,
+}
+
+impl Terms {
+    /// Evaluates a record for a queue. Calls `append_ms` only if the append time matters.
+    pub(crate) fn of(record: &Record, queue: &str, policy: &QueuePolicy, mut append_ms: impl FnMut() -> i64) -> Self {
+        let is_excluded = policy.filter.as_ref().is_some_and(|filter| !filter.matches(record));
+        let (mut terms, mut priority) = (Self { is_excluded, ..Self::default() }, 0);
+        // A dead letter still has the headers that were meant for its first queue.
+        let is_dead_letter = record.headers.iter().any(|header| header.key == DLQ_SOURCE);
+        for header in record.headers.iter().filter(|_| !is_dead_letter) {
+            let Some(value) = header.value.filter(|value| !value.is_empty()) else { continue };
+            match header.key {
+                DELIVER_AT => terms.deliver_ms = terms.time(DELIVER_AT, value, &mut append_ms),
+                EXPIRES_AT => terms.expires_ms = terms.time(EXPIRES_AT, value, &mut append_ms),
+                PRIORITY if policy.has_priority => match number(value).filter(|number| *number <= PRIORITY_MAX) {
+                    Some(number) => priority = number,
+                    None => terms.invalid(PRIORITY, "a number from 0 to 9"),
+                },
+                MESSAGE_ID if !policy.dedup_window.is_zero() => {
+                    terms.message_id = Some((sip128::SipHasher13::new().hash(value).as_u128(), append_ms()));
+                }
+                ONLY_FOR_QUEUE => terms.is_excluded = value != queue.as_bytes(),
+                _ => {}
+            }
+        }
+        if let Some(ttl) = policy.ttl {
+            let expires_ms = append_ms().saturating_add(millis(ttl));
+            terms.expires_ms = Some(terms.expires_ms.map_or(expires_ms, |own_ms| own_ms.min(expires_ms)));
+        }
+        let key = record.key.as_deref().filter(|_| policy.orders_by_key);
+        terms.order = RecordOrder::new(key.map(|key| sip::SipHasher13::new().hash(key)), priority);
+        terms
+    }
+
+    fn time(&mut self, header: &str, value: &[u8], append_ms: impl FnOnce() -> i64) -> Option<i64> {
+        let time_ms = number(value).filter(|time_ms| *time_ms >= TIME_MS_MIN || append_ms() < TIME_MS_MIN);
+        if time_ms.is_none() {
+            self.invalid(header, "a time in milliseconds since 1970, as decimal text");
+        }
+        time_ms
+    }
+
+    fn invalid(&mut self, header: &str, expected: &str) {
+        self.defect = Some((FailureCause::InvalidHeader, format!("header {header} must be {expected}").into()));
+    }
+}
+
+fn number<T: std::str::FromStr>(value: &[u8]) -> Option<T> {
+    str::from_utf8(value).ok()?.trim().parse().ok()
+}
+
+/// Converts a duration to milliseconds.
+pub(crate) fn millis(duration: std::time::Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,286 @@
+//! `PutQueue`, `DeleteQueue` and `ListQueues`: the queues of the cluster, as the metadata define them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_log::LogIdentity;
+use tidelog_proto::api::v1::broker_client::BrokerClient;
+use tidelog_proto::api::{self, TopicSelector, v1};
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::group::GroupId;
+use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
+use tidelog_proto::queue::{DLQ_QUEUE, DLQ_SUFFIX};
+use tidelog_raft::ReplicatedLog as _;
+use tidelog_raft::metadata::{
+    MetadataCommand, MetadataState, PutQueue, QUEUE_CONFIGS, Queue, QueueConfigKey, Topic, canonical_queue_config,
+};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tonic::Status;
+
+use crate::admin::change::propose_error;
+use crate::admin::describe;
+use crate::admin::topics::create::create;
+use crate::fetch::list_offsets::list_offsets;
+use crate::queues::commands::Command;
+use crate::replicas::Node;
+use crate::reply_error::{overloaded, status};
+
+/// How long a call waits for a queue that is missing in this broker's metadata, which may lag behind.
+const METADATA_LAG_MAX: Duration = Duration::from_secs(1);
+
+/// How long dead letters are kept by default, in milliseconds.
+const DEAD_LETTER_RETENTION_MS: &str = "2592000000";
+
+/// The largest allowed `batch_bytes_max`.
+const DEAD_LETTER_BYTES_MAX: &str = "8323072";
+
+/// Returns a queue and its task.
+pub(super) async fn task(node: &Node, name: &str) -> Result<(Arc<Queue>, mpsc::Sender<Command>), Status> {
+    let queue = existing(node, name).await.map_err(|error| status(&error))?;
+    let mut running = node.queues.running.subscribe();
+    drop(timeout(METADATA_LAG_MAX, running.wait_for(|running| running.contains_key(&queue.name))).await);
+    let task = running.borrow().get(&queue.name).cloned();
+    Ok((queue, task.ok_or_else(|| status(&overloaded("the queue has not started on this broker yet")))?))
+}
+
+/// Returns a queue. Waits briefly for an unknown one, which another broker may have just created.
+async fn existing(node: &Node, name: &str) -> Result<Arc<Queue>, v1::Error> {
+    let (parsed, mut state) = (queue_name(name)?, node.metadata.state());
+    drop(timeout(METADATA_LAG_MAX, state.wait_for(|state| state.queue(&parsed).is_some())).await);
+    state.borrow().queue(&parsed).cloned().ok_or_else(|| unknown(name))
+}
+
+/// Creates a queue, or changes its configs.
+pub(super) async fn put_queue(node: &Node, request: v1::PutQueueRequest) -> Result<v1::PutQueueResponse, v1::Error> {
+    let name = queue_name(&request.name)?;
+    let selector = match &request.topic {
+        None => TopicSelector::Id(existing(node, &request.name).await?.topic_id),
+        topic => TopicSelector::from_field(topic.as_ref()).map_err(|error| error.into_error(""))?,
+    };
+    let state = node.metadata.state().borrow().clone();
+    let (topic, created, mut skipped) = (describe::topic(&state, &selector)?.clone(), state.queue(&name).is_none(), 0);
+    let configs =
+        request.configs.iter().map(|change| canonical_queue_config(&change.key, change.value.clone())).collect();
+    let mut command = PutQueue { name, topic_id: topic.id, starts: Vec::new(), dead_letter_topic: None, configs };
+    // Fails early for invalid configs, before a topic is created.
+    state.validate(&MetadataCommand::PutQueue(command.clone())).map_err(|error| v1::Error::from(&error))?;
+    if created {
+        check_new_name(node, &command.name).await?;
+        (command.starts, skipped) = starts(node, &topic, &request).await?;
+        let dead_letters = request.dead_letter_topic.unwrap_or_else(|| format!("{}{DLQ_SUFFIX}", command.name));
+        if !dead_letters.is_empty() {
+            let topic_id = dead_letter_topic(node, &dead_letters, &topic).await?;
+            command.dead_letter_topic = Some(topic_id);
+            // The queue of the dead letters comes first, so that no queue exists without it.
+            put_dead_letter_queue(node, &command.name, topic_id).await?;
+        }
+    }
+    if created || !command.configs.is_empty() {
+        propose(node, MetadataCommand::PutQueue(command)).await?;
+    }
+    let queue = existing(node, &request.name).await?;
+    Ok(v1::PutQueueResponse { queue: Some(listing(&node.metadata.state().borrow(), &queue)), created, skipped })
+}
+
+/// Creates the queue whose unsettled records are the dead letters of another queue.
+async fn put_dead_letter_queue(node: &Node, of: &GroupId, topic_id: TopicId) -> Result<(), v1::Error> {
+    // Several queues may share a dead-letter topic.
+    let filter = format!(r#"header["{DLQ_QUEUE}"] == "{of}""#);
+    let configs = [("attempts_max", "none"), ("filter", &filter), ("retention_hold_ms", "0")];
+    let configs = configs.map(|(key, value)| canonical_queue_config(key, Some(value.to_owned()))).into();
+    let name = queue_name(&format!("{of}{DLQ_SUFFIX}"))?;
+    propose(
+        node,
+        MetadataCommand::PutQueue(PutQueue { name, topic_id, starts: Vec::new(), dead_letter_topic: None, configs }),
+    )
+    .await
+}
+
+/// Deletes a queue, and the queue of its dead letters.
+pub(super) async fn delete_queue(node: &Node, name: &str) -> Result<(), v1::Error> {
+    let queue = existing(node, name).await?;
+    let dead_letters = queue_name(&format!("{name}{DLQ_SUFFIX}")).ok();
+    let dead_letters = dead_letters.filter(|name| node.metadata.state().borrow().queue(name).is_some());
+    for name in dead_letters.into_iter().chain([queue.name.clone()]) {
+        propose(node, MetadataCommand::DeleteQueue { name }).await?;
+    }
+    Ok(())
+}
+
+async fn propose(node: &Node, command: MetadataCommand) -> Result<(), v1::Error> {
+    node.metadata.propose(&command).await.map(drop).map_err(|error| propose_error(&error))
+}
+
+/// Lists all queues by name.
+pub(super) fn list_queues(node: &Node) -> v1::ListQueuesResponse {
+    let state = node.metadata.state().borrow().clone();
+    v1::ListQueuesResponse { queues: state.queues().map(|queue| listing(&state, queue)).collect() }
+}
+
+/// Validates the name of a queue. It follows the rules for topic names, because the name of the dead-letter topic
+/// contains it.
+fn queue_name(name: &str) -> Result<GroupId, v1::Error> {
+    let base = name.strip_suffix(DLQ_SUFFIX).unwrap_or(name);
+    TopicName::new(format!("{base}{DLQ_SUFFIX}")).map_err(|error| invalid_name(name, &error.to_string()))?;
+    GroupId::new(name).map_err(|error| invalid_name(name, &error.to_string()))
+}
+
+fn invalid_name(name: &str, reason: &str) -> v1::Error {
+    let message = format!("queue name {:?}: {reason}", &name[..name.floor_char_boundary(256)]);
+    v1::Error { field: Some("name".to_owned()), ..v1::Error::new(ErrorCode::InvalidGroupId, message) }
+}
+
+fn invalid(field: &str, message: impl Into<String>) -> v1::Error {
+    v1::Error { field: Some(field.to_owned()), ..v1::Error::new(ErrorCode::InvalidRequest, message) }
+}
+
+/// Rejects the names of dead-letter queues and of consumer groups.
+async fn check_new_name(node: &Node, name: &GroupId) -> Result<(), v1::Error> {
+    if name.as_str().ends_with(DLQ_SUFFIX) {
+        return Err(invalid_name(name.as_str(), "the suffix .dlq is reserved for the queues of dead letters"));
+    }
+    if node.has_group(name).await? {
+        return Err(invalid_name(name.as_str(), "a consumer group has this name"));
+    }
+    Ok(())
+}
+
+/// Returns the error for a queue that does not exist.
+pub(super) fn unknown(name: &str) -> v1::Error {
+    let message = format!("there is no queue {name}; to create it, run: tidelog queue create {name}");
+    v1::Error::new(ErrorCode::GroupIdNotFound, message)
+}
+
+/// Checks whether dead letters in the topic `from` can reach the topic `to` through the queues that read them.
+fn leads_to(state: &MetadataState, from: TopicId, to: TopicId) -> bool {
+    let (mut seen, mut left) = (BTreeSet::from([from]), vec![from]);
+    while let Some(topic_id) = left.pop() {
+        let next =
+            state.queues().filter(|queue| queue.topic_id == topic_id).filter_map(|queue| queue.dead_letter_topic);
+        left.extend(next.filter(|topic_id| seen.insert(*topic_id)));
+    }
+    seen.contains(&to)
+}
+
+/// Returns a topic for dead letters, and creates it if it does not exist.
+async fn dead_letter_topic(node: &Node, name: &str, source: &Topic) -> Result<TopicId, v1::Error> {
+    let parsed = TopicName::new(name).map_err(|error| v1::Error::new(ErrorCode::InvalidTopic, error.to_string()))?;
+    let known = |node: &Node| node.metadata.state().borrow().topic_by_name(&parsed).map(|topic| topic.id);
+    if let Some(topic_id) = known(node) {
+        if leads_to(&node.metadata.state().borrow(), topic_id, source.id) {
+            let message =
+                format!("dead letters in {name} would return to the topic of the queue; set another dead-letter topic");
+            return Err(invalid("dead_letter_topic", message));
+        }
+        return Ok(topic_id);
+    }
+    // Dead letters are not compressed, so they can be larger than the batches of their records.
+    let configs = [
+        ("retention_ms", DEAD_LETTER_RETENTION_MS),
+        ("batch_bytes_max", DEAD_LETTER_BYTES_MAX),
+        ("timestamp_ahead_max_ms", "none"),
+        ("cleanup_policy", "delete"),
+    ];
+    let configs = configs.map(|(key, value)| v1::NewConfig { key: key.to_owned(), value: value.to_owned() });
+    let topic = v1::NewTopic {
+        name: name.to_owned(),
+        partition_count: Some(1),
+        replication_factor: Some(source.replication_factor),
+        configs: configs.into(),
+    };
+    match create(node, &topic, false).await {
+        Ok(created) => api::topic_id("topic_id", &created.topic_id).map_err(|error| error.into_error("")),
+        // Another call has created it meanwhile.
+        Err(error) => known(node).ok_or(error),
+    }
+}
+
+/// Returns the first offset of a new queue in each partition, and the number of existing offsets before them.
+async fn starts(node: &Node, topic: &Topic, request: &v1::PutQueueRequest) -> Result<(Vec<Offset>, u64), v1::Error> {
+    let (count, given) = (topic.partitions.len(), request.start_offsets.len());
+    if given != 0 && given != count {
+        return Err(invalid("start_offsets", format!("{given} start offsets for a topic with {count} partitions")));
+    }
+    let start = v1::QueueStart::try_from(request.start.unwrap_or_default());
+    let start = start.map_err(|_| invalid("start", "start is unknown to this broker"))?;
+    let earliest = offsets(node, topic, v1::NamedOffset::Earliest).await?;
+    let latest = offsets(node, topic, v1::NamedOffset::Latest).await?;
+    let (mut starts, mut skipped) = (Vec::new(), 0);
+    for (partition, (first, end)) in earliest.into_iter().zip(latest).enumerate() {
+        let named = if start == v1::QueueStart::Earliest { first } else { end };
+        let offset = request.start_offsets.get(partition).map_or(named, |offset| Offset::new(*offset)).max(first);
+        if offset > end {
+            let message = format!("start offset {offset} is beyond the end of partition {partition}, which is {end}");
+            return Err(v1::Error::new(ErrorCode::OffsetOutOfRange, message));
+        }
+        starts.push(offset);
+        skipped += offset.get() - first.get();
+    }
+    Ok((starts, skipped))
+}
+
+/// Asks the leaders of a topic for one offset of each partition.
+async fn offsets(node: &Node, topic: &Topic, place: v1::NamedOffset) -> Result<Vec<Offset>, v1::Error> {
+    let mut by_leader: BTreeMap<BrokerId, Vec<PartitionId>> = BTreeMap::new();
+    for (identity, _) in topic.partitions() {
+        let leader = leader_of(node, identity).ok_or_else(|| {
+            let message = format!("partition {} of topic {} has no leader", identity.partition, topic.name);
+            v1::Error::new(ErrorCode::LeaderNotAvailable, message)
+        })?;
+        by_leader.entry(leader).or_default().push(identity.partition);
+    }
+    let mut starts = vec![Offset::ZERO; topic.partitions.len()];
+    for (leader, partitions) in by_leader {
+        let query = |partition: &PartitionId| v1::ListOffsetsQuery {
+            topic: Some((&TopicSelector::Id(topic.id)).into()),
+            partition: partition.get(),
+            place: Some(v1::list_offsets_query::Place::Named(place.into())),
+            reader_offset: None,
+        };
+        let isolation_level = v1::IsolationLevel::ReadUncommitted.into();
+        let request = v1::ListOffsetsRequest { queries: partitions.iter().map(query).collect(), isolation_level };
+        let answer = if leader == node.config.node_id {
+            list_offsets(&node.path, request).await
+        } else {
+            match node.peers().channel(leader).await {
+                Ok(channel) => BrokerClient::new(channel).list_offsets(request).await.map(tonic::Response::into_inner),
+                Err(status) => Err(status),
+            }
+        };
+        let unavailable = |message: String| v1::Error::new(ErrorCode::LeaderNotAvailable, message);
+        let answer = answer.map_err(|status| unavailable(format!("broker {leader}: {}", status.message())))?;
+        for (partition, result) in partitions.iter().zip(answer.results) {
+            let offset = match result.result {
+                Some(v1::list_offsets_result::Result::Listed(listed)) => listed.offset.unwrap_or(0),
+                Some(v1::list_offsets_result::Result::Error(error)) => return Err(*error),
+                None => return Err(unavailable(format!("broker {leader} returned no offset"))),
+            };
+            if let Some(start) = usize::try_from(partition.get()).ok().and_then(|place| starts.get_mut(place)) {
+                *start = Offset::new(offset);
+            }
+        }
+    }
+    Ok(starts)
+}
+
+fn leader_of(node: &Node, partition: LogIdentity) -> Option<BrokerId> {
+    let here = node.partitions().get(&partition).and_then(|open| open.group.leadership().borrow().leader);
+    here.or_else(|| node.peers().leader(partition)?.leader)
+}
+
+fn listing(state: &MetadataState, queue: &Queue) -> v1::QueueListing {
+    let topic = |topic_id: TopicId| state.topic(topic_id).map(|topic| topic.name.to_string());
+    let config = |key: &QueueConfigKey| v1::QueueConfig {
+        key: key.name.to_owned(),
+        value: queue.configs.in_force(key).to_string(),
+        is_default: queue.configs.iter().all(|(name, _)| name != key.name),
+    };
+    v1::QueueListing {
+        name: queue.name.to_string(),
+        topic: topic(queue.topic_id).unwrap_or_default(),
+        dead_letter_topic: queue.dead_letter_topic.and_then(topic),
+        configs: QUEUE_CONFIGS.iter().map(config).collect(),
+    }
+}

@@ -1,0 +1,267 @@
+//! `ListRecords`, `ChangeRecords`, `SeekQueue` and `AwaitRecord`: calls about the records of one partition.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_log::{LogIdentity, ReadError};
+use tidelog_proto::api::v1::{self, RecordAction, RecordState};
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::filter::Filter;
+use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId, RaftIndex};
+use tidelog_proto::queue::RECORDS_PER_CALL_MAX;
+use tidelog_raft::{Leadership, ProduceError, ReplicatedLog as _};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
+use tonic::Status;
+
+use super::definition::task;
+use crate::queues::commands::Command;
+use crate::queues::dispatcher::Changed;
+use crate::queues::history::{self, History};
+use crate::queues::partition::{LedPartition, now};
+use crate::queues::reader::{RECORD_BYTES_MAX, RecordReader};
+use crate::queues::record::{Terms, millis};
+use crate::replicas::Node;
+use crate::reply_error::{self, check_limit, invalid_request, status};
+
+/// The default size of a page, in records.
+const PAGE_RECORDS: usize = 100;
+
+/// The longest wait of `AwaitRecord`.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// A call's access to a queue in a partition that this broker leads.
+struct Access<'a> {
+    node: &'a Node,
+    task: mpsc::Sender<Command>,
+    identity: LogIdentity,
+}
+
+pub(super) async fn list(node: &Node, request: v1::ListRecordsRequest) -> Result<v1::ListRecordsResponse, Status> {
+    let count = if request.records_max == 0 { PAGE_RECORDS } else { request.records_max as usize };
+    check_limit("records_max", RECORDS_PER_CALL_MAX, count, || format!("request asks for {count} records"))?;
+    let filter = (!request.filter.is_empty()).then(|| request.filter.parse::<Filter>()).transpose();
+    let filter = filter.map_err(|error| invalid_request(error.to_string(), Some("filter".to_owned())))?;
+    let states = request.states.iter().map(|state| RecordState::try_from(*state).ok().filter(|_| *state != 0));
+    let states: Option<std::collections::BTreeSet<RecordState>> = states.collect();
+    let states =
+        states.ok_or_else(|| invalid_request("a state is unknown to this broker", Some("states".to_owned())))?;
+    let states: Arc<[RecordState]> = states.into_iter().collect();
+    let (access, end) = Access::open(node, &request.queue, request.partition).await?;
+    let range = Offset::new(request.from_offset)..request.to_offset.map_or(end, |to| end.min(Offset::new(to)));
+    let (wanted, member) = (Arc::clone(&states), Some(request.member).filter(|member| !member.is_empty()));
+    let candidates = move |led: &mut LedPartition| {
+        led.dispatcher.candidates(range, &wanted, member.as_deref(), RECORDS_PER_CALL_MAX + 1)
+    };
+    let candidates = access.visit(candidates).await?;
+    let read = move |reader: &RecordReader| {
+        let found = reader.read_matching(&candidates[..candidates.len().min(RECORDS_PER_CALL_MAX)], filter.as_ref())?;
+        Ok((candidates.get(found.len()).map(|offset| offset.get()), found))
+    };
+    let (next_offset, found) = access.read(read).await?;
+    let select = move |led: &mut LedPartition| {
+        let now = now();
+        let selected = found.into_iter().filter_map(|(offset, record)| {
+            let (status, failure) = led.dispatcher.status(offset, Some(&record.as_ref()?.terms), now);
+            let is_open = status.state() < RecordState::Done || led.dispatcher.is_blocking(offset);
+            let is_wanted = if states.is_empty() { is_open } else { states.contains(&status.state()) };
+            is_wanted.then_some((offset, record?, status, failure))
+        });
+        selected.take(count + 1).collect::<Vec<_>>()
+    };
+    let selected = access.visit(select).await?;
+    let next_offset = selected.get(count).map(|(offset, ..)| offset.get()).or(next_offset);
+    let explain_all = move |reader: &RecordReader| {
+        let mut history = History::new(reader.hosted.log().reader());
+        let records = selected.into_iter().take(count).map(|(offset, record, status, failure)| {
+            let empty = v1::Record { offset: offset.get(), ..v1::Record::default() };
+            let record = Some(if record.bytes > RECORD_BYTES_MAX { empty } else { record.content });
+            Ok(v1::QueueRecord { record, status: Some(explain(status, offset, failure, &mut history)?) })
+        });
+        records.collect()
+    };
+    Ok(v1::ListRecordsResponse { records: access.read(explain_all).await?, next_offset })
+}
+
+pub(super) async fn change(
+    node: &Node,
+    request: v1::ChangeRecordsRequest,
+) -> Result<v1::ChangeRecordsResponse, Status> {
+    let (count, action) = (request.offsets.len(), request.action());
+    check_limit("records_max", RECORDS_PER_CALL_MAX, count, || format!("request names {count} records"))?;
+    if action == RecordAction::Unspecified {
+        return Err(invalid_request("the action is missing, or unknown to this broker", Some("action".to_owned())));
+    }
+    let (access, end) = Access::open(node, &request.queue, request.partition).await?;
+    let mut offsets: Vec<Offset> = request.offsets.into_iter().map(Offset::new).collect();
+    offsets.sort_unstable();
+    offsets.dedup();
+    offsets.last().map_or(Ok(()), |last| check_below(*last, end, end))?;
+    let (mut left, mut response) = (access.terms(offsets).await?, v1::ChangeRecordsResponse::default());
+    while !left.is_empty() {
+        let apply = move |led: &mut LedPartition| {
+            let may_grow = led.share.records_free() > 0;
+            let apply_one = |(offset, terms): (Offset, Option<Terms>)| {
+                (led.dispatcher.change(offset, action, terms.as_ref(), may_grow), offset, terms)
+            };
+            let outcomes: Vec<_> = left.into_iter().map(apply_one).collect();
+            let later = outcomes.iter().find(|(changed, ..)| *changed == Changed::Later);
+            let waits = [Some(led.commit()), later.map(|(_, offset, _)| led.watch(*offset))];
+            (outcomes, waits)
+        };
+        let (outcomes, waits) = access.visit(apply).await?;
+        for wait in waits.into_iter().flatten() {
+            wait.await.map_err(|_| access.not_leader())?;
+        }
+        left = Vec::new();
+        for (changed, offset, terms) in outcomes {
+            match changed {
+                Changed::Yes => response.changed.push(offset.get()),
+                Changed::No => {}
+                Changed::Missing => response.missing.push(offset.get()),
+                Changed::Later => left.push((offset, terms)),
+                Changed::Full => {
+                    let message = format!("the queue has too many unsettled records to change offset {offset}");
+                    return Err(status(&v1::Error::new(ErrorCode::QueueStateFull, message)));
+                }
+            }
+        }
+    }
+    response.changed.sort_unstable();
+    Ok(response)
+}
+
+pub(super) async fn seek(node: &Node, request: v1::SeekQueueRequest) -> Result<v1::SeekQueueResponse, Status> {
+    let (access, end) = Access::open(node, &request.queue, request.partition).await?;
+    let offset = Offset::new(request.offset);
+    check_below(offset, end.next(), end)?;
+    let (sender, committed) = oneshot::channel();
+    let seek = move |led: &mut LedPartition| {
+        // During another seek, the sender is dropped, and the caller repeats the call.
+        let is_accepted = led.dispatcher.seek(offset.max(led.group.reader().log_start_offset()));
+        led.waiters.seeks.extend(is_accepted.then_some(sender));
+    };
+    access.visit(seek).await?;
+    committed.await.map(|()| v1::SeekQueueResponse {}).map_err(|_| access.not_leader())
+}
+
+pub(super) async fn wait(node: &Node, request: v1::AwaitRecordRequest) -> Result<v1::AwaitRecordResponse, Status> {
+    let deadline = Instant::now() + Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
+    let (access, end) = Access::open(node, &request.queue, request.partition).await?;
+    let mut offset = Offset::new(request.offset);
+    check_below(offset, end, end)?;
+    loop {
+        let terms = access.terms(vec![offset]).await?.pop().and_then(|(_, terms)| terms);
+        let look = move |led: &mut LedPartition| {
+            let (status, failure) = led.dispatcher.status(offset, terms.as_ref(), now());
+            let changed = (status.state() < RecordState::Done && Instant::now() < deadline).then(|| led.watch(offset));
+            (status, failure, led.dispatcher.result_entry(offset), led.dispatcher.original(offset), changed)
+        };
+        match access.visit(look).await? {
+            (.., Some(original), _) => offset = original,
+            (.., Some(changed)) => drop(timeout_at(deadline, changed).await),
+            (status, failure, entry, None, None) => {
+                let respond = move |reader: &RecordReader| {
+                    let (log, since_ms) =
+                        (reader.hosted.log().reader(), now().ms - millis(reader.policy.result_retention));
+                    let entry = entry.filter(|_| status.state() == RecordState::Done);
+                    let result = entry.map_or(Ok(None), |index| history::result(log, offset, index, since_ms))?;
+                    Ok(v1::AwaitRecordResponse {
+                        status: Some(explain(status, offset, failure, &mut History::new(log))?),
+                        result,
+                    })
+                };
+                return access.read(respond).await;
+            }
+        }
+    }
+}
+
+/// Adds the cause of the last failure to a status, and the last reason that was reported.
+fn explain(
+    mut status: v1::RecordStatus,
+    offset: Offset,
+    last_failure: Option<RaftIndex>,
+    history: &mut History<'_>,
+) -> Result<v1::RecordStatus, ReadError> {
+    let failures = history.failures(offset, last_failure)?;
+    if let Some((_, last)) = failures.first() {
+        (status.attempts, status.cause) = (last.attempts, Some(last.cause.to_string()));
+        status.reason = failures.iter().find_map(|(_, failure)| failure.reason.as_deref().map(str::to_owned));
+    }
+    Ok(status)
+}
+
+fn check_below(offset: Offset, limit: Offset, high_watermark: Offset) -> Result<(), Status> {
+    if offset < limit {
+        return Ok(());
+    }
+    let message = format!("offset {offset} does not exist: the partition's next offset is {high_watermark}");
+    Err(status(&v1::Error::new(ErrorCode::OffsetOutOfRange, message)))
+}
+
+impl<'a> Access<'a> {
+    /// Confirms that this broker leads the partition. Also returns its high watermark.
+    async fn open(node: &'a Node, queue: &str, partition: u32) -> Result<(Self, Offset), Status> {
+        let (queue, task) = task(node, queue).await?;
+        let count = node.metadata.state().borrow().topic(queue.topic_id).map_or(0, |topic| topic.partition_count());
+        if partition >= count {
+            let message = format!("the topic of queue {} has no partition {partition}", queue.name);
+            return Err(status(&v1::Error::new(ErrorCode::UnknownTopicOrPartition, message)));
+        }
+        let access = Self {
+            node,
+            task,
+            identity: LogIdentity { topic_id: queue.topic_id, partition: PartitionId::new(partition) },
+        };
+        let group = access.visit(|led| Arc::clone(&led.group)).await?;
+        let end = group.read_barrier().await.map_err(|_| access.not_leader())?;
+        Ok((access, end))
+    }
+
+    /// Runs a function in the task of the queue.
+    async fn visit<T: Send + 'static>(
+        &self,
+        visit: impl FnOnce(&mut LedPartition) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let (reply, result) = oneshot::channel();
+        let command = Command::Visit(self.identity.partition, Box::new(move |led| drop(reply.send(visit(led)))));
+        drop(self.task.send(command).await);
+        result.await.map_err(|_| self.not_leader())
+    }
+
+    /// Runs a function that reads the log on a thread that may block.
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&RecordReader) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, Status> {
+        let reader = self.visit(|led| led.reader.clone()).await?;
+        let result = self.node.path.blocking.run(move || read(&reader)).await.ok_or_else(reply_error::shutting_down)?;
+        result.map_err(|error| status(&v1::Error::new(ErrorCode::CorruptLog, error.to_string())))
+    }
+
+    /// Reads the terms of records; `None` for a record that the log no longer has.
+    async fn terms(&self, offsets: Vec<Offset>) -> Result<Vec<(Offset, Option<Terms>)>, Status> {
+        let read_all = move |reader: &RecordReader| {
+            let mut all = Vec::new();
+            while all.len() < offsets.len() {
+                let found = reader.read_each(&offsets[all.len()..])?;
+                all.extend(found.into_iter().map(|(offset, record)| (offset, record.map(|record| record.terms))));
+            }
+            Ok(all)
+        };
+        self.read(read_all).await
+    }
+
+    fn not_leader(&self) -> Status {
+        let here = self.node.partitions().get(&self.identity).map(|open| *open.group.leadership().borrow());
+        let unled = Leadership { leader: None, epoch: LeaderEpoch::new(0), is_serving: false };
+        let leadership = here.or_else(|| self.node.peers().leader(self.identity)).unwrap_or(unled);
+        status(&reply_error::produce_error(
+            &self.node.path.table.load(),
+            leadership,
+            None,
+            &ProduceError::NotLeader(leadership),
+        ))
+    }
+}

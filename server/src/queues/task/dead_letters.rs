@@ -1,0 +1,256 @@
+//! Copies dead records to the queue's dead-letter topic, each exactly once.
+//!
+//! Each partition of a queue writes its dead letters as an idempotent producer, one in each batch. The sequence number
+//! is the record's dead-letter number, which is committed before the copy. A new leader that repeats the copy uses the
+//! same number, so the dead-letter topic detects the duplicate.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream;
+use tidelog_proto::api::v1::broker_client::BrokerClient;
+use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, ProducerStamp, RecordBatch, RecordHeader};
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::ids::{Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId};
+use tidelog_proto::queue;
+use tidelog_raft::queues::DeadLetterWriter;
+use tidelog_raft::{Leadership, ProduceError, SequenceError};
+use tokio::time::timeout;
+
+use crate::data_plane::now_ms;
+use crate::partitions::table::Placement;
+use crate::produce::admission::{self, Encoder, Refusal};
+use crate::queues::dispatcher::DeadRecord;
+use crate::queues::history::History;
+use crate::queues::partition::LedPartition;
+use crate::queues::reader::{RECORD_BYTES_MAX, RecordReader};
+use crate::replicas::Node;
+use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
+
+/// How long dead letters may take to be written before they are written again.
+const COPY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The result of an attempt to copy dead records.
+pub(super) enum Copied {
+    /// Nothing is copied yet, because this writer must be committed first.
+    Writer(DeadLetterWriter),
+    /// All dead letters with a lower number are in the topic.
+    Below(u64),
+    /// The first dead letter may or may not be in the topic.
+    Failed(String),
+}
+
+impl Copied {
+    pub(super) fn apply(self, led: &mut LedPartition) {
+        (led.activity.is_copying, led.activity.copy_error) = (false, None);
+        match self {
+            Self::Writer(writer) => led.dispatcher.set_writer(writer),
+            Self::Below(end) => led.dispatcher.copied(end),
+            Self::Failed(error) => led.activity.copy_error = Some(error),
+        }
+    }
+}
+
+/// A dead record, with the headers that describe its failure.
+struct Letter {
+    number: u64,
+    record: v1::Record,
+    added: Vec<(&'static str, String)>,
+}
+
+/// Copies the first of these records, and as many of the following as it can.
+pub(super) async fn copy(
+    node: &Node,
+    reader: &RecordReader,
+    dead: Vec<DeadRecord>,
+    topic_id: TopicId,
+    writer: Option<DeadLetterWriter>,
+) -> Copied {
+    let source = reader.hosted.log().identity();
+    let metadata = node.metadata.state().borrow().clone();
+    let new_writer = async {
+        let producer = node.producer_ids.next(node.config.node_id, &node.metadata).await;
+        let producer = producer.map_err(|_| unavailable("no producer ID is available"))?;
+        let count = metadata.topic(topic_id).map_or(1, |topic| topic.partition_count().max(1));
+        Ok(Copied::Writer(DeadLetterWriter { producer, partition: PartitionId::new(source.partition.get() % count) }))
+    };
+    let attempt = async {
+        let Some(writer) = writer else { return new_writer.await };
+        let (reader, topic) = (reader.clone(), metadata.topic(source.topic_id).map(|topic| topic.name.to_string()));
+        let letters = node.path.blocking.run(move || letters(&reader, &topic.unwrap_or_default(), &dead)).await;
+        let letters = letters.ok_or_else(|| unavailable("the broker is shutting down"))?.map_err(unavailable)?;
+        match write_letters(node, letters, topic_id, writer).await {
+            // The topic has lost earlier dead letters, for example in a recovery, and would reject this writer forever.
+            Err(error) if error.known_code() == Some(ErrorCode::OutOfOrderSequence) => new_writer.await,
+            written => written.map(Copied::Below),
+        }
+    };
+    let copied = timeout(COPY_TIMEOUT, attempt).await.unwrap_or_else(|_| Err(unavailable("no answer in time")));
+    copied.unwrap_or_else(|error| Copied::Failed(error.message))
+}
+
+/// Reads dead records and their failures. Blocks.
+fn letters(reader: &RecordReader, topic: &str, dead: &[DeadRecord]) -> Result<Vec<Letter>, tidelog_log::ReadError> {
+    let (source, mut history) = (reader.hosted.log().identity(), History::new(reader.hosted.log().reader()));
+    let records = reader.read_each(&dead.iter().map(|dead| dead.offset).collect::<Vec<Offset>>())?;
+    let letters = dead.iter().zip(records).map(|(dead, (offset, record))| {
+        let failures = history.failures(offset, dead.last_failure)?;
+        let listed = failures.iter().rev().map(|(time_ms, failure)| {
+            let (member, reason) = (failure.member.as_deref(), failure.reason.as_deref());
+            serde_json::json!({ "time_ms": time_ms, "member": member, "cause": failure.cause.as_str(), "reason": reason })
+        });
+        let mut added = vec![
+            (queue::DLQ_QUEUE, reader.queue.to_string()),
+            (queue::DLQ_SOURCE, format!("{topic}/{}@{offset}", source.partition)),
+            (queue::DLQ_TOPIC_ID, source.topic_id.to_string()),
+            (queue::DLQ_CAUSE, dead.cause.to_string()),
+            (queue::DLQ_ATTEMPTS, dead.attempts.to_string()),
+            (queue::DLQ_HISTORY, listed.collect::<serde_json::Value>().to_string()),
+        ];
+        let reason = failures.iter().find_map(|(_, failure)| failure.reason.as_deref());
+        added.extend(reason.map(|reason| (queue::DLQ_REASON, reason.to_owned())));
+        let letter = Letter { number: dead.number, record: v1::Record::default(), added };
+        Ok(match record {
+            Some(record) if record.bytes <= RECORD_BYTES_MAX => Letter { record: record.content, ..letter },
+            Some(_) => letter.without_content("too_large"),
+            None => letter.without_content("deleted"),
+        })
+    });
+    letters.collect()
+}
+
+/// Writes dead letters in order. Returns the number after the last one that is in the topic.
+async fn write_letters(
+    node: &Node,
+    letters: Vec<Letter>,
+    topic_id: TopicId,
+    writer: DeadLetterWriter,
+) -> Result<u64, v1::Error> {
+    let mut letters = letters.into_iter();
+    let Some(first) = letters.next() else { return Ok(0) };
+    let mut end = first.number;
+    // The first one is written alone. A topic that does not know the producer accepts any sequence number, so it could
+    // accept the second after refusing the first, and then mistake the first for a duplicate.
+    let written = write(node, topic_id, writer.partition, vec![first.batch(writer.producer)?], &mut end).await;
+    match written {
+        Err(error) if matches!(error.known_code(), Some(ErrorCode::BatchTooLarge | ErrorCode::InvalidRecord)) => {
+            let batch = first.without_content("too_large").batch(writer.producer)?;
+            write(node, topic_id, writer.partition, vec![batch], &mut end).await?;
+        }
+        written => written?,
+    }
+    let rest: Vec<RecordBatch> = letters.map_while(|letter| letter.batch(writer.producer).ok()).collect();
+    if !rest.is_empty() {
+        // A letter that fails here is the first one of the next attempt.
+        drop(write(node, topic_id, writer.partition, rest, &mut end).await);
+    }
+    Ok(end)
+}
+
+/// Writes batches to their partition, here or on another broker. Adds one to `stored` for each batch before the first
+/// that fails.
+async fn write(
+    node: &Node,
+    topic_id: TopicId,
+    partition: PartitionId,
+    batches: Vec<RecordBatch>,
+    stored: &mut u64,
+) -> Result<(), v1::Error> {
+    let (topology, selector) = (node.path.table.snapshot(), TopicSelector::Id(topic_id));
+    let hosted = match topology.topic(&selector).and_then(|topic| topic.placement(partition)).map_err(unavailable)? {
+        Placement::Here(hosted) => hosted,
+        Placement::Elsewhere(leadership) => {
+            return send(node, *leadership, &selector, partition, batches, stored).await;
+        }
+    };
+    let leadership = *hosted.log().leadership().borrow();
+    if !leadership.is_serving {
+        return send(node, leadership, &selector, partition, batches, stored).await;
+    }
+    let mut appends = Vec::new();
+    for batch in batches {
+        appends.push(admission::append(&node.path, hosted, batch, Encoder::Own, None).await);
+    }
+    for append in appends {
+        match async { append?.await.map_err(Refusal::Log) }.await {
+            // `Old`: an earlier attempt has already appended the dead letter.
+            Ok(_) | Err(Refusal::Log(ProduceError::Sequence(SequenceError::Old { .. }))) => *stored += 1,
+            Err(refusal) => return Err(refusal.to_error(&node.path, hosted, None)),
+        }
+    }
+    Ok(())
+}
+
+/// Sends batches to the leader of their partition, as a producer does.
+async fn send(
+    node: &Node,
+    leadership: Leadership,
+    topic: &TopicSelector,
+    partition: PartitionId,
+    batches: Vec<RecordBatch>,
+    stored: &mut u64,
+) -> Result<(), v1::Error> {
+    let leader =
+        leadership.leader.ok_or_else(|| unavailable("the partition of the dead-letter topic has no leader"))?;
+    let channel = node.peers().channel(leader).await.map_err(unavailable)?;
+    let end = *stored + batches.len() as u64;
+    let batches = batches.into_iter().zip(*stored..).map(|(batch, correlation_id)| v1::ProduceBatch {
+        correlation_id,
+        topic: Some(topic.into()),
+        partition: partition.get(),
+        record_batch: batch.into_bytes(),
+        traceparent: None,
+    });
+    let request = v1::ProduceRequest { acks: v1::Acks::All.into(), timeout_ms: None, batches: batches.collect() };
+    let mut client = BrokerClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let mut responses = client.produce(stream::iter([request])).await.map_err(unavailable)?.into_inner();
+    let unanswered = || unavailable("the leader of the dead-letter topic did not answer");
+    while *stored < end {
+        for ack in responses.message().await.map_err(unavailable)?.ok_or_else(unanswered)?.acks {
+            match ack.result.filter(|_| ack.correlation_id == *stored).ok_or_else(unanswered)? {
+                v1::produce_ack::Result::Error(error) if error.known_code() != Some(ErrorCode::DuplicateSequence) => {
+                    return Err(*error);
+                }
+                _ => *stored += 1,
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Letter {
+    /// Replaces the record by an empty one. Its key is the source, because a compacted topic requires a key.
+    fn without_content(mut self, why: &str) -> Self {
+        let key =
+            self.added.iter().find(|(name, _)| *name == queue::DLQ_SOURCE).map(|(_, source)| source.clone().into());
+        self.added.push((queue::DLQ_INCOMPLETE, why.to_owned()));
+        Self {
+            record: v1::Record { key, value: Some(Bytes::new()), timestamp_ms: now_ms(), ..v1::Record::default() },
+            ..self
+        }
+    }
+
+    fn batch(&self, id: ProducerId) -> Result<RecordBatch, v1::Error> {
+        let Self { number, record, added } = self;
+        // If the record is a dead letter itself, the new description replaces the old one.
+        let own = record.headers.iter().filter(|header| !header.key.starts_with(queue::DLQ_PREFIX));
+        let own = own.map(|header| RecordHeader { key: &header.key, value: header.value.as_deref() });
+        let added = added.iter().map(|(key, text)| RecordHeader { key, value: Some(text.as_bytes()) });
+        let headers: Vec<RecordHeader<'_>> = own.chain(added).collect();
+        // Sequence numbers wrap around, as for every producer.
+        let sequence = u32::try_from(number % (u64::from(Sequence::MAX.get()) + 1)).unwrap_or(0);
+        let stamp = ProducerStamp { id, epoch: ProducerEpoch::new(0), base_sequence: Some(Sequence::new(sequence)) };
+        let mut builder = BatchBuilder::new(Compression::None).producer(stamp);
+        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        builder
+            .push(&NewRecord { timestamp: record.timestamp_ms, key, value, headers: &headers })
+            .map_err(unavailable)?;
+        builder.finish().map_err(unavailable)
+    }
+}
+
+fn unavailable(error: impl fmt::Display) -> v1::Error {
+    v1::Error::new(ErrorCode::LeaderNotAvailable, error.to_string())
+}
