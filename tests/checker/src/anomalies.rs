@@ -65,6 +65,58 @@ rules! {
     LostCommit = "lost-commit",
     /// A record before the committed offset that no member received.
     GroupSkip = "group-skip",
+    /// A delivery, a dead letter or a status of a record that is not in the topic.
+    QueuePhantom = "queue-phantom",
+    /// A record that a queue delivered again after it was durably accepted or rejected.
+    SettledRedelivery = "settled-redelivery",
+    /// A record that a queue has settled although no member and no config asked for it.
+    LostRecord = "lost-record",
+    /// A confirmed accept or reject that the final state lacks.
+    LostSettlement = "lost-settlement",
+    /// A task whose result is not that of an accept.
+    WrongResult = "wrong-result",
+    /// A record that was delivered again while its lock was valid, and no fault occurred.
+    DoubleLock = "double-lock",
+    /// Two deliveries of a partition with the same lock ID.
+    LockReuse = "lock-reuse",
+    /// A delivery after the last allowed attempt.
+    ExcessAttempt = "excess-attempt",
+    /// A failure that was not counted, or an attempt number that decreased.
+    LostAttempt = "lost-attempt",
+    /// A release that was counted as a failure.
+    CountedRelease = "counted-release",
+    /// A record that was delivered while an earlier record blocked its key.
+    KeyOrder = "key-order",
+    /// A dead record that is not in the dead-letter topic.
+    LostDeadLetter = "lost-dead-letter",
+    /// A record that is in the dead-letter topic twice.
+    DuplicateDeadLetter = "duplicate-dead-letter",
+    /// A dead letter whose key, value, timestamp or headers differ from its record.
+    AlteredDeadLetter = "altered-dead-letter",
+    /// A dead letter whose cause did not occur.
+    UnfoundedDeadLetter = "unfounded-dead-letter",
+    /// A record that was delivered before the end of its delay.
+    EarlyDelivery = "early-delivery",
+    /// A record that was delivered after its expiry.
+    ExpiredDelivery = "expired-delivery",
+    /// A delivery of a record that is filtered out, malformed or a duplicate.
+    UnwantedDelivery = "unwanted-delivery",
+    /// An available record that waited although a member had credit, and no fault occurred.
+    Stall = "stall",
+    /// A record that stays unsettled after all faults have healed.
+    Unfinished = "unfinished",
+    /// A member that held more records than its prefetch.
+    ExcessDelivery = "excess-delivery",
+    /// Counts of an idle queue that change with its leader.
+    DivergentState = "divergent-state",
+    /// Counts of a queue that contradict the states of its records.
+    WrongCount = "wrong-count",
+    /// A queue whose state is larger than its records explain.
+    OversizedState = "oversized-state",
+    /// A record that a member or a consumer received with other fields than it was sent with.
+    AlteredRecord = "altered-record",
+    /// An offset without a record in the topic of a queue.
+    OffsetGap = "offset-gap",
 }
 
 /// Number and examples of violations by rule.

@@ -14,8 +14,8 @@ const CALM_SUCCESS_MIN: usize = 95;
 /// Time after a fault in which operations may still fail, in nanoseconds.
 const SETTLING: u64 = 5_000_000_000;
 
-/// Lists the reasons why a history proves nothing.
-pub(crate) fn doubts(history: &History, logs: &Logs<'_>) -> Vec<String> {
+/// Lists the reasons why a history proves nothing. `has_failover`: the members of a queue noticed a fault.
+pub(crate) fn doubts(history: &History, logs: &Logs<'_>, has_failover: bool) -> Vec<String> {
     let mut doubts = Vec::new();
     if logs.is_empty() {
         doubts.push("no records were sent or read".to_owned());
@@ -33,13 +33,13 @@ pub(crate) fn doubts(history: &History, logs: &Logs<'_>) -> Vec<String> {
             doubts.push(format!("{partition}: the final read stopped at {until}, before its end at {end}"));
         }
     }
-    doubts.extend(faults(history));
+    doubts.extend(faults(history, has_failover));
     doubts.extend(calm(history));
     doubts
 }
 
 /// Lists faults that had no observed effect, and reports if no client noticed any fault.
-fn faults(history: &History) -> Vec<String> {
+fn faults(history: &History, has_failover: bool) -> Vec<String> {
     let mut acted: BTreeMap<&str, bool> = BTreeMap::new();
     for operation in &history.operations {
         if let Action::Fault { name, state } = &operation.action {
@@ -49,7 +49,9 @@ fn faults(history: &History) -> Vec<String> {
     let idle =
         acted.iter().filter(|(_, acted)| !**acted).map(|(name, _)| format!("the fault {name} had no observed effect"));
     let mut doubts: Vec<String> = idle.collect();
-    let is_felt = history.operations.iter().any(|operation| operation.outcome == Outcome::Unknown);
+    // The settlements of a crashed member have an unknown outcome without any fault.
+    let mut of_log = history.operations.iter().filter(|operation| !matches!(operation.action, Action::Queue(_)));
+    let is_felt = has_failover || of_log.any(|operation| operation.outcome == Outcome::Unknown);
     if !acted.is_empty() && !is_felt {
         doubts.push("there were faults, but no client noticed them".to_owned());
     }
@@ -72,7 +74,7 @@ fn calm(history: &History) -> Option<String> {
                 calm_since = operation.begun_at + SETTLING;
             }
             Action::Fault { name, .. } => _ = broken.insert(name.as_str()),
-            Action::Assign { .. } | Action::Own { .. } | Action::Drained { .. } | Action::Crash => {}
+            Action::Assign { .. } | Action::Own { .. } | Action::Drained { .. } | Action::Crash | Action::Queue(_) => {}
             _ => {
                 let next_fault = faults.partition_point(|begun| *begun < operation.begun);
                 let is_disturbed = faults.get(next_fault).is_some_and(|begun| *begun < operation.ended);

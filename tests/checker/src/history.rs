@@ -5,6 +5,8 @@ use std::io::{self, BufRead};
 
 use serde::Deserialize;
 
+use crate::queues::events::QueueEvent;
+
 /// The value of a record, which is unique within its partition.
 pub(crate) type Value = u64;
 
@@ -62,6 +64,8 @@ pub(crate) enum Action {
     Crash,
     /// A fault starts, takes effect or heals.
     Fault { name: String, state: FaultState },
+    /// An event of a queue.
+    Queue(Box<QueueEvent>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -75,7 +79,10 @@ pub(crate) enum FaultState {
 
 impl Action {
     /// Returns whether this event has no duration.
-    const fn is_note(&self) -> bool {
+    fn is_note(&self) -> bool {
+        if let Self::Queue(event) = self {
+            return event.is_note();
+        }
         matches!(self, Self::Assign { .. } | Self::Own { .. } | Self::Drained { .. } | Self::Crash | Self::Fault { .. })
     }
 }
@@ -90,7 +97,9 @@ pub(crate) struct Operation {
     /// arrived.
     pub(crate) begun: usize,
     pub(crate) ended: usize,
+    /// The times of these lines. `ended_at` is `begun_at` if the outcome never arrived.
     pub(crate) begun_at: u64,
+    pub(crate) ended_at: u64,
     pub(crate) action: Action,
 }
 
@@ -162,11 +171,13 @@ impl History {
                 if kind == Kind::Invoke && at_work.insert(process, operations.len()).is_some() {
                     return Err(out_of_turn);
                 }
-                operations.push(Operation { process, broker, outcome, begun: line, ended, begun_at: time, action });
+                let (begun_at, ended_at) = (time, time);
+                operations.push(Operation { process, broker, outcome, begun: line, ended, begun_at, ended_at, action });
                 continue;
             }
             let operation = at_work.remove(&process).map(|place| &mut operations[place]).ok_or(out_of_turn)?;
             (operation.outcome, operation.ended, operation.action) = (outcome, line, action);
+            operation.ended_at = time;
             operation.broker = broker.or(operation.broker);
         }
         let mut by_end: Vec<usize> = (0..operations.len()).collect();

@@ -12,6 +12,7 @@
 //! | `sending` | finds records that are stored out of order |
 //! | `ends` | finds log start and end offsets that move back |
 //! | `groups` | finds partitions with two owners, lost and late commits, skipped records |
+//! | `queues` | finds violations of the guarantees of queues |
 //! | `grounds` | decides whether a history holds enough to judge |
 //! | `anomalies` | the rules, and their violations |
 //! | `verdict` | combines all checks |
@@ -25,6 +26,7 @@ mod grounds;
 mod groups;
 mod history;
 mod logs;
+mod queues;
 mod reading;
 mod sending;
 #[cfg(test)]

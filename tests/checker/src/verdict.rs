@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use crate::anomalies::{Anomalies, Rule};
 use crate::history::{Action, History, Outcome};
-use crate::{contents, ends, grounds, groups, logs, reading, sending};
+use crate::queues::failovers::Failovers;
+use crate::{contents, ends, grounds, groups, logs, queues, reading, sending};
 
 /// The result of all checks.
 #[derive(Debug)]
@@ -16,6 +17,7 @@ pub struct Verdict {
     /// The reasons why the history is inconclusive; empty if it is conclusive.
     pub(crate) doubts: Vec<String>,
     counts: BTreeMap<&'static str, usize>,
+    failovers: Failovers,
 }
 
 /// The result in one word.
@@ -37,7 +39,8 @@ impl Verdict {
         sending::check(history, &logs, &mut anomalies);
         ends::check(history, &mut anomalies);
         groups::check(history, &logs, &mut anomalies);
-        let counts = BTreeMap::from([
+        let queues = queues::check(history, &logs, &mut anomalies);
+        let mut counts = BTreeMap::from([
             ("operations", history.operations.len()),
             ("unknown", history.operations.iter().filter(|it| it.outcome == Outcome::Unknown).count()),
             ("partitions", logs.len()),
@@ -45,7 +48,10 @@ impl Verdict {
             ("read", logs.values().map(|log| log.read.len()).sum()),
             ("faults", history.operations.iter().filter(|it| matches!(it.action, Action::Fault { .. })).count()),
         ]);
-        Self { anomalies, doubts: grounds::doubts(history, &logs), counts }
+        counts.extend(queues.counts);
+        let mut doubts = grounds::doubts(history, &logs, queues.failovers.are_noticed());
+        doubts.extend(queues.doubts);
+        Self { anomalies, doubts, counts, failovers: queues.failovers }
     }
 
     /// Returns the overall result.
@@ -63,7 +69,10 @@ impl Verdict {
     pub fn to_json(&self) -> Value {
         let anomaly = |(rule, (count, examples)): (&Rule, &(usize, Vec<String>))| json!({ "rule": rule.name(), "count": count, "examples": examples });
         let anomalies: Vec<Value> = self.anomalies.0.iter().map(anomaly).collect();
-        json!({ "verdict": self.status().name(), "counts": self.counts, "anomalies": anomalies, "doubts": self.doubts })
+        json!({
+            "verdict": self.status().name(), "counts": self.counts, "anomalies": anomalies, "doubts": self.doubts,
+            "failovers": self.failovers,
+        })
     }
 }
 
@@ -81,6 +90,7 @@ impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let counts: Vec<String> = self.counts.iter().map(|(what, count)| format!("{count} {what}")).collect();
         writeln!(f, "{}: {}", self.status().name(), counts.join(", "))?;
+        write!(f, "{}", self.failovers)?;
         for (rule, (count, examples)) in &self.anomalies.0 {
             writeln!(f, "{} ({count}):", rule.name())?;
             examples.iter().try_for_each(|example| writeln!(f, "  {example}"))?;

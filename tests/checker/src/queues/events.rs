@@ -1,0 +1,155 @@
+//! The events of queues in a history. Partitions are named `topic/number`; durations are milliseconds.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+/// An event of a queue, named by its field `event`. Only `settle` and `transfer` have a duration.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(tag = "event", rename_all = "kebab-case")]
+pub(crate) enum QueueEvent {
+    /// A queue was created.
+    Create(Policy),
+    /// All fields of the record that a producer is about to send with this value.
+    Submit { partition: String, value: u64, content: Content },
+    /// All fields of a record, as a plain consumer of the topic read them.
+    Read { partition: String, value: u64, content: Content },
+    /// The process becomes a member. `renews`: whether it renews its locks.
+    Join { queue: String, prefetch: usize, renews: bool },
+    /// The member starts to leave, which releases its records. A member that fails records `crash` instead.
+    Leave,
+    /// The member received a record.
+    Deliver(Delivered),
+    /// Settles a delivery. `fail`: the queue refused it.
+    Settle(Settle),
+    /// Transfers the leadership of a partition.
+    Transfer { partition: String },
+    /// A record of the queue's dead-letter topic, in the final read.
+    DeadLetter { queue: String, content: Content },
+    /// The state of a record at the end.
+    Status(Status),
+    /// The counts of a partition at the end, while the event's broker leads it. Follows all other events of the queue.
+    Describe(Description),
+}
+
+impl QueueEvent {
+    /// Returns whether this event has no duration.
+    pub(crate) const fn is_note(&self) -> bool {
+        !matches!(self, Self::Settle(_) | Self::Transfer { .. })
+    }
+}
+
+/// The configs of a queue.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct Policy {
+    pub(crate) queue: String,
+    pub(crate) topic: String,
+    pub(crate) attempts_max: u32,
+    pub(crate) backoff_max_ms: u64,
+    pub(crate) lock_ms: u64,
+    pub(crate) lock_max_ms: u64,
+    pub(crate) reconnect_timeout_ms: u64,
+    pub(crate) unsettled_max: usize,
+    /// `order = key`.
+    pub(crate) is_ordered: bool,
+    /// `on_dead_letter = block`.
+    pub(crate) dead_letters_block: bool,
+    /// `on_expiry = drop`.
+    pub(crate) drops_expired: bool,
+    /// The header and its value that the filter requires; `None` without a filter.
+    pub(crate) filter: Option<(String, String)>,
+    /// Not a config: how long a delivery or a settlement may take in this environment while there is no fault.
+    pub(crate) latency_max_ms: u64,
+}
+
+/// All fields of a record. Bytes other than printable ASCII may use any unambiguous escape.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub(crate) struct Content {
+    pub(crate) key: Option<String>,
+    pub(crate) value: Option<String>,
+    /// The producer's wall clock before it sent the record.
+    pub(crate) timestamp_ms: u64,
+    pub(crate) headers: Vec<(String, Option<String>)>,
+}
+
+impl Content {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.iter().rfind(|(key, _)| key == name)?.1.as_deref()
+    }
+
+    pub(crate) fn deliver_at(&self) -> Option<u64> {
+        self.header("tidelog-deliver-at")?.parse().ok()
+    }
+
+    pub(crate) fn expires_at(&self) -> Option<u64> {
+        self.header("tidelog-expires-at")?.parse().ok()
+    }
+
+    /// Returns whether a time in a header is not a number.
+    pub(crate) fn is_malformed(&self) -> bool {
+        let names = ["tidelog-deliver-at", "tidelog-expires-at"];
+        names.into_iter().filter_map(|name| self.header(name)).any(|text| text.parse::<i64>().is_err())
+    }
+}
+
+/// A delivery as a member received it.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct Delivered {
+    pub(crate) queue: String,
+    pub(crate) partition: String,
+    pub(crate) offset: u64,
+    pub(crate) lock: u64,
+    /// The epoch of the leader that issued the lock.
+    pub(crate) epoch: u64,
+    pub(crate) attempt: u32,
+    pub(crate) delivery_count: u32,
+    /// The wall clock, which clients and brokers share.
+    pub(crate) clock_ms: u64,
+    pub(crate) content: Content,
+}
+
+/// The answer of a member to a delivery.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct Settle {
+    pub(crate) queue: String,
+    pub(crate) partition: String,
+    pub(crate) offset: u64,
+    pub(crate) lock: u64,
+    pub(crate) verb: Verb,
+    /// The result of an accept, or the reason of a failure.
+    pub(crate) text: Option<String>,
+    /// The delay of a retry; `None`: the backoff of the queue.
+    pub(crate) delay_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Verb {
+    Accept,
+    Retry,
+    Release,
+    Reject,
+}
+
+/// What a queue reports about a record.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct Status {
+    pub(crate) queue: String,
+    pub(crate) partition: String,
+    pub(crate) offset: u64,
+    /// Such as `done` or `delayed`.
+    pub(crate) state: String,
+    pub(crate) cause: Option<String>,
+    pub(crate) result: Option<String>,
+    /// The wall clock before the request.
+    pub(crate) clock_ms: u64,
+}
+
+/// What a queue reports about a partition.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct Description {
+    pub(crate) queue: String,
+    pub(crate) partition: String,
+    /// The fields of `DescribeQueue` that depend on replicated state only.
+    pub(crate) counts: BTreeMap<String, u64>,
+}

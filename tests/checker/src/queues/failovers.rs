@@ -1,0 +1,77 @@
+//! Measures what each kind of fault costs the members of queues.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::Serialize;
+
+use super::locks::is_repeated;
+use super::observed::Queue;
+use super::timeline::Timeline;
+
+/// The costs by the name of the fault, or `transfer`.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Failovers(BTreeMap<String, Cost>);
+
+/// The cost of all faults of one kind. An effect counts for the last fault that began before it.
+#[derive(Debug, Default, Serialize)]
+struct Cost {
+    count: usize,
+    /// The longest time without a delivery in one partition of one queue, while producers ran.
+    gap_ms_max: u64,
+    /// Deliveries of records that a member held or had finished in time.
+    repeated: usize,
+    /// Whether a fault was followed by deliveries of a new leader.
+    #[serde(skip)]
+    is_noticed: bool,
+}
+
+impl Failovers {
+    /// Returns whether members noticed a fault.
+    pub(crate) fn are_noticed(&self) -> bool {
+        self.0.values().any(|cost| cost.is_noticed)
+    }
+
+    pub(super) fn add(&mut self, queue: &Queue<'_>, timeline: &Timeline<'_>) {
+        let last_sent_ms = queue.records.values().map(|record| record.sent.ms).max().unwrap_or(0);
+        let mut arrivals = Vec::new();
+        for record in queue.records.values() {
+            arrivals.extend(record.deliveries.iter().map(|it| (record.partition, it.received.ms, it.event.epoch)));
+            for (first, second) in record.redeliveries().filter(|(first, second)| is_repeated(queue, first, second)) {
+                let causes = timeline.between(record.partition, first.received.ms, second.received.ms);
+                // A transfer is the cause only without a fault.
+                if let Some(cause) = causes.max_by_key(|it| it.partition.is_none()) {
+                    self.cost(cause.name).repeated += 1;
+                }
+            }
+        }
+        arrivals.sort_unstable();
+        for (&(partition, from_ms, epoch), &(next, to_ms, next_epoch)) in arrivals.iter().zip(arrivals.iter().skip(1)) {
+            let causes = timeline.between(partition, from_ms, to_ms);
+            if let Some(cause) = causes.max_by_key(|it| it.partition.is_none()).filter(|_| partition == next) {
+                let cost = self.cost(cause.name);
+                cost.gap_ms_max = cost.gap_ms_max.max(to_ms.min(last_sent_ms).saturating_sub(from_ms));
+                cost.is_noticed |= epoch != next_epoch && cause.partition.is_none();
+            }
+        }
+        for (name, cost) in &mut self.0 {
+            cost.count = timeline.0.iter().filter(|it| it.name == name).count();
+        }
+    }
+
+    fn cost(&mut self, name: &str) -> &mut Cost {
+        self.0.entry(name.to_owned()).or_default()
+    }
+}
+
+impl fmt::Display for Failovers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|(name, Cost { count, gap_ms_max, repeated, .. })| {
+            let each = *repeated as f64 / *count as f64;
+            writeln!(
+                f,
+                "{count} x {name}: longest gap {gap_ms_max} ms, {repeated} repeated deliveries ({each:.1} each)"
+            )
+        })
+    }
+}
