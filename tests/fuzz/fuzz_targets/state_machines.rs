@@ -1,4 +1,4 @@
-//! Applies commands and snapshots to the replicated state machines: cluster metadata and consumer groups.
+//! Applies commands and snapshots to the replicated state machines: cluster metadata, consumer groups and queues.
 //!
 //! Two replicas apply the same commands, and one of them is restored from a snapshot in between. Both must return the
 //! same results and end in the same state. A snapshot of arbitrary bytes with a valid checksum is refused, or works
@@ -16,10 +16,15 @@ use tidelog_fuzz::input::Input;
 use tidelog_proto::ids::RaftIndex;
 use tidelog_raft::coordinator::{CoordinatorCommand, CoordinatorState, GroupError, GroupOutcome};
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataError, MetadataOutcome, MetadataState};
+use tidelog_raft::queues::{PartitionQueues, QueueChange};
+
+/// The longest run of records in a change. Like `unsettled_max` on a leader, it keeps the state within the limit of a
+/// snapshot.
+const RUN_RECORDS_MAX: u64 = 64;
 
 fuzz_target!(|bytes: &[u8]| {
     let mut input = Input::new(bytes);
-    match input.byte() % 4 {
+    match input.byte() % 5 {
         0 => follow(MetadataState::new(), 0, &mut input),
         1 => follow(CoordinatorState::default(), 0, &mut input),
         2 => {
@@ -29,12 +34,13 @@ fuzz_target!(|bytes: &[u8]| {
             let version = state.metadata_version().get();
             follow(state, version, &mut input);
         }
-        _ => {
+        3 => {
             let snapshot_bytes = usize::from(input.u16());
             let snapshot = Bytes::copy_from_slice(input.take(snapshot_bytes));
             let Ok(state) = CoordinatorState::decode(&snapshot) else { return };
             follow(state, u64::from(u32::MAX), &mut input);
         }
+        _ => follow(PartitionQueues::default(), 0, &mut input),
     }
 });
 
@@ -90,6 +96,25 @@ impl StateMachine for CoordinatorState {
 
     fn apply_at(&mut self, index: RaftIndex, command: &Self::Command) -> Self::Answer {
         self.apply(index, command)
+    }
+
+    fn restored(&self) -> Self {
+        Self::decode(&self.encode()).expect("its own snapshot is valid")
+    }
+}
+
+impl StateMachine for PartitionQueues {
+    type Command = QueueChange;
+    type Answer = bool;
+
+    fn command(bytes: &Bytes) -> Option<Self::Command> {
+        QueueChange::decode(bytes).ok().filter(|change| change.unsettled.iter().all(|run| run.count <= RUN_RECORDS_MAX))
+    }
+
+    fn apply_at(&mut self, index: RaftIndex, command: &Self::Command) -> Self::Answer {
+        // The state ignores a change for another version, which would be almost every change.
+        let version = self.get(command.queue).map_or(0, |state| state.summary.version);
+        self.apply(&QueueChange { version, ..command.clone() }, index)
     }
 
     fn restored(&self) -> Self {

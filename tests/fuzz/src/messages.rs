@@ -30,7 +30,8 @@ pub const CHECKS: &[fn(Bytes)] = checks! {
     otlp: ExportTraceServiceRequest ExportTraceServiceResponse;
     v1: UpgradeClusterRequest UpgradeClusterResponse ConsumeRequest ConsumeResponse PutQueueRequest PutQueueResponse
         DeleteQueueRequest DeleteQueueResponse ListQueuesRequest ListQueuesResponse DescribeQueueRequest
-        DescribeQueueResponse;
+        DescribeQueueResponse ListRecordsRequest ListRecordsResponse ChangeRecordsRequest ChangeRecordsResponse
+        SeekQueueRequest SeekQueueResponse AwaitRecordRequest AwaitRecordResponse;
 };
 
 /// Checks that a decoded message is equal after it was encoded and decoded again.

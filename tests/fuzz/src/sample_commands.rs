@@ -6,13 +6,17 @@ use std::error::Error;
 use bytes::Bytes;
 use tidelog_log::LogIdentity;
 use tidelog_proto::group::{GroupId, MemberId};
-use tidelog_proto::ids::{BrokerId, Offset, PartitionId, RaftIndex, TopicId, TopicName};
+use tidelog_proto::ids::{BrokerId, Offset, PartitionId, ProducerId, RaftIndex, TopicId, TopicName};
 use tidelog_raft::coordinator::{
     CommittedOffset, Committer, CoordinatorCommand, CoordinatorState, GroupChange, GroupEpoch, Member, Transfer,
 };
 use tidelog_raft::metadata::{
     Address, Assignment, BootId, ClusterId, ClusterVersion, ConfigChange, CreateTopic, DirectoryId, MetadataCommand,
     MetadataState, Rack, RegisterBroker,
+};
+use tidelog_raft::queues::{
+    DeadLetterWriter, Ending, Failure, FailureCause, Forget, MessageId, OffsetMap, QueueChange, QueueNumber,
+    RecordPhase, RecordRun, Seek, TaskResult, UnsettledRecord,
 };
 
 const TOPIC: TopicId = TopicId::new([0xaa; 16]);
@@ -112,4 +116,36 @@ pub fn coordinator() -> Result<Commands, Box<dyn Error>> {
         encoded.push((command.encode()?, state.encode()));
     }
     Ok(encoded)
+}
+
+/// Returns the changes of a queue, from its start to its deletion, without snapshots.
+#[must_use]
+pub fn queue() -> Commands {
+    let (offset, cause, empty) = (Offset::new(5), FailureCause::Retry, QueueChange::default);
+    let phases = [
+        RecordPhase::Available,
+        RecordPhase::Locked { since_ms: 1, is_cancelled: false },
+        RecordPhase::Waiting { due_ms: 2 },
+        RecordPhase::Dead { number: 0, cause },
+        RecordPhase::Blocking,
+    ];
+    let records = phases.map(|phase| UnsettledRecord { phase, lock_id: 9, ..UnsettledRecord::default() });
+    let unsettled = RecordRun::group((3..).map(Offset::new).zip(records));
+    let failure =
+        Failure { offset, attempts: 1, cause, member: Some("a".into()), reason: Some("b".into()), previous: None };
+    let writer = DeadLetterWriter { producer: ProducerId::new(1), partition: PARTITION };
+    let results = vec![TaskResult { offset, value: "done".into() }];
+    let mut map = OffsetMap::default();
+    [8, 9, 70_000].into_iter().for_each(|offset| map.insert(Offset::new(offset), Ending::Cancelled.bits()));
+    let changes = [
+        QueueChange { frontier: Offset::new(10), unsettled, failures: vec![failure], lock_blocks: 1, ..empty() },
+        QueueChange { delayed: map.clone(), message_ids: vec![MessageId { offset, append_ms: 1, hash: 2 }], ..empty() },
+        QueueChange { blocked: map.clone(), dead_letter_writer: Some(writer), ..empty() },
+        QueueChange { endings: map, missed: 1, ..empty() },
+        QueueChange { settled: (4..6).map(Offset::new).collect(), accepted: 2, results, ..empty() },
+        QueueChange { forget: Some(Forget { endings_below: Offset::new(9), ..Forget::default() }), ..empty() },
+        QueueChange { seek: Some(Seek { offset, last_lock: 9 }), ..empty() },
+        QueueChange::deletion(QueueNumber::default()),
+    ];
+    changes.iter().map(|change| (change.encode(), Bytes::new())).collect()
 }

@@ -152,7 +152,8 @@ impl Seeds {
     fn write_commands(&self) -> Result<(), Box<dyn Error>> {
         // Strip the snapshot's header: the format, the checksum, and a length of one or two bytes.
         let content = |snapshot: &[u8]| snapshot[if snapshot[9] < 0x80 { 10 } else { 11 }..].to_vec();
-        let lives = [(0_u8, sample_commands::metadata()?), (1, sample_commands::coordinator()?)];
+        let lives =
+            [(0_u8, sample_commands::metadata()?), (1, sample_commands::coordinator()?), (4, sample_commands::queue())];
         for (machine, commands) in lives {
             let mut encoded = Vec::new();
             for (command, _) in &commands {
