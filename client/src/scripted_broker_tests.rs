@@ -410,14 +410,18 @@ async fn a_seek_back_repeats_records_and_a_pause_returns_none() {
     consumer.close().await.unwrap();
 }
 
+/// `close` used to abort the streams while their last requests were still queued.
 #[tokio::test]
-async fn without_acks_records_are_sent_and_have_no_offset() {
+async fn without_acks_records_have_no_offset_and_reach_the_broker_before_close_returns() {
     let (client, script) = start().await;
     let producer = client.producer().acks(Acks::None).build().await.unwrap();
     let delivery = producer.send(Record::to(TOPIC).value("0")).await.unwrap();
     assert_eq!(delivery.await.unwrap().offset, None);
+    for _ in 1..100 {
+        drop(producer.send(Record::to(TOPIC).value(vec![0; 20_000])).await.unwrap());
+    }
     producer.close().await.unwrap();
-    drop(script);
+    assert_eq!(script.lock().unwrap().log_end(), 100);
 }
 
 #[tokio::test]

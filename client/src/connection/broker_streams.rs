@@ -79,6 +79,17 @@ impl<R> BrokerStreams<R> {
         });
     }
 
+    /// Closes the request side of all streams. Each ends after the broker has processed its queued requests.
+    pub(crate) fn close_requests(&mut self) {
+        for open in self.by_broker.values_mut() {
+            open.requests = mpsc::channel(1).0;
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_broker.is_empty()
+    }
+
     fn find(&self, stream: StreamId) -> Option<&OpenStream<R>> {
         self.by_broker.values().find(|open| open.id == stream)
     }

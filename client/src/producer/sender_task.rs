@@ -9,7 +9,7 @@ use tidelog_proto::api::{self, Acks, FieldError, v1};
 use tidelog_proto::ids::{ProducerEpoch, ProducerId, TopicName};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
-use tokio::time::sleep_until;
+use tokio::time::{sleep_until, timeout};
 
 use super::batch::{Appended, BatchNumber, Completion};
 use super::delivery::BatchDeliveries;
@@ -56,6 +56,8 @@ pub(super) struct SenderTask {
     identity: Option<JoinHandle<Identity>>,
     /// The pending flushes, in order. Each completes when all batches numbered below its `BatchNumber` are done.
     flushes: VecDeque<(BatchNumber, oneshot::Sender<()>)>,
+    /// The pending calls of `close`.
+    closes: Vec<oneshot::Sender<()>>,
     /// The topics with an unknown leader in this step.
     unrouted: BTreeSet<TopicName>,
     settings: SendSettings,
@@ -83,6 +85,7 @@ impl SenderTask {
             commands,
             identity: None,
             flushes: VecDeque::new(),
+            closes: Vec::new(),
             unrouted: BTreeSet::new(),
             settings,
             is_closing: false,
@@ -94,7 +97,7 @@ impl SenderTask {
         loop {
             let due = self.step().await;
             if self.is_closing && self.is_done() {
-                return;
+                return self.finish().await;
             }
             let wakes_at = self.gathering.started + due.unwrap_or_else(|| self.gathering.now() + IDLE);
             let identity = async {
@@ -114,6 +117,27 @@ impl SenderTask {
             while let Ok(event) = self.events.try_recv() {
                 self.take_event(event);
             }
+        }
+    }
+
+    /// Ends the streams, and answers the calls of `close`.
+    async fn finish(mut self) {
+        // Without acks, a record is done when its request is queued. Only the end of the stream shows that it has left.
+        if self.settings.acks == Acks::None {
+            self.streams.open.close_requests();
+            let ended = async {
+                while !self.streams.open.is_empty() {
+                    if let Some(StreamEvent::Lost(stream, _)) = self.events.recv().await {
+                        self.streams.open.remove(stream);
+                    }
+                }
+            };
+            // Records to a broker that hangs are lost, as this level allows.
+            let _ = timeout(self.cluster.request_timeout, ended).await;
+        }
+        for reply in self.closes {
+            // The caller may have stopped waiting.
+            let _ = reply.send(());
         }
     }
 
@@ -238,7 +262,11 @@ impl SenderTask {
         state.is_closed |= self.is_closing;
         let below = state.accumulator.close_batches();
         drop(state);
-        self.flushes.extend(command.map(|command| (below, command.reply)));
+        match command {
+            Some(Command { closes: true, reply }) => self.closes.push(reply),
+            Some(Command { closes: false, reply }) => self.flushes.push_back((below, reply)),
+            None => {}
+        }
     }
 
     /// Requests a producer id, unless a request is pending.
