@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Semaphore;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, LONG_POLLS_MAX};
 use crate::connection::backoff::Backoff;
 use crate::connection::bootstrap;
 use crate::connection::connector::Connector;
@@ -14,7 +15,7 @@ use crate::connection::pool::{ConnectionSettings, Connections, KEEP_ALIVE_INTERV
 use crate::metadata::cache::{MetadataCache, MetadataSettings};
 use crate::queue::list_queues;
 use crate::setters::setters;
-use crate::{Admin, CallError, ConsumerBuilder, ProducerBuilder, QueueBuilder, QueueListing};
+use crate::{Admin, CallError, ConsumerBuilder, ProducerBuilder, Queue, QueueBuilder, QueueError, QueueListing};
 
 /// A connection to a cluster: finds brokers and leaders, and holds one connection to each broker in use.
 ///
@@ -87,6 +88,14 @@ impl Client {
         list_queues(&self.cluster).await
     }
 
+    /// Returns the handle of a queue from [`Client::queues`], without a call.
+    ///
+    /// # Errors
+    /// If the listing has an invalid topic name.
+    pub fn listed_queue(&self, listing: QueueListing) -> Result<Queue, QueueError> {
+        Queue::listed(Arc::clone(&self.cluster), listing)
+    }
+
     /// Returns a handle that manages topics, configs, consumer groups and brokers.
     #[must_use]
     pub fn admin(&self) -> Admin {
@@ -109,6 +118,8 @@ impl ClientBuilder {
         ///
         /// Shortly before the interval ends, the client sends a small gRPC call to the broker. It sends an HTTP/2 ping
         /// only if that call gets no answer, because proxies close connections that ping often.
+        ///
+        /// An idle queue consumer checks only after about seven intervals.
         keep_alive_interval(connection.keep_alive_interval: Duration);
         /// Sets the timeout of a request, including its retries. Default: 30 s.
         request_timeout(metadata.request_timeout: Duration);
@@ -170,7 +181,7 @@ impl ClientBuilder {
         let connections = Arc::new(Connections::new(self.connection, self.connector));
         let MetadataSettings { request_timeout, backoff, .. } = self.metadata;
         let metadata = MetadataCache::start(Arc::clone(&connections), bootstrap.clone(), self.metadata);
-        let retries_max = self.retries_max;
-        Ok(Arc::new(Cluster { connections, metadata, request_timeout, retries_max, backoff, bootstrap }))
+        let (retries_max, long_polls) = (self.retries_max, Semaphore::new(LONG_POLLS_MAX));
+        Ok(Arc::new(Cluster { connections, metadata, request_timeout, retries_max, backoff, bootstrap, long_polls }))
     }
 }

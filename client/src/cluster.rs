@@ -6,6 +6,7 @@ use std::time::Duration;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicName};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Response, Status};
 
@@ -14,6 +15,9 @@ use crate::connection::pool::{Connections, Stub};
 use crate::metadata::Metadata;
 use crate::metadata::cache::{MetadataCache, MetadataError};
 use crate::{BrokerError, CallError};
+
+/// The maximum of calls that wait at brokers: half of what a broker allows on a connection by default.
+pub(crate) const LONG_POLLS_MAX: usize = 64;
 
 /// State that a client shares with its producers, consumers and admins.
 #[derive(Debug)]
@@ -25,6 +29,8 @@ pub(crate) struct Cluster {
     pub(crate) backoff: Backoff,
     /// The configured addresses.
     pub(crate) bootstrap: Vec<String>,
+    /// Limits the calls that wait for tasks, which would otherwise block all other calls on their connection.
+    pub(crate) long_polls: Semaphore,
 }
 
 /// The broker that a call is sent to.

@@ -5,7 +5,8 @@
 //!   [`Delivery`] that resolves when the record is acknowledged or has failed
 //! - [`partitioner`]: chooses the partition of a record
 //! - [`Consumer`]: reads partitions as a stream and resumes when brokers stop or leaders change
-//! - [`Queue`]: delivers records one by one, each settled on its own
+//! - [`Queue`]: delivers records one by one, each settled on its own, to a [`QueueConsumer`] or a [`Worker`]. A
+//!   [`Task`] follows a record to its result, and [`DeadLetters`] redrives the failed ones
 //! - [`Admin`]: manages topics, configs, records, consumer groups and brokers
 //! - [`BrokerError`], [`CallError`]: an error that a broker returned, and a call that failed as a whole. `is_retriable`
 //!   says whether the same call may succeed later
@@ -73,8 +74,11 @@ pub use producer::{
     Delivery, Partitioning, ProduceError, Producer, ProducerBuilder, ProducerConfigError, RecordMetadata, SendError,
 };
 pub use queue::{
-    Failure, Job, Queue, QueueBuilder, QueueConsumer, QueueConsumerBuilder, QueueDescription, QueueError, QueueListing,
-    QueueMember, QueuePartition, QueueStart, SettleError, Worker,
+    ChangeSummary, ChangedRecords, DeadLetter, DeadLetterSource, DeadLetters, FailedAttempt, Failure, Interruption,
+    Job, JobBatch, JobContext, OpenedQueue, Pace, Queue, QueueBuilder, QueueConsumer, QueueConsumerBuilder,
+    QueueDescription, QueueError, QueueListing, QueueMember, QueuePartition, QueueRecord, QueueStart, RecordAction,
+    RecordPages, RecordSelection, RecordState, RecordStatus, SettleError, Task, TaskId, TaskIdError, TaskResult,
+    TaskStatus, Worker,
 };
 pub use record::Record;
 pub use tidelog_proto::api::{Acks, Assignor, IsolationLevel, TraceContext};

@@ -107,6 +107,7 @@ impl Producer {
     }
 
     async fn take(&self, record: &Record) -> Result<Delivery, SendError> {
+        record.check_delay()?;
         // Reads the clock only when the call first has to wait.
         let deadline = LazyCell::new(|| Instant::now() + self.max_block);
         let topic = match self.cluster.metadata.known_topic(&record.topic) {
@@ -149,7 +150,7 @@ impl Producer {
     }
 
     /// Closes the producer and all its clones: accepts no more records, and waits until each accepted record is
-    /// acknowledged or has failed.
+    /// acknowledged or has failed. Without acks, waits until the brokers have received the records.
     ///
     /// # Errors
     /// [`SendError::Closed`] if the producer is already closed.

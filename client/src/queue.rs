@@ -1,16 +1,38 @@
 //! Queues: records of a topic delivered one by one, each settled on its own.
+//!
+//! - `builder`, `binding`, `definition`, `description`: create, route, change and describe queues
+//! - `consumer`, `job`, `worker`: receive and settle records; `member` is their background task
+//! - `task`: submits records and waits for their results
+//! - `records`: lists and changes records without a lock, including dead letters
 
+mod binding;
+mod builder;
 mod consumer;
 mod definition;
+mod description;
 mod error;
 mod job;
 mod member;
+mod records;
+mod status;
 mod task;
 mod worker;
 
+pub use builder::{OpenedQueue, QueueBuilder, QueueStart};
 pub use consumer::{QueueConsumer, QueueConsumerBuilder};
 pub(crate) use definition::list_queues;
-pub use definition::{Queue, QueueBuilder, QueueDescription, QueueListing, QueueMember, QueuePartition, QueueStart};
+pub use definition::{Queue, QueueListing};
+pub use description::{QueueDescription, QueueMember, QueuePartition};
 pub use error::{QueueError, SettleError};
 pub use job::Job;
-pub use worker::{Failure, Worker};
+pub use job::batch::JobBatch;
+pub use job::context::{Interruption, JobContext};
+pub use job::outcome::{Failure, TaskResult};
+pub use records::change::{ChangeSummary, ChangedRecords, RecordAction};
+pub use records::dead_letter::{DeadLetter, DeadLetterSource, FailedAttempt};
+pub use records::list::{QueueRecord, RecordPages, RecordSelection};
+pub use records::pace::Pace;
+pub use records::redrive::DeadLetters;
+pub use status::{RecordState, RecordStatus, TaskId, TaskIdError, TaskStatus};
+pub use task::Task;
+pub use worker::Worker;

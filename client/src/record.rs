@@ -1,8 +1,16 @@
 //! A record to send.
 
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
 use bytes::Bytes;
 use tidelog_proto::api::TraceContext;
 use tidelog_proto::ids::PartitionId;
+use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, MESSAGE_ID, PRIORITY, PRIORITY_MAX};
+
+use crate::SendError;
+
+/// The longest delay that queues support: 10 years.
+const DELAY_MAX: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 
 /// A record to send: a topic and optional fields.
 ///
@@ -18,6 +26,8 @@ pub struct Record {
     /// `None`: the time of `send`.
     pub(crate) timestamp_ms: Option<i64>,
     pub(crate) trace: Option<TraceContext>,
+    /// The time of [`Record::deliver_at`], so that `send` checks it without a search of the headers.
+    pub(crate) deliver_at_ms: Option<i64>,
 }
 
 impl Record {
@@ -32,7 +42,14 @@ impl Record {
             headers: Vec::new(),
             timestamp_ms: None,
             trace: None,
+            deliver_at_ms: None,
         }
+    }
+
+    /// Creates a record with this value for [`Queue::submit`](crate::Queue::submit), which sets the topic.
+    #[must_use]
+    pub fn task(value: impl Into<Bytes>) -> Self {
+        Self::to("").value(value)
     }
 
     /// Sets the key, which determines the partition unless one is set.
@@ -88,12 +105,83 @@ impl Record {
         self
     }
 
+    /// Sets the earliest time at which queues deliver the record, in milliseconds since the Unix epoch. Other readers
+    /// of the topic see it at once.
+    ///
+    /// `send` refuses a delay of more than 10 years. A queue dead-letters a record whose delay exceeds the retention of
+    /// the topic plus `retention_hold_ms`, or whose time is before 1973 and so most likely in seconds.
+    #[must_use]
+    pub fn deliver_at(mut self, time_ms: i64) -> Self {
+        self.deliver_at_ms = Some(time_ms);
+        self.replace_header(DELIVER_AT, time_ms.to_string())
+    }
+
+    /// Sets [`Record::deliver_at`] relative to the local clock.
+    #[must_use]
+    pub fn deliver_in(self, delay: Duration) -> Self {
+        self.deliver_at(wall_clock_ms().saturating_add(milliseconds(delay)))
+    }
+
+    /// Sets the time from which queues no longer deliver the record, in milliseconds since the Unix epoch.
+    #[must_use]
+    pub fn expires_at(self, time_ms: i64) -> Self {
+        self.replace_header(EXPIRES_AT, time_ms.to_string())
+    }
+
+    /// Sets [`Record::expires_at`] relative to the local clock.
+    #[must_use]
+    pub fn expires_in(self, ttl: Duration) -> Self {
+        self.expires_at(wall_clock_ms().saturating_add(milliseconds(ttl)))
+    }
+
+    /// Sets the priority in queues with the config `priority`, from 0 (the default) to 9. Higher values count as 9.
+    #[must_use]
+    pub fn priority(self, priority: u8) -> Self {
+        self.replace_header(PRIORITY, priority.min(PRIORITY_MAX).to_string())
+    }
+
+    /// Sets an ID by which queues drop duplicates within a partition and within `dedup_window_ms`.
+    ///
+    /// If the record has neither a key nor a partition, the hash of the ID determines its partition.
+    #[must_use]
+    pub fn message_id(self, id: impl Into<String>) -> Self {
+        self.replace_header(MESSAGE_ID, id.into())
+    }
+
+    fn replace_header(mut self, key: &str, value: String) -> Self {
+        self.headers.retain(|(other, _)| other != key);
+        self.header(key, value)
+    }
+
+    /// Returns the message ID if the record has no key.
+    pub(crate) fn keyless_message_id(&self) -> Option<&[u8]> {
+        if self.key.is_some() {
+            return None;
+        }
+        self.headers.iter().rfind(|(key, _)| key == MESSAGE_ID)?.1.as_deref()
+    }
+
+    pub(crate) fn check_delay(&self) -> Result<(), SendError> {
+        let Some(time_ms) = self.deliver_at_ms else { return Ok(()) };
+        let delay = Duration::from_millis(time_ms.saturating_sub(wall_clock_ms()).try_into().unwrap_or(0));
+        if delay > DELAY_MAX { Err(SendError::DelayTooLong { delay, max: DELAY_MAX }) } else { Ok(()) }
+    }
+
     /// Returns the bytes that the record takes in the producer's buffer, including overhead.
     pub(crate) fn buffered_bytes(&self) -> usize {
         let bytes = |field: &Option<Bytes>| field.as_ref().map_or(0, Bytes::len);
         let headers = self.headers.iter().map(|(key, value)| key.len() + bytes(value) + HEADER_OVERHEAD_BYTES);
         RECORD_OVERHEAD_BYTES + bytes(&self.key) + bytes(&self.value) + headers.sum::<usize>()
     }
+}
+
+/// Returns the milliseconds since the Unix epoch by the local clock.
+pub(crate) fn wall_clock_ms() -> i64 {
+    milliseconds(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+fn milliseconds(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// The overhead of a record: its encoded fields, and the state of its delivery.

@@ -1,7 +1,7 @@
-//! The connection pool: one connection to each broker, opened on first use.
+//! The connection pool: one connection to each broker, opened on first use. Queue members have separate ones.
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
@@ -35,7 +35,10 @@ const FRAME_BYTES_MAX: u32 = 512 * 1024;
 pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(4);
 
 /// The timeout of the answer to a ping, after which the connection counts as broken.
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The number of queue members that share a connection. By default, brokers allow 128 calls on each.
+const MEMBERS_MAX: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConnectionSettings {
@@ -51,17 +54,25 @@ pub(crate) struct ConnectionSettings {
 /// Channels by address. Each is one connection, which opens on first use and reopens after a failure.
 #[derive(Debug)]
 pub(crate) struct Connections {
-    settings: ConnectionSettings,
+    pub(crate) settings: ConnectionSettings,
     connector: Connector,
     /// Shared by all tasks of the client, and locked for a lookup only.
     by_address: Mutex<BTreeMap<String, Channel>>,
     /// Maps advertised addresses to broker ids, for error messages. Bootstrap addresses are left out.
     advertised: Mutex<BTreeMap<Arc<str>, BrokerId>>,
+    /// The connections for new queue members. Weak, so that each closes with its last stream.
+    for_members: Mutex<BTreeMap<String, Weak<Channel>>>,
 }
 
 impl Connections {
     pub(crate) const fn new(settings: ConnectionSettings, connector: Connector) -> Self {
-        Self { settings, connector, by_address: Mutex::new(BTreeMap::new()), advertised: Mutex::new(BTreeMap::new()) }
+        Self {
+            settings,
+            connector,
+            by_address: Mutex::new(BTreeMap::new()),
+            advertised: Mutex::new(BTreeMap::new()),
+            for_members: Mutex::new(BTreeMap::new()),
+        }
     }
 
     /// Returns the connection to the broker at `host:port`.
@@ -70,9 +81,27 @@ impl Connections {
         if let Some(channel) = by_address.get(address) {
             return Ok(channel.clone());
         }
-        let channel = self.connector.channel(&self.endpoint(address)?);
+        let endpoint = self.endpoint(address)?.http2_keep_alive_interval(self.settings.keep_alive_interval);
+        let channel = self.connector.channel(&endpoint.keep_alive_timeout(KEEP_ALIVE_TIMEOUT));
         by_address.insert(address.to_owned(), channel.clone());
         Ok(channel)
+    }
+
+    /// Returns a connection for the stream of a queue member. It sends no pings: the member probes its stream itself.
+    pub(crate) fn member_channel(&self, address: &str) -> Result<Arc<Channel>, CallError> {
+        let mut for_members = self.for_members.lock();
+        for_members.retain(|_, channel| (1..MEMBERS_MAX).contains(&channel.strong_count()));
+        if let Some(channel) = for_members.get(address).and_then(Weak::upgrade) {
+            return Ok(channel);
+        }
+        let channel = Arc::new(self.connector.channel(&self.endpoint(address)?));
+        for_members.insert(address.to_owned(), Arc::downgrade(&channel));
+        Ok(channel)
+    }
+
+    /// Keeps new streams away from a connection of [`Connections::member_channel`] that does not answer.
+    pub(crate) fn retire(&self, channel: &Arc<Channel>) {
+        self.for_members.lock().retain(|_, known| known.as_ptr() != Arc::as_ptr(channel));
     }
 
     pub(crate) fn broker(&self, address: &str) -> Result<BrokerClient<Channel>, CallError> {
@@ -175,8 +204,6 @@ impl Connections {
             // Keeps the connection open through NAT and firewalls while no stream is open. The kernel sends these
             // probes.
             .tcp_keepalive(Some(self.settings.keep_alive_interval))
-            .http2_keep_alive_interval(self.settings.keep_alive_interval)
-            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .http2_adaptive_window(false)
             .initial_stream_window_size(self.settings.stream_window_bytes)
             .initial_connection_window_size(self.settings.connection_window_bytes)

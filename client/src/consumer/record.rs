@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidelog_proto::batch::{BatchError, DecodeLimits, Headers, RecordBatch, Records, TimestampType};
+use tidelog_proto::api::v1;
+use tidelog_proto::batch::{BatchError, DecodeLimits, Headers, RecordBatch, RecordHeader, Records, TimestampType};
 use tidelog_proto::filter::Filter;
 use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId, TopicName};
 
@@ -28,6 +29,27 @@ pub struct ConsumedRecord {
     pub value: Option<Bytes>,
     /// The headers, in order.
     pub headers: Headers,
+}
+
+impl ConsumedRecord {
+    /// Converts a record that a broker has decoded.
+    pub(crate) fn plain(topic: &Arc<TopicName>, partition: u32, record: v1::Record) -> Self {
+        let headers = record.headers.iter();
+        Self {
+            topic: Arc::clone(topic),
+            partition: PartitionId::new(partition),
+            offset: Offset::new(record.offset),
+            leader_epoch: None,
+            timestamp_ms: record.timestamp_ms,
+            timestamp_type: match record.timestamp_type() {
+                v1::TimestampType::LogAppendTime => TimestampType::LogAppendTime,
+                v1::TimestampType::CreateTime | v1::TimestampType::Unspecified => TimestampType::CreateTime,
+            },
+            headers: headers.map(|header| RecordHeader { key: &header.key, value: header.value.as_deref() }).collect(),
+            key: record.key,
+            value: record.value,
+        }
+    }
 }
 
 /// A batch of records of one partition.

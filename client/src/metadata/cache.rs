@@ -58,7 +58,9 @@ struct RefreshRequest {
     may_create: bool,
     /// Whether unknown topics are looked up at once, ignoring [`REFRESH_INTERVAL_MIN`].
     is_urgent: bool,
-    /// The callers that wait for the result of the refresh, if any.
+    /// The address of the broker to ask first.
+    preferred: Option<Arc<str>>,
+    /// Empty for hints.
     replies: Vec<oneshot::Sender<Result<Arc<Errors>, CallError>>>,
 }
 
@@ -113,7 +115,13 @@ impl MetadataCache {
         let _ = self.requests.try_send(RefreshRequest { topics, is_urgent, ..RefreshRequest::default() });
     }
 
-    /// Updates the snapshot with the leader that a broker named in an error.
+    /// Requests a refresh without waiting for it. The broker at `preferred` is asked first.
+    pub(crate) fn refresh_soon_from(&self, topic: TopicName, preferred: Option<Arc<str>>) {
+        // If the queue is full, a refresh is coming. If it is closed, the client is closed.
+        let _ = self.requests.try_send(RefreshRequest { topics: vec![topic], preferred, ..RefreshRequest::default() });
+    }
+
+    /// Merges a leader that a broker named in a refusal.
     pub(crate) fn take_hint(&self, topic: &TopicName, partition: PartitionId, leader: &Leader) {
         change(&self.snapshot, |snapshot| snapshot.with_leader(topic, partition, leader));
     }
@@ -135,7 +143,7 @@ impl MetadataCache {
         is_urgent: bool,
     ) -> Result<Arc<Errors>, CallError> {
         let (reply, answer) = oneshot::channel();
-        let request = RefreshRequest { topics, may_create, is_urgent, replies: vec![reply] };
+        let request = RefreshRequest { topics, may_create, is_urgent, preferred: None, replies: vec![reply] };
         self.requests.send(request).await.map_err(|_| CallError::Closed)?;
         answer.await.unwrap_or(Err(CallError::Closed))
     }
@@ -238,6 +246,7 @@ impl RefreshTask {
             request.is_urgent && request.topics.iter().any(|name| snapshot.topic(name.as_str()).is_none());
         combined.topics.extend(request.topics);
         combined.may_create |= request.may_create;
+        combined.preferred = request.preferred.or(combined.preferred.take());
         combined.replies.extend(request.replies);
     }
 
@@ -250,7 +259,8 @@ impl RefreshTask {
             allow_auto_topic_creation: self.settings.allow_auto_create_topics && combined.may_create,
         };
         let (mut failed, mut foreign) = (None, None);
-        let candidates = self.candidates();
+        let mut candidates = self.candidates();
+        candidates.sort_by_key(|address| combined.preferred.as_deref() != Some(address));
         let count = u32::try_from(candidates.len()).unwrap_or(u32::MAX).max(1);
         let timeout_max = if request.allow_auto_topic_creation { CREATION_TIMEOUT_MAX } else { BROKER_TIMEOUT_MAX };
         let broker_timeout = (self.settings.request_timeout / count).min(timeout_max);

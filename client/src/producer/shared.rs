@@ -1,10 +1,11 @@
 //! State that a producer shares with its task.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidelog_proto::batch::{NewRecord, RecordHeader};
 use tidelog_proto::ids::PartitionId;
+use tidelog_proto::key_hash::partition_for_key;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
@@ -13,6 +14,7 @@ use super::delivery::{BatchDeliveries, Delivery};
 use crate::connection::backoff::Moment;
 use crate::metadata::Topic;
 use crate::partitioner::{PartitionRequest, Partitioner};
+use crate::record::wall_clock_ms;
 use crate::{Record, SendError};
 
 /// State that the producer's handles share with its task.
@@ -91,6 +93,8 @@ impl GatheringState {
         let partition = match (record.partition, &mut self.partitioner) {
             (Some(partition), _) => partition,
             (None, None) => return Err(SendError::NoPartition { topic: topic.name.clone() }),
+            // Queues detect duplicates within a partition only.
+            (None, Some(_)) if let Some(id) = record.keyless_message_id() => partition_for_key(id, partition_count),
             (None, Some(partitioner)) => partitioner.partition(&PartitionRequest {
                 topic: &topic.name,
                 key: record.key.as_deref(),
@@ -105,10 +109,4 @@ impl GatheringState {
             Err(SendError::Partition { topic: topic.name.clone(), partition, partition_count })
         }
     }
-}
-
-/// Returns the milliseconds since the Unix epoch by the local clock.
-fn wall_clock_ms() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }

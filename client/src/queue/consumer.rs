@@ -1,45 +1,70 @@
-//! Receives the records of a queue one by one.
+//! Receives the records of a queue one by one, or in batches.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::time::Duration;
 
-use tidelog_proto::ids::TopicName;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::sleep;
 
-use super::member::Command;
-use super::task::{MemberSettings, MemberTask};
-use super::{Job, QueueError};
-use crate::cluster::Cluster;
+use super::definition::Queue;
+use super::error::QueueError;
+use super::job::Job;
+use super::job::batch::JobBatch;
+use super::member::command::Command;
+use super::member::task::{MemberSettings, MemberTask};
+use crate::CallError;
+
+/// The maximum prefetch: the number of records that a member can report when it reconnects.
+const PREFETCH_MAX: usize = 100_000;
 
 /// Configures a [`QueueConsumer`].
 #[derive(Debug)]
 pub struct QueueConsumerBuilder {
-    client: Arc<Cluster>,
+    queue: Queue,
     settings: MemberSettings,
 }
 
 /// A member of a queue. Receives records as [`Job`]s.
 ///
 /// The queue shares its records among all members. It delivers a record again if a member does not settle it.
+///
+/// A consumer keeps one call open at each broker with a replica of the topic. Up to 100 consumers of a
+/// [`Client`](crate::Client) share a connection.
 #[derive(Debug)]
 pub struct QueueConsumer {
-    jobs: mpsc::UnboundedReceiver<Result<Job, QueueError>>,
+    member_id: String,
+    prefetch: usize,
+    /// Together with `received`, bounded by the prefetch.
+    deliveries: mpsc::UnboundedReceiver<Result<Vec<Job>, QueueError>>,
+    received: VecDeque<Job>,
     commands: mpsc::UnboundedSender<Command>,
 }
 
-impl QueueConsumerBuilder {
-    pub(super) fn new(client: Arc<Cluster>, queue: String, topic: TopicName) -> Self {
-        let settings = MemberSettings { queue, topic, client_id: String::new(), prefetch: 32 };
-        Self { client, settings }
+impl Queue {
+    /// Returns a builder for a consumer, which receives the records one by one.
+    #[must_use]
+    pub fn consumer(&self) -> QueueConsumerBuilder {
+        let member_id = format!("{:032x}", fastrand::u128(..));
+        let settings =
+            MemberSettings { member_id, client_id: String::new(), prefetch: 32, bytes_max: 0, auto_renew: true };
+        QueueConsumerBuilder { queue: self.clone(), settings }
     }
+}
 
-    /// Sets the maximum number of unsettled records that the consumer holds, including those that
-    /// [`QueueConsumer::next`] has not returned yet. Default: 32.
-    ///
-    /// The number is divided among the brokers that lead a partition of the topic. Each of them may deliver at least
-    /// one record.
+impl QueueConsumerBuilder {
+    /// Sets the maximum number of records without an outcome that the consumer holds from all brokers together,
+    /// including those that [`QueueConsumer::next`] has not returned yet. From 1 to 100,000. Default: 32.
     #[must_use]
     pub fn prefetch(mut self, records: usize) -> Self {
-        self.settings.prefetch = records.max(1);
+        self.settings.prefetch = records.clamp(1, PREFETCH_MAX);
+        self
+    }
+
+    /// Sets the size of unsettled records at which a broker stops delivering to the consumer. Default: 8 MiB.
+    #[must_use]
+    pub fn prefetch_bytes(mut self, bytes: u32) -> Self {
+        self.settings.bytes_max = bytes.max(1);
         self
     }
 
@@ -50,37 +75,112 @@ impl QueueConsumerBuilder {
         self
     }
 
+    /// Sets whether the consumer renews its locks in the background. Default: `true`.
+    ///
+    /// Otherwise, a lock expires `lock_ms` after the delivery, the last [`Job::renew`], or the last leader change.
+    #[must_use]
+    pub const fn auto_renew(mut self, renews: bool) -> Self {
+        self.settings.auto_renew = renews;
+        self
+    }
+
     /// Joins the queue.
     #[must_use]
     pub fn build(self) -> QueueConsumer {
         let (commands, receiver) = mpsc::unbounded_channel();
-        let (sender, jobs) = mpsc::unbounded_channel();
-        let task = MemberTask::new(self.client, self.settings, (commands.downgrade(), receiver), sender);
-        tokio::spawn(task.run());
-        QueueConsumer { jobs, commands }
+        let (sender, deliveries) = mpsc::unbounded_channel();
+        let (member_id, prefetch) = (self.settings.member_id.clone(), self.settings.prefetch);
+        tokio::spawn(MemberTask::new(self.queue, self.settings, commands.downgrade(), sender).run(receiver));
+        QueueConsumer { member_id, prefetch, deliveries, received: VecDeque::new(), commands }
     }
 }
 
 impl QueueConsumer {
-    /// Waits for the next record. Returns `None` after [`QueueConsumer::close`] only. Cancel-safe.
-    ///
-    /// # Errors
-    /// If a broker refuses the member for good, such as after the deletion of the queue. Other errors are retried.
-    pub async fn next(&mut self) -> Option<Result<Job, QueueError>> {
-        self.jobs.recv().await
+    /// Returns the random ID of this member.
+    #[must_use]
+    pub fn member_id(&self) -> &str {
+        &self.member_id
     }
 
-    /// Releases the records that [`QueueConsumer::next`] has not returned, waits for the answers to all outcomes, and
-    /// leaves the queue.
+    /// Waits for the next record. Skips prefetched records that were revoked or cancelled. Cancel-safe.
     ///
-    /// Jobs that the application still has are released too.
+    /// # Errors
+    /// If the consumer has ended for good, such as after the deletion of the queue. Later calls return `None`. Other
+    /// errors are retried.
+    pub async fn next(&mut self) -> Option<Result<Job, QueueError>> {
+        loop {
+            if let Some(job) = self.start_job() {
+                return Some(Ok(job));
+            }
+            match self.deliveries.recv().await? {
+                Ok(jobs) => self.received = jobs.into(),
+                Err(error) => return Some(Err(error)),
+            }
+        }
+    }
+
+    /// Waits for a record, and then up to `linger` for more. Returns at least one record, and at most `max` or the
+    /// prefetch. Cancel-safe.
+    ///
+    /// # Errors
+    /// If the consumer has ended for good, such as after the deletion of the queue.
+    pub async fn next_batch(&mut self, max: usize, linger: Duration) -> Result<JobBatch, QueueError> {
+        let max = max.clamp(1, self.prefetch);
+        loop {
+            if self.received.is_empty() {
+                self.receive().await?;
+            }
+            let mut lingered = pin!(sleep(linger));
+            // Even a timer of zero waits for the next millisecond.
+            while self.received.len() < max && !(linger.is_zero() && self.deliveries.is_empty()) {
+                tokio::select! {
+                    biased;
+                    received = self.receive() => received?,
+                    () = &mut lingered => break,
+                }
+            }
+            let mut jobs = Vec::with_capacity(max.min(self.received.len()));
+            jobs.extend(std::iter::from_fn(|| self.start_job()).take(max));
+            if !jobs.is_empty() {
+                return Ok(JobBatch { jobs });
+            }
+        }
+    }
+
+    /// Waits up to 10 s for the answers to all outcomes, and leaves the queue. All other records are released, also
+    /// those of jobs that the application still has.
+    ///
+    /// A dropped consumer leaves in the background, after the application has settled or dropped its last job.
     pub async fn close(mut self) {
-        self.jobs.close();
-        // Dropped jobs are released.
-        while self.jobs.recv().await.is_some() {}
+        self.stop();
         let (done, closed) = oneshot::channel();
         if self.commands.send(Command::Close(done)).is_ok() {
             drop(closed.await);
         }
+    }
+
+    /// Requests no more records, and releases the prefetched ones.
+    pub(super) fn stop(&mut self) {
+        // Fails if the member has ended.
+        drop(self.commands.send(Command::Stop));
+        self.deliveries.close();
+        self.received.clear();
+        while self.deliveries.try_recv().is_ok() {}
+    }
+
+    fn start_job(&mut self) -> Option<Job> {
+        std::iter::from_fn(|| self.received.pop_front()).find(|job| job.start())
+    }
+
+    async fn receive(&mut self) -> Result<(), QueueError> {
+        let jobs = self.deliveries.recv().await.ok_or(CallError::Closed)??;
+        self.received.extend(jobs);
+        Ok(())
+    }
+}
+
+impl Drop for QueueConsumer {
+    fn drop(&mut self) {
+        self.stop();
     }
 }

@@ -1,9 +1,15 @@
 //! Errors of queues.
 
-use crate::{BrokerError, CallError};
+use std::time::Duration;
 
-/// A queue cannot be used.
+use tidelog_proto::error_code::ErrorCode;
+
+use super::status::{RecordStatus, TaskId};
+use crate::{AdminError, BrokerError, CallError, ProduceError, ProducerConfigError, SendError};
+
+/// An operation on a queue failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum QueueError {
     /// A call to the cluster failed.
     #[error("{0}")]
@@ -25,6 +31,110 @@ pub enum QueueError {
     /// The queue ended the member's connection for good.
     #[error("the queue refused this member: {0}")]
     Refused(BrokerError),
+    /// A lookup of offsets failed.
+    #[error(transparent)]
+    Admin(#[from] AdminError),
+    /// A record was not sent.
+    #[error(transparent)]
+    Send(#[from] SendError),
+    /// A record was not stored, or its outcome is unknown.
+    #[error(transparent)]
+    Produce(#[from] ProduceError),
+    /// The producer for tasks cannot be started.
+    #[error(transparent)]
+    Producer(#[from] ProducerConfigError),
+    /// A task is stored and will be delivered, but it has no ID.
+    #[error("the task is stored in partition {partition}, but the response with its offset was lost")]
+    UnknownOffset {
+        /// The partition of the task.
+        partition: u32,
+    },
+    /// The queue drops its dead letters, or the queue of its dead letters is deleted.
+    #[error("queue {name} keeps no dead letters")]
+    NoDeadLetters {
+        /// The name of the queue.
+        name: String,
+    },
+    /// A new queue cannot start at the offsets of a consumer group.
+    #[error("group {group} has no committed offsets in topic {topic}; choose another start")]
+    NoCommittedOffsets {
+        /// The name of the group.
+        group: String,
+        /// The topic of the queue.
+        topic: String,
+    },
+    /// A queue for unroutable records would never receive one.
+    #[error("no record is unroutable: queue {queue} has no filter, and receives all records of the topic")]
+    NothingUnroutable {
+        /// The queue without a filter.
+        queue: String,
+    },
+    /// A rate is too low, or not a number.
+    #[error("the rate must be a positive number of records per second, and at least one record per day")]
+    InvalidRate,
+    /// The task belongs to another queue.
+    #[error("task {id} does not belong to queue {queue}")]
+    ForeignTask {
+        /// The task.
+        id: TaskId,
+        /// The queue that was asked.
+        queue: String,
+    },
+    /// The task has a final state other than done.
+    #[error("task {id} is {status}")]
+    TaskFailed {
+        /// The task.
+        id: TaskId,
+        /// Its final status.
+        status: Box<RecordStatus>,
+    },
+    /// The task did not finish in time.
+    #[error("task {id} did not finish in time; its last state was {status}")]
+    TaskTimedOut {
+        /// The task.
+        id: TaskId,
+        /// Its status at the timeout.
+        status: Box<RecordStatus>,
+    },
+}
+
+impl QueueError {
+    /// Returns the error code if a broker refused the operation.
+    #[must_use]
+    pub const fn code(&self) -> Option<ErrorCode> {
+        match self {
+            Self::Call(CallError::Refused { error, .. })
+            | Self::Refused(error)
+            | Self::Admin(AdminError::Refused { error, .. })
+            | Self::Send(SendError::Topic { error, .. })
+            | Self::Produce(ProduceError::Refused { error, .. }) => error.code,
+            Self::Unknown { .. } => Some(ErrorCode::GroupIdNotFound),
+            _ => None,
+        }
+    }
+
+    /// Checks whether the same operation may succeed later. The client has already retried within its request timeout.
+    #[must_use]
+    pub fn is_retriable(&self) -> bool {
+        match self {
+            Self::Call(error) => error.is_retriable(),
+            Self::Admin(error) => error.is_retriable(),
+            Self::Send(error) => error.is_retriable(),
+            Self::Produce(error) => error.is_retriable(),
+            Self::TaskTimedOut { .. } => true,
+            Self::Unknown { .. }
+            | Self::Topic { .. }
+            | Self::Refused(_)
+            | Self::Producer(_)
+            | Self::UnknownOffset { .. }
+            | Self::NoDeadLetters { .. }
+            | Self::NoCommittedOffsets { .. }
+            | Self::NothingUnroutable { .. }
+            | Self::InvalidRate
+            | Self::ForeignTask { .. }
+            | Self::TaskFailed { .. } => false,
+        }
+    }
 }
 
 /// The outcome of a record did not take effect, or it is unknown whether it did. The queue may deliver the record
@@ -34,7 +144,23 @@ pub enum SettleError {
     /// The broker refused the outcome, most likely because the lock of the record has expired.
     #[error("{0}")]
     Refused(BrokerError),
-    /// The consumer is closed.
-    #[error("the queue consumer is closed; the queue delivers the record again")]
+    /// The consumer was closed before a broker answered.
+    #[error("the queue consumer is closed; the queue may deliver the record again")]
     Closed,
+    /// The result was not sent. The attempt fails with this error as its reason.
+    #[error("the result has {bytes} bytes, the maximum is {max}; store it elsewhere and return a reference")]
+    ResultTooLarge {
+        /// The size of the result.
+        bytes: usize,
+        /// The maximum size.
+        max: usize,
+    },
+    /// The delay was not sent. The attempt fails with this error as its reason, and the backoff of the queue applies.
+    #[error("the delay of the retry is {} s, the maximum is {} s", .delay.as_secs(), .max.as_secs())]
+    DelayTooLong {
+        /// The requested delay.
+        delay: Duration,
+        /// The maximum delay.
+        max: Duration,
+    },
 }

@@ -1,81 +1,58 @@
-//! Runs a function for each record of a queue.
+//! Runs a handler for each record of a queue.
 
-use std::collections::HashMap;
-use std::fmt;
-use std::time::Duration;
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
 
-use tidelog_proto::api::v1;
-use tokio::task::{Id, JoinSet};
+use futures_util::FutureExt as _;
+use tokio::task::JoinSet;
 
-use super::job::retry;
-use super::{Job, QueueConsumerBuilder, QueueError};
-use crate::ConsumedRecord;
+use super::consumer::QueueConsumerBuilder;
+use super::definition::Queue;
+use super::error::QueueError;
+use super::job::Job;
+use super::job::context::JobContext;
+use super::job::outcome::{Failure, TaskResult, accept};
+use super::records::pace::RateLimiter;
 
-/// Runs a function for each record of a queue: some records at a time, each settled with the result.
+/// A worker pool: runs a handler for each record of a queue, renews the lock meanwhile, and settles the record.
 #[derive(Debug)]
 pub struct Worker {
     consumer: QueueConsumerBuilder,
     concurrency: usize,
+    prefetch: Option<usize>,
+    rate: Option<f64>,
+    aborts: bool,
 }
 
-/// The reason why a record was not processed. Any error converts to a failure that is retried.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
-    reason: String,
-    delay: Option<Duration>,
-    is_final: bool,
-}
-
-impl Failure {
-    /// Creates a failure after which the queue delivers the record again, until its attempts are exhausted.
+impl Queue {
+    /// Returns a worker pool, which runs a handler for each record.
     #[must_use]
-    pub fn retry(reason: impl ToString) -> Self {
-        Self { reason: reason.to_string(), delay: None, is_final: false }
-    }
-
-    /// Creates a failure after which the queue moves the record to its dead-letter topic.
-    #[must_use]
-    pub fn reject(reason: impl ToString) -> Self {
-        Self { is_final: true, ..Self::retry(reason) }
-    }
-
-    /// Sets the delay until the next delivery. Default: as the queue's configs define.
-    #[must_use]
-    pub const fn after(mut self, delay: Duration) -> Self {
-        self.delay = Some(delay);
-        self
-    }
-
-    fn outcome(self) -> v1::settlement::Outcome {
-        if self.is_final {
-            v1::settlement::Outcome::Reject(v1::Reject { reason: self.reason })
-        } else {
-            retry(self.reason, self.delay)
-        }
-    }
-}
-
-impl<E: std::error::Error> From<E> for Failure {
-    fn from(error: E) -> Self {
-        Self::retry(error)
-    }
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.reason)
+    pub fn worker(&self) -> Worker {
+        Worker { consumer: self.consumer(), concurrency: 1, prefetch: None, rate: None, aborts: true }
     }
 }
 
 impl Worker {
-    pub(super) const fn new(consumer: QueueConsumerBuilder) -> Self {
-        Self { consumer, concurrency: 1 }
-    }
-
     /// Sets how many records are processed at the same time. Default: 1.
     #[must_use]
     pub fn concurrency(mut self, records: usize) -> Self {
         self.concurrency = records.max(1);
+        self
+    }
+
+    /// Sets how many records the worker holds, including the running ones. Default: a quarter more than the
+    /// concurrency, rounded up, so that the next record is there when a handler ends.
+    #[must_use]
+    pub const fn prefetch(mut self, records: usize) -> Self {
+        self.prefetch = Some(records);
+        self
+    }
+
+    /// Limits how many handlers this worker starts per second. The queue's config `rate` limits all members together.
+    #[must_use]
+    pub const fn rate(mut self, per_second: f64) -> Self {
+        self.rate = Some(per_second);
         self
     }
 
@@ -86,58 +63,89 @@ impl Worker {
         self
     }
 
-    /// Runs `handle` for each record. `Ok` accepts the record, an error or a panic reports a [`Failure`].
+    /// Sets whether the future of a handler is dropped when its task is cancelled or its lock is lost. Default: `true`.
+    ///
+    /// Otherwise, the handler continues, and can watch [`JobContext::interrupted`] to stop in its own way.
+    #[must_use]
+    pub const fn abort_interrupted(mut self, aborts: bool) -> Self {
+        self.aborts = aborts;
+        self
+    }
+
+    /// Runs `handle` for each record. `Ok` accepts the record and stores its result; an error or a panic reports a
+    /// [`Failure`]. Dropping this future aborts the handlers and releases their records.
     ///
     /// # Errors
-    /// If a broker refuses the member for good, such as after the deletion of the queue.
-    pub async fn run<F, R>(self, handle: F) -> Result<(), QueueError>
+    /// If the rate is invalid, or the member has ended for good, such as after the deletion of the queue.
+    pub async fn run<F, R, T>(self, handle: F) -> Result<(), QueueError>
     where
-        F: Fn(ConsumedRecord) -> R,
-        R: Future<Output = Result<(), Failure>> + Send + 'static,
+        F: Fn(JobContext) -> R,
+        R: Future<Output = Result<T, Failure>> + Send + 'static,
+        T: TaskResult + 'static,
     {
         self.run_until(std::future::pending(), handle).await
     }
 
-    /// Runs like [`Worker::run`] until `shutdown` resolves. Then takes no more records, and waits for the running
-    /// functions.
+    /// Runs like [`Worker::run`] until `shutdown` resolves. Then releases the prefetched records, and waits for the
+    /// running handlers and their settlements.
     ///
     /// # Errors
-    /// If a broker refuses the member for good, such as after the deletion of the queue.
-    pub async fn run_until<F, R>(self, shutdown: impl Future<Output = ()>, handle: F) -> Result<(), QueueError>
+    /// See [`Worker::run`].
+    pub async fn run_until<F, R, T>(self, shutdown: impl Future<Output = ()>, handle: F) -> Result<(), QueueError>
     where
-        F: Fn(ConsumedRecord) -> R,
-        R: Future<Output = Result<(), Failure>> + Send + 'static,
+        F: Fn(JobContext) -> R,
+        R: Future<Output = Result<T, Failure>> + Send + 'static,
+        T: TaskResult + 'static,
     {
-        // Prefetches a quarter more records than are processed at the same time, so that the next one is available when
-        // a function ends.
-        let mut consumer = self.consumer.prefetch(self.concurrency + self.concurrency.div_ceil(4)).build();
-        let (mut running, mut jobs) = (JoinSet::new(), HashMap::<Id, Job>::new());
-        let mut shutdown = std::pin::pin!(shutdown);
-        let mut ended = None;
-        while ended.is_none() || !running.is_empty() {
-            tokio::select! {
-                Some(done) = running.join_next_with_id() => {
-                    let (id, outcome) = match done {
-                        Ok((id, Ok(()))) => (id, v1::settlement::Outcome::Accept(v1::Accept {})),
-                        Ok((id, Err(failure))) => (id, Failure::outcome(failure)),
-                        Err(error) => (error.id(), Failure::retry("the function panicked").outcome()),
-                    };
-                    if let Some(job) = jobs.remove(&id) {
-                        job.settle_nowait(outcome);
-                    }
+        let mut limiter = RateLimiter::new(self.rate)?;
+        let prefetch = self.prefetch.unwrap_or(self.concurrency.saturating_add(self.concurrency.div_ceil(4)));
+        let mut consumer = self.consumer.prefetch(prefetch).build();
+        let (mut running, mut shutdown) = (JoinSet::new(), pin!(shutdown));
+        let ended = loop {
+            let next = async {
+                while running.try_join_next().is_some() {}
+                if running.len() >= self.concurrency {
+                    running.join_next().await;
                 }
-                next = consumer.next(), if ended.is_none() && running.len() < self.concurrency => match next {
-                    Some(Ok(job)) => {
-                        let id = running.spawn(handle(job.record().clone())).id();
-                        jobs.insert(id, job);
-                    }
-                    Some(Err(error)) => ended = Some(Err(error)),
-                    None => ended = Some(Ok(())),
-                },
-                () = &mut shutdown, if ended.is_none() => ended = Some(Ok(())),
+                limiter.ready().await;
+                consumer.next().await
+            };
+            let next = tokio::select! {
+                biased;
+                () = &mut shutdown => None,
+                next = next => next,
+            };
+            let job = match next {
+                Some(Ok(job)) => job,
+                Some(Err(error)) => break Err(error),
+                None => break Ok(()),
+            };
+            limiter.count(1);
+            match catch_unwind(AssertUnwindSafe(|| handle(JobContext::clone(&job)))) {
+                Ok(handler) => drop(running.spawn(process(job, handler, self.aborts))),
+                Err(panic) => job.settle_nowait(panicked(&*panic).outcome()),
             }
-        }
+        };
+        consumer.stop();
+        while running.join_next().await.is_some() {}
         consumer.close().await;
-        ended.unwrap_or(Ok(()))
+        ended
     }
+}
+
+/// Runs a handler, and settles its job.
+async fn process<T: TaskResult>(job: Job, handler: impl Future<Output = Result<T, Failure>>, aborts: bool) {
+    let handler = AssertUnwindSafe(async { handler.await.map(T::into_result) }).catch_unwind();
+    let handled = tokio::select! {
+        biased;
+        handled = handler => handled.unwrap_or_else(|panic| Err(panicked(&*panic))),
+        // The dropped job is released, which completes a cancellation.
+        _ = job.interrupted(), if aborts => return,
+    };
+    job.settle_nowait(handled.map_or_else(Failure::outcome, accept));
+}
+
+fn panicked(panic: &(dyn Any + Send)) -> Failure {
+    let message = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    Failure::retry(format!("the handler panicked: {}", message.unwrap_or("no message")))
 }

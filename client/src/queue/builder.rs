@@ -1,0 +1,225 @@
+//! Creates and opens queues.
+
+use std::sync::Arc;
+
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::queues_client::QueuesClient;
+use tidelog_proto::error_code::ErrorCode;
+
+use super::binding::binding_filter;
+use super::definition::{Queue, QueueListing, list_queues};
+use super::error::QueueError;
+use super::records::list::resolve_position;
+use crate::cluster::{Cluster, Target};
+use crate::{Admin, Position};
+
+/// The value of the config `filter` that selects all records.
+const NO_FILTER: &str = "none";
+
+/// Opens a [`Queue`], and creates it if it does not exist.
+#[derive(Clone, Debug)]
+pub struct QueueBuilder {
+    cluster: Arc<Cluster>,
+    request: v1::PutQueueRequest,
+    topic: Option<String>,
+    start: Option<QueueStart>,
+    filter: Option<String>,
+    bindings: Vec<String>,
+    is_unroutable: bool,
+}
+
+/// The first record of a new queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum QueueStart {
+    /// The oldest record of each partition.
+    Earliest,
+    /// The first record after the creation of the queue.
+    #[default]
+    Latest,
+    /// The first record with this or a later timestamp, in milliseconds since the Unix epoch.
+    Timestamp(i64),
+    /// The committed offsets of this consumer group; the oldest record in partitions without one.
+    Group(String),
+    /// One offset for each partition.
+    Offsets(Vec<u64>),
+}
+
+/// The result of [`QueueBuilder::put`].
+#[derive(Clone, Debug)]
+pub struct OpenedQueue {
+    /// The queue.
+    pub queue: Queue,
+    /// Whether the call created the queue.
+    pub created: bool,
+    /// The number of existing offsets before the start of a new queue.
+    pub skipped: u64,
+}
+
+impl QueueBuilder {
+    pub(crate) fn new(cluster: Arc<Cluster>, name: String) -> Self {
+        let request = v1::PutQueueRequest { name, ..v1::PutQueueRequest::default() };
+        Self { cluster, request, topic: None, start: None, filter: None, bindings: Vec::new(), is_unroutable: false }
+    }
+
+    /// Sets the topic of a new queue. Without a topic, [`QueueBuilder::open`] fails if the queue does not exist.
+    #[must_use]
+    pub fn topic(mut self, topic: impl Into<String>) -> Self {
+        self.topic = Some(topic.into());
+        self
+    }
+
+    /// Sets the first record of a new queue. Default: the first one after its creation.
+    #[must_use]
+    pub fn start(mut self, start: QueueStart) -> Self {
+        self.start = Some(start);
+        self
+    }
+
+    /// Sets the dead-letter topic of a new queue, which receives the records that the queue no longer delivers; `None`
+    /// drops them. The topic is created if it does not exist. Default: the name of the queue with `.dlq`.
+    #[must_use]
+    pub fn dead_letter_topic(mut self, topic: Option<&str>) -> Self {
+        self.request.dead_letter_topic = Some(topic.unwrap_or_default().to_owned());
+        self
+    }
+
+    /// Sets a config, such as `lock_ms` to `2m`. Changes an existing queue too.
+    #[must_use]
+    pub fn config(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.request.configs.push(v1::ConfigChange { key: key.into(), value: Some(value.into()) });
+        self
+    }
+
+    /// Resets a config to its default.
+    #[must_use]
+    pub fn default_config(mut self, key: impl Into<String>) -> Self {
+        self.request.configs.push(v1::ConfigChange { key: key.into(), value: None });
+        self
+    }
+
+    /// Delivers only records that match a [`Filter`](crate::Filter) expression, such as `header.region == "eu"`.
+    ///
+    /// The expression, the bindings and [`QueueBuilder::unroutable`] must all match. Together they replace the config
+    /// `filter`, also of an existing queue.
+    #[must_use]
+    pub fn filter(mut self, expression: impl Into<String>) -> Self {
+        self.filter = Some(expression.into()).filter(|expression| expression != NO_FILTER);
+        if self.filter.is_none() { self.default_config("filter") } else { self }
+    }
+
+    /// Adds a pattern for the key, as for a topic exchange of RabbitMQ: in `order.*.#`, `*` matches one word and `#`
+    /// any number of words. The queue delivers the records that match one of its patterns.
+    #[must_use]
+    pub fn binding(mut self, pattern: impl Into<String>) -> Self {
+        self.bindings.push(binding_filter(&pattern.into()));
+        self
+    }
+
+    /// Delivers only records that match the filter of no other queue on the topic.
+    ///
+    /// The filters are read when the queue is opened. After they have changed, open it in this way again.
+    #[must_use]
+    pub const fn unroutable(mut self) -> Self {
+        self.is_unroutable = true;
+        self
+    }
+
+    /// Opens the queue.
+    ///
+    /// # Errors
+    /// If the queue does not exist and no topic is set, if a config is invalid, or if a call fails.
+    pub async fn open(self) -> Result<Queue, QueueError> {
+        self.put().await.map(|opened| opened.queue)
+    }
+
+    /// Opens the queue, and reports whether it is new.
+    ///
+    /// # Errors
+    /// See [`QueueBuilder::open`].
+    pub async fn put(mut self) -> Result<OpenedQueue, QueueError> {
+        self.set_start().await?;
+        self.set_filter().await?;
+        let Self { cluster, mut request, topic, .. } = self;
+        request.topic = topic.map(|topic| v1::TopicRef { by: Some(v1::topic_ref::By::Name(topic)) });
+        let put = |tries| cluster.call_once(Target::Any, tries, &QueuesClient::put_queue, request.clone());
+        let put = cluster.retried(put).await.map_err(QueueError::Call).map_err(|error| match error.code() {
+            Some(ErrorCode::GroupIdNotFound | ErrorCode::InvalidRequest) if request.topic.is_none() => {
+                QueueError::Unknown { name: request.name.clone() }
+            }
+            _ => error,
+        })?;
+        let queue = Queue::new(cluster, put.queue.unwrap_or_default().into()).await?;
+        Ok(OpenedQueue { queue, created: put.created, skipped: put.skipped })
+    }
+
+    async fn set_start(&mut self) -> Result<(), QueueError> {
+        let (Some(start), Some(topic)) = (self.start.take(), &self.topic) else { return Ok(()) };
+        let admin = Admin::new(Arc::clone(&self.cluster));
+        match start {
+            QueueStart::Earliest => self.request.set_start(v1::QueueStart::Earliest),
+            QueueStart::Latest => self.request.set_start(v1::QueueStart::Latest),
+            QueueStart::Offsets(offsets) => self.request.start_offsets = offsets,
+            QueueStart::Timestamp(ms) => {
+                self.request.start_offsets = topic_offsets(&admin, topic, Position::Timestamp(ms)).await?;
+            }
+            QueueStart::Group(group) => {
+                // An existing queue must still open after the group is deleted.
+                if list_queues(&self.cluster).await?.iter().all(|queue| queue.name != self.request.name) {
+                    self.request.start_offsets = group_offsets(&admin, topic, group).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn set_filter(&mut self) -> Result<(), QueueError> {
+        let mut parts: Vec<String> = self.filter.take().into_iter().collect();
+        if !self.bindings.is_empty() {
+            parts.push(self.bindings.join(" || "));
+        }
+        if self.is_unroutable {
+            parts.extend(self.negated_filters(&list_queues(&self.cluster).await?)?);
+        }
+        let value = match parts.len() {
+            0 if !self.is_unroutable => return Ok(()),
+            0 | 1 => parts.pop(),
+            _ => Some(format!("({})", parts.join(") && ("))),
+        };
+        self.request.configs.retain(|config| config.key != "filter");
+        self.request.configs.push(v1::ConfigChange { key: "filter".to_owned(), value });
+        Ok(())
+    }
+
+    /// Returns the filter for records that no other queue on the topic delivers; `None` if there is no other queue.
+    fn negated_filters(&self, queues: &[QueueListing]) -> Result<Option<String>, QueueError> {
+        let existing = queues.iter().find(|queue| queue.name == self.request.name);
+        let topic = self.topic.as_ref().or(existing.map(|queue| &queue.topic));
+        let others = queues.iter().filter(|queue| Some(&queue.topic) == topic && queue.name != self.request.name);
+        let filters = others.map(|queue| {
+            let filter = queue.config("filter").filter(|filter| *filter != NO_FILTER);
+            filter.ok_or_else(|| QueueError::NothingUnroutable { queue: queue.name.clone() })
+        });
+        let filters = filters.collect::<Result<Vec<&str>, _>>()?;
+        Ok((!filters.is_empty()).then(|| format!("!({})", filters.join(" || "))))
+    }
+}
+
+async fn topic_offsets(admin: &Admin, topic: &str, position: Position) -> Result<Vec<u64>, QueueError> {
+    let count = admin.describe_topic(topic).await?.partitions.len();
+    resolve_position(admin, topic, 0..u32::try_from(count).unwrap_or(u32::MAX), position).await
+}
+
+async fn group_offsets(admin: &Admin, topic: &str, group: String) -> Result<Vec<u64>, QueueError> {
+    let mut partitions = admin.describe_group(&group).await?.partitions;
+    partitions.retain(|it| it.committed.is_some() && it.topic.as_ref().is_some_and(|name| name.as_str() == topic));
+    if partitions.is_empty() {
+        return Err(QueueError::NoCommittedOffsets { group, topic: topic.to_owned() });
+    }
+    let mut offsets = topic_offsets(admin, topic, Position::Start).await?;
+    for it in partitions {
+        if let Some((start, committed)) = offsets.get_mut(it.partition.get() as usize).zip(it.committed) {
+            *start = committed.offset.get().max(*start);
+        }
+    }
+    Ok(offsets)
+}

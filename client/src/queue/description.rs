@@ -1,0 +1,147 @@
+//! Describes the delivery state of a queue.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::try_join_all;
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::queues_client::QueuesClient;
+
+use super::definition::Queue;
+use super::error::QueueError;
+use crate::cluster::Target;
+use crate::{BrokerId, CallError};
+
+/// The delivery state of a queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct QueueDescription {
+    /// The partitions with a leader, by number.
+    pub partitions: Vec<QueuePartition>,
+    /// The connected members, by ID.
+    pub members: Vec<QueueMember>,
+}
+
+/// The delivery state of a queue in one partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QueuePartition {
+    /// The partition.
+    pub partition: u32,
+    /// Records that were never delivered. Includes unread records that may turn out to be delayed or filtered out.
+    pub undelivered: u64,
+    /// Records that are delivered again as soon as a member has credit.
+    pub available: u64,
+    /// Records that members process now.
+    pub acquired: u64,
+    /// Records that wait for their next attempt.
+    pub backoff: u64,
+    /// Records that are being moved to the dead-letter topic.
+    pub dead: u64,
+    /// Records that were moved to the dead-letter topic since the queue was created.
+    pub dead_letters: u64,
+    /// Records that wait for their `tidelog-deliver-at`.
+    pub delayed: u64,
+    /// Records that wait for an earlier record of their key.
+    pub blocked: u64,
+    /// The part of `undelivered` that the leader has not read yet. The priority of these records has no effect yet.
+    pub unread: u64,
+    /// Records that were accepted since the queue was created.
+    pub accepted: u64,
+    /// Records that expired and were dropped.
+    pub expired: u64,
+    /// Records that were cancelled.
+    pub cancelled: u64,
+    /// Records that were dropped as duplicates.
+    pub duplicates: u64,
+    /// Unsettled records that retention or `DeleteRecords` deleted.
+    pub missed: u64,
+    /// Unsettled records that compaction removed after the queue had read them.
+    pub compacted: u64,
+    /// The lowest offset that may be unsettled.
+    pub first_unsettled_offset: u64,
+    /// The partition's high watermark.
+    pub end_offset: u64,
+    /// The time since the oldest unsettled record was appended, in milliseconds, without delayed records.
+    pub oldest_age_ms: Option<u64>,
+    /// The size of the delivery state, in bytes.
+    pub state_bytes: u64,
+    /// Whether new records wait because the state has reached a limit.
+    pub is_full: bool,
+    /// The time of the next delayed record, in milliseconds since the Unix epoch.
+    pub next_due_ms: Option<i64>,
+}
+
+/// A connected member of a queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct QueueMember {
+    /// The ID.
+    pub member_id: String,
+    /// The name of its application.
+    pub client_id: String,
+    /// The number of records that it processes now.
+    pub acquired: u64,
+    /// How long it has held its oldest record; 0 without records.
+    pub held_ms: u64,
+}
+
+impl Queue {
+    /// Describes the delivery state, as reported by the leader of each partition. Omits partitions without a leader.
+    ///
+    /// # Errors
+    /// If the queue is deleted, or a call fails.
+    pub async fn describe(&self) -> Result<QueueDescription, QueueError> {
+        let (mut partitions, mut members) = (BTreeMap::new(), BTreeMap::<String, QueueMember>::new());
+        for answer in self.cluster.retried(|_| self.describe_at_leaders()).await? {
+            partitions.extend(answer.partitions.into_iter().map(|it| (it.partition, QueuePartition::from(it))));
+            for member in answer.members {
+                let known = members.entry(member.member_id.clone()).or_default();
+                (known.member_id, known.client_id) = (member.member_id, member.client_id);
+                known.acquired += member.acquired;
+                known.held_ms = known.held_ms.max(member.held_ms);
+            }
+        }
+        self.known_topic()?;
+        Ok(QueueDescription {
+            partitions: partitions.into_values().collect(),
+            members: members.into_values().collect(),
+        })
+    }
+
+    async fn describe_at_leaders(&self) -> Result<Vec<v1::DescribeQueueResponse>, CallError> {
+        self.cluster.metadata.find((*self.topic).clone()).await?;
+        let Ok(topic) = self.known_topic() else { return Ok(Vec::new()) };
+        let leaders: BTreeSet<BrokerId> = topic.partitions.iter().filter_map(|partition| partition.leader).collect();
+        let describe = |leader| {
+            let request = v1::DescribeQueueRequest { name: self.name().to_owned() };
+            self.cluster.call_once(Target::Broker(leader), 0, &QueuesClient::describe_queue, request)
+        };
+        try_join_all(leaders.into_iter().map(describe)).await
+    }
+}
+
+impl From<v1::QueuePartition> for QueuePartition {
+    fn from(it: v1::QueuePartition) -> Self {
+        Self {
+            partition: it.partition,
+            undelivered: it.undelivered,
+            available: it.available,
+            acquired: it.acquired,
+            backoff: it.backoff,
+            dead: it.dead,
+            dead_letters: it.dead_letters,
+            delayed: it.delayed,
+            blocked: it.blocked,
+            unread: it.unread,
+            accepted: it.accepted,
+            expired: it.expired,
+            cancelled: it.cancelled,
+            duplicates: it.duplicates,
+            missed: it.missed,
+            compacted: it.compacted,
+            first_unsettled_offset: it.first_unsettled_offset,
+            end_offset: it.end_offset,
+            oldest_age_ms: it.oldest_age_ms,
+            state_bytes: it.state_bytes,
+            is_full: it.is_full,
+            next_due_ms: it.next_due_ms,
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Jobs that are settled together.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use tidelog_proto::api::v1::settlement::Outcome;
+use tokio::sync::oneshot;
+
+use super::Job;
+use super::outcome::{self, ACCEPT, RELEASE};
+use crate::queue::error::SettleError;
+use crate::queue::member::command::{BatchReply, Command, Reply, Settlement};
+
+/// Jobs that are settled with one message to each leader. A dropped batch is released.
+///
+/// A settlement is not atomic: if the lock of one record is lost, the outcome still applies to the others.
+#[derive(Debug)]
+pub struct JobBatch {
+    pub(crate) jobs: Vec<Job>,
+}
+
+impl JobBatch {
+    /// Removes a job, to settle it individually. The later jobs move up by one.
+    ///
+    /// # Panics
+    /// If the index is out of bounds.
+    pub fn take(&mut self, index: usize) -> Job {
+        self.jobs.remove(index)
+    }
+
+    /// Accepts all records, like [`Job::accept`].
+    ///
+    /// # Errors
+    /// The first error of a record.
+    pub async fn accept(self) -> Result<(), SettleError> {
+        self.settle(ACCEPT).await
+    }
+
+    /// Accepts all records, like [`Job::accept_nowait`].
+    pub fn accept_nowait(self) {
+        self.send(&ACCEPT, || Reply::None);
+    }
+
+    /// Reports a failure of all records, like [`Job::retry`].
+    ///
+    /// # Errors
+    /// The first error of a record.
+    pub async fn retry(self, reason: impl ToString) -> Result<(), SettleError> {
+        self.settle(outcome::retry(reason.to_string(), None)).await
+    }
+
+    /// Returns all records unprocessed, like [`Job::release`].
+    ///
+    /// # Errors
+    /// The first error of a record.
+    pub async fn release(self) -> Result<(), SettleError> {
+        self.settle(RELEASE).await
+    }
+
+    /// Rejects all records, like [`Job::reject`].
+    ///
+    /// # Errors
+    /// The first error of a record.
+    pub async fn reject(self, reason: impl ToString) -> Result<(), SettleError> {
+        self.settle(outcome::reject(reason.to_string())).await
+    }
+
+    async fn settle(self, outcome: Outcome) -> Result<(), SettleError> {
+        if self.jobs.is_empty() {
+            return Ok(());
+        }
+        let (reply, settled) = oneshot::channel();
+        let reply = BatchReply::new(self.jobs.len(), reply);
+        self.send(&outcome, move || Reply::Batch(Arc::clone(&reply)));
+        settled.await.unwrap_or(Err(SettleError::Closed))
+    }
+
+    fn send(self, outcome: &Outcome, reply: impl Fn() -> Reply) {
+        let (mut commands, mut settlements) = (None, Vec::with_capacity(self.jobs.len()));
+        for mut job in self.jobs {
+            commands = job.commands.take();
+            settlements.push(Settlement { id: job.id(), outcome: outcome.clone(), reply: reply() });
+        }
+        if let Some(commands) = commands {
+            // Fails if the consumer is closed, which drops the replies.
+            drop(commands.send(Command::SettleAll(settlements)));
+        }
+    }
+}
+
+impl Deref for JobBatch {
+    type Target = [Job];
+
+    fn deref(&self) -> &[Job] {
+        &self.jobs
+    }
+}
+
+impl IntoIterator for JobBatch {
+    type Item = Job;
+    type IntoIter = std::vec::IntoIter<Job>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.jobs.into_iter()
+    }
+}

@@ -1,0 +1,148 @@
+//! One delivery of a record, shared by the application and the member's task.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+
+use serde::Deserialize;
+use tidelog_proto::api::v1;
+use tidelog_proto::ids::TopicName;
+use tokio::sync::Notify;
+
+use super::outcome::Failure;
+use crate::ConsumedRecord;
+
+const STARTED: u8 = 1;
+const CANCELLED: u8 = 2;
+const REVOKED: u8 = 4;
+
+/// The record of a [`Job`](crate::Job) and the facts of its delivery. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct JobContext(Arc<Delivered>);
+
+/// The reason to stop processing a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interruption {
+    /// The task is cancelled. The lock stays valid: `accept` completes the task, every other outcome cancels it.
+    Cancelled,
+    /// The lock is lost, and another member may receive the record.
+    Revoked,
+}
+
+/// Identifies a delivery. A record that is delivered again has another lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct DeliveryId {
+    pub(crate) partition: u32,
+    pub(crate) offset: u64,
+    pub(crate) lock_id: u64,
+}
+
+#[derive(Debug)]
+struct Delivered {
+    record: ConsumedRecord,
+    lock_id: u64,
+    lock_ms: u32,
+    attempt: u32,
+    delivery_count: u32,
+    /// Only gains bits. One atomic, so that both sides agree on whether the start or an interruption came first.
+    flags: AtomicU8,
+    interrupted: Notify,
+}
+
+impl JobContext {
+    pub(crate) fn new(topic: &Arc<TopicName>, delivered: v1::DeliveredRecord) -> Self {
+        let v1::DeliveredRecord { partition, record, lock_id, lock_ms, attempt, delivery_count } = delivered;
+        let record = ConsumedRecord::plain(topic, partition, record.unwrap_or_default());
+        let (flags, interrupted) = (AtomicU8::new(0), Notify::new());
+        Self(Arc::new(Delivered { record, lock_id, lock_ms, attempt, delivery_count, flags, interrupted }))
+    }
+
+    /// Returns the record.
+    #[must_use]
+    pub fn record(&self) -> &ConsumedRecord {
+        &self.0.record
+    }
+
+    /// Returns the value of the record; empty if it is null.
+    #[must_use]
+    pub fn value(&self) -> &[u8] {
+        self.0.record.value.as_deref().unwrap_or_default()
+    }
+
+    /// Parses the value as JSON.
+    ///
+    /// # Errors
+    /// A [`Failure`] that rejects the record, because another attempt would fail too.
+    pub fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T, Failure> {
+        serde_json::from_slice(self.value()).map_err(|error| Failure::reject(format!("invalid JSON value: {error}")))
+    }
+
+    /// Returns the ID of the lock. It increases within a partition, also across leaders, so it can fence older holders.
+    #[must_use]
+    pub fn lock_id(&self) -> u64 {
+        self.0.lock_id
+    }
+
+    /// Returns how long the lock lasts after the delivery, and after each renewal.
+    #[must_use]
+    pub fn lock_duration(&self) -> Duration {
+        Duration::from_millis(self.0.lock_ms.into())
+    }
+
+    /// Returns the number of this attempt, from 1. Only failed attempts and expired locks increase it.
+    #[must_use]
+    pub fn attempt(&self) -> u32 {
+        self.0.attempt
+    }
+
+    /// Returns the number of this delivery, from 1. Unlike the attempt, it also counts released deliveries.
+    #[must_use]
+    pub fn delivery_count(&self) -> u32 {
+        self.0.delivery_count
+    }
+
+    /// Returns the reason to stop processing the record, if there is one.
+    ///
+    /// A consumer that cannot reach the leader learns of a lost lock only after it has reconnected.
+    #[must_use]
+    pub fn interruption(&self) -> Option<Interruption> {
+        match self.0.flags.load(Ordering::SeqCst) & !STARTED {
+            0 => None,
+            CANCELLED => Some(Interruption::Cancelled),
+            _ => Some(Interruption::Revoked),
+        }
+    }
+
+    /// Waits until the task is cancelled or the lock is lost. Cancel-safe.
+    pub async fn interrupted(&self) -> Interruption {
+        loop {
+            let notified = self.0.interrupted.notified();
+            match self.interruption() {
+                Some(interruption) => return interruption,
+                None => notified.await,
+            }
+        }
+    }
+
+    pub(crate) fn id(&self) -> DeliveryId {
+        let Delivered { record, lock_id, .. } = &*self.0;
+        DeliveryId { partition: record.partition.get(), offset: record.offset.get(), lock_id: *lock_id }
+    }
+
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.interruption() == Some(Interruption::Revoked)
+    }
+
+    /// Claims the job for the application. Returns `false` if it was interrupted before.
+    pub(crate) fn start(&self) -> bool {
+        self.0.flags.fetch_or(STARTED, Ordering::SeqCst) == 0
+    }
+
+    /// Interrupts the job. Returns whether the application has claimed it.
+    pub(crate) fn interrupt(&self, interruption: Interruption) -> bool {
+        let flag = if interruption == Interruption::Cancelled { CANCELLED } else { REVOKED };
+        let before = self.0.flags.fetch_or(flag, Ordering::SeqCst);
+        self.0.interrupted.notify_waiters();
+        before & STARTED != 0
+    }
+}

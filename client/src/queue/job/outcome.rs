@@ -1,0 +1,118 @@
+//! The outcomes of jobs, checked against the limits of brokers.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::settlement::Outcome;
+use tidelog_proto::queue::{RESULT_BYTES_MAX, RETRY_DELAY_MAX};
+
+use crate::queue::error::SettleError;
+
+/// The part of a reason that brokers keep.
+const REASON_BYTES_MAX: usize = 256;
+
+pub(crate) const ACCEPT: Outcome = Outcome::Accept(v1::Accept { result: None });
+pub(crate) const RELEASE: Outcome = Outcome::Release(v1::Release {});
+pub(crate) const RENEW: Outcome = Outcome::Renew(v1::Renew {});
+
+/// The reason why a record was not processed. Any error converts to a failure that is retried.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    reason: String,
+    delay: Option<Duration>,
+    is_final: bool,
+}
+
+impl Failure {
+    /// Creates a failure after which the queue delivers the record again, until its attempts are exhausted.
+    #[must_use]
+    pub fn retry(reason: impl ToString) -> Self {
+        Self { reason: reason.to_string(), delay: None, is_final: false }
+    }
+
+    /// Creates a failure after which the queue moves the record to its dead-letter topic.
+    #[must_use]
+    pub fn reject(reason: impl ToString) -> Self {
+        Self { is_final: true, ..Self::retry(reason) }
+    }
+
+    /// Sets the delay until the next delivery, at most 7 days. Default: as the queue's configs define.
+    #[must_use]
+    pub const fn after(mut self, delay: Duration) -> Self {
+        self.delay = Some(delay);
+        self
+    }
+
+    pub(crate) fn outcome(self) -> Result<Outcome, SettleError> {
+        match self.delay {
+            _ if self.is_final => Ok(reject(self.reason)),
+            Some(delay) if delay > RETRY_DELAY_MAX => Err(SettleError::DelayTooLong { delay, max: RETRY_DELAY_MAX }),
+            delay => Ok(retry(self.reason, delay)),
+        }
+    }
+}
+
+impl<E: std::error::Error> From<E> for Failure {
+    fn from(error: E) -> Self {
+        Self::retry(error)
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.reason)
+    }
+}
+
+/// A value that the handler of a [`Worker`](crate::Worker) returns as the result of its task.
+pub trait TaskResult {
+    /// Returns the bytes to store, at most 64 KiB; `None` stores no result.
+    fn into_result(self) -> Option<Bytes>;
+}
+
+impl TaskResult for () {
+    fn into_result(self) -> Option<Bytes> {
+        None
+    }
+}
+
+impl<T: TaskResult> TaskResult for Option<T> {
+    fn into_result(self) -> Option<Bytes> {
+        self?.into_result()
+    }
+}
+
+macro_rules! results_from_bytes {
+    ($($type:ty),*) => {$(
+        impl TaskResult for $type {
+            fn into_result(self) -> Option<Bytes> {
+                Some(self.into())
+            }
+        }
+    )*};
+}
+
+results_from_bytes!(Bytes, Vec<u8>, String, &'static str);
+
+pub(crate) fn accept(result: Option<Bytes>) -> Result<Outcome, SettleError> {
+    match result.as_ref().map(Bytes::len) {
+        Some(bytes) if bytes > RESULT_BYTES_MAX => Err(SettleError::ResultTooLarge { bytes, max: RESULT_BYTES_MAX }),
+        _ => Ok(Outcome::Accept(v1::Accept { result })),
+    }
+}
+
+pub(crate) fn retry(reason: String, delay: Option<Duration>) -> Outcome {
+    let delay_ms = delay.map(|delay| u32::try_from(delay.as_millis()).unwrap_or(u32::MAX));
+    Outcome::Retry(v1::Retry { delay_ms, reason: shortened(reason) })
+}
+
+pub(crate) fn reject(reason: String) -> Outcome {
+    Outcome::Reject(v1::Reject { reason: shortened(reason) })
+}
+
+fn shortened(mut reason: String) -> String {
+    reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
+    reason
+}

@@ -1,0 +1,246 @@
+//! The records that a member holds, and their settlements until a broker has answered. Does no I/O and reads no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::settlement::Outcome;
+use tidelog_proto::ids::BrokerId;
+
+use super::command::{Reply, Settlement};
+use crate::BrokerError;
+use crate::queue::error::SettleError;
+use crate::queue::job::context::{DeliveryId, Interruption, JobContext};
+use crate::queue::job::outcome::{ACCEPT, RELEASE, RENEW};
+
+/// The maximum number of records in one message: half of the brokers' limit for items.
+const MESSAGE_RECORDS_MAX: usize = 5_000;
+
+/// The size of results at which a message is full.
+const MESSAGE_RESULT_BYTES: usize = 1024 * 1024;
+
+/// The number of records that brokers accept in the first request of a stream.
+const REPORTED_MAX: usize = 100_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    /// The jobs without an outcome. A revoked job stays until the application has reached it: otherwise, a stuck
+    /// application would keep acquiring records and exhaust their attempts.
+    jobs: BTreeMap<DeliveryId, JobContext>,
+    /// Settlements that are not sent yet, or must be sent again.
+    unsent: Vec<Settlement>,
+    /// The partitions whose locks are renewed as soon as their leader is reachable.
+    unrenewed: BTreeSet<u32>,
+    /// Unanswered messages by broker and sequence.
+    sent: BTreeMap<(BrokerId, u64), Vec<Settlement>>,
+    last_sequence: u64,
+    /// The highest lock ID of each partition, and the broker that issued it.
+    newest: BTreeMap<u32, (u64, BrokerId)>,
+}
+
+impl Held {
+    /// Returns the used slots of the prefetch. A record frees its slot when its outcome is sent.
+    pub(super) fn used_slots(&self) -> usize {
+        self.jobs.len() + self.unsent.len()
+    }
+
+    /// Checks whether all settlements are answered.
+    pub(super) fn is_settled(&self) -> bool {
+        self.unsent.is_empty() && self.sent.is_empty()
+    }
+
+    /// Checks whether a broker has not answered a message yet.
+    pub(super) fn awaits(&self, broker: BrokerId) -> bool {
+        self.sent.keys().any(|(to, _)| *to == broker)
+    }
+
+    /// Adds a delivered record. Returns `false`, and releases the record, if it comes from a former leader.
+    pub(super) fn deliver(&mut self, broker: BrokerId, job: &JobContext) -> bool {
+        let id = job.id();
+        let newest = self.newest.entry(id.partition).or_insert((id.lock_id, broker));
+        // One broker delivers in order. Its lock IDs only start again if the queue is created again.
+        if id.lock_id < newest.0 && broker != newest.1 {
+            self.unsent.push(Settlement { id, outcome: RELEASE, reply: Reply::None });
+            return false;
+        }
+        *newest = (id.lock_id, broker);
+        self.jobs.insert(id, job.clone());
+        true
+    }
+
+    /// Forgets the lock IDs of a topic that was deleted and created again.
+    pub(super) fn reset_lock_ids(&mut self) {
+        self.newest.clear();
+    }
+
+    /// Adds a settlement to the next message to the partition's leader.
+    pub(super) fn settle(&mut self, settlement: Settlement) {
+        if !matches!(settlement.outcome, Outcome::Renew(_)) {
+            let is_lost = self.jobs.remove(&settlement.id).is_none_or(|job| job.is_revoked());
+            if is_lost && matches!(settlement, Settlement { outcome: Outcome::Release(_), reply: Reply::None, .. }) {
+                return;
+            }
+        }
+        self.unsent.push(settlement);
+    }
+
+    /// Interrupts a job, unless it has an outcome.
+    pub(super) fn interrupt(&mut self, id: DeliveryId, interruption: Interruption) {
+        let Some(job) = self.jobs.get(&id).filter(|job| !job.is_revoked()) else { return };
+        match (interruption, job.interrupt(interruption)) {
+            (Interruption::Revoked, true) => drop(self.jobs.remove(&id)),
+            // The application will skip the job, so the cancellation need not wait for it.
+            (Interruption::Cancelled, false) => {
+                job.interrupt(Interruption::Revoked);
+                self.unsent.push(Settlement { id, outcome: RELEASE, reply: Reply::None });
+            }
+            _ => {}
+        }
+    }
+
+    /// Renews the locks in a partition with the next messages, which also reports them to a new leader.
+    pub(super) fn renew(&mut self, partition: u32) {
+        self.unrenewed.insert(partition);
+    }
+
+    /// Renews all locks with the next messages. Returns the shortest lock duration; `None` without locks.
+    pub(super) fn renew_all(&mut self) -> Option<Duration> {
+        self.unrenewed.extend(self.jobs.keys().map(|id| id.partition));
+        self.jobs.values().filter(|job| !job.is_revoked()).map(JobContext::lock_duration).min()
+    }
+
+    /// Sends the renewals and settlements of the partitions for which `route` returns a broker.
+    pub(super) fn flush(
+        &mut self,
+        route: impl Fn(u32) -> Option<BrokerId>,
+        mut send: impl FnMut(BrokerId, v1::Settlements),
+    ) {
+        let due: BTreeSet<u32> = self.unrenewed.extract_if(.., |partition| route(*partition).is_some()).collect();
+        let renewals = if due.is_empty() { Vec::new() } else { self.renewals(|partition| due.contains(&partition)) };
+        let mut ready = std::mem::take(&mut self.unsent);
+        self.unsent.extend(ready.extract_if(.., |it| route(it.id.partition).is_none()));
+        // Renewals come first: a new leader must know a lock before its outcome.
+        for mut left in [renewals, ready] {
+            left.sort_by_key(|it| it.id);
+            while let Some(broker) = left.first().and_then(|first| route(first.id.partition)) {
+                let settlements = take_message(&mut left, |partition| route(partition) == Some(broker));
+                send(broker, self.message(&settlements));
+                self.sent.insert((broker, self.last_sequence), settlements);
+            }
+        }
+    }
+
+    /// Reports all locks to a broker that may have become their leader. Its answers are ignored.
+    pub(super) fn announce(&mut self) -> Vec<v1::Settlements> {
+        self.renewals(|_| true).chunks(MESSAGE_RECORDS_MAX).map(|renewals| self.message(renewals)).collect()
+    }
+
+    /// Returns all locks, for the first request of a stream. The broker ignores partitions that it does not lead.
+    pub(super) fn acquired(&self) -> Vec<v1::AcquiredRecords> {
+        let mut locks = self.renewals(|_| true);
+        locks.truncate(REPORTED_MAX);
+        let convert = |v1::Settlement { partition, offset, count, lock_id, .. }| v1::AcquiredRecords {
+            partition,
+            offset,
+            count,
+            lock_id,
+        };
+        items(&locks).into_iter().map(convert).collect()
+    }
+
+    /// Handles the answer of a broker. Returns the partitions with a retriable error; their settlements are sent again.
+    pub(super) fn answered(&mut self, broker: BrokerId, result: v1::SettlementResult) -> BTreeMap<u32, BrokerError> {
+        let refused = result.refused.into_iter();
+        let mut refused: BTreeMap<(u32, u64), BrokerError> =
+            refused.map(|item| ((item.partition, item.offset), item.error.unwrap_or_default().into())).collect();
+        let mut retried = BTreeMap::new();
+        for settlement in self.sent.remove(&(broker, result.sequence)).unwrap_or_default() {
+            let id = settlement.id;
+            match refused.remove(&(id.partition, id.offset)) {
+                None => settlement.reply.send(Ok(())),
+                Some(error) if error.is_retriable() => {
+                    retried.insert(id.partition, error);
+                    self.resend(settlement);
+                }
+                Some(error) => {
+                    self.interrupt(id, Interruption::Revoked);
+                    settlement.reply.send(Err(SettleError::Refused(error)));
+                }
+            }
+        }
+        retried
+    }
+
+    /// Sends the settlements again that a lost stream did not answer.
+    pub(super) fn lose_stream(&mut self, broker: BrokerId) {
+        let lost: Vec<_> = self.sent.extract_if(.., |(to, _), _| *to == broker).flat_map(|(_, sent)| sent).collect();
+        lost.into_iter().for_each(|settlement| self.resend(settlement));
+    }
+
+    fn resend(&mut self, settlement: Settlement) {
+        self.renew(settlement.id.partition);
+        if !matches!(settlement, Settlement { outcome: Outcome::Renew(_), reply: Reply::None, .. }) {
+            self.unsent.push(settlement);
+        }
+    }
+
+    /// Returns a renewal for each lock in some partitions, in order.
+    fn renewals(&self, includes: impl Fn(u32) -> bool) -> Vec<Settlement> {
+        let jobs = self.jobs.iter().filter(|(_, job)| !job.is_revoked()).map(|(id, _)| *id);
+        // A former leader may never answer. Other outcomes in flight are left out: if one has taken effect, the renewal
+        // could acquire its record again.
+        let accepted = self.sent.values().flatten().filter(|sent| matches!(sent.outcome, Outcome::Accept(_)));
+        let all = jobs.chain(self.unsent.iter().chain(accepted).map(|settlement| settlement.id));
+        let ids: BTreeSet<DeliveryId> = all.filter(|id| includes(id.partition)).collect();
+        ids.into_iter().map(|id| Settlement { id, outcome: RENEW, reply: Reply::None }).collect()
+    }
+
+    fn message(&mut self, settlements: &[Settlement]) -> v1::Settlements {
+        self.last_sequence += 1;
+        v1::Settlements { sequence: self.last_sequence, items: items(settlements) }
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        for job in self.jobs.values() {
+            job.interrupt(Interruption::Revoked);
+        }
+    }
+}
+
+/// Removes the settlements of one message from a sorted list.
+fn take_message(left: &mut Vec<Settlement>, includes: impl Fn(u32) -> bool) -> Vec<Settlement> {
+    let (mut count, mut bytes, mut last) = (0, 0, None);
+    let is_deferred = |it: &mut Settlement| {
+        let record = Some((it.id.partition, it.id.offset));
+        // An answer names only partition and offset, so a message contains a record at most once.
+        if count == MESSAGE_RECORDS_MAX || bytes >= MESSAGE_RESULT_BYTES || record == last || !includes(it.id.partition)
+        {
+            return true;
+        }
+        if let Outcome::Accept(v1::Accept { result: Some(result) }) = &it.outcome {
+            bytes += result.len();
+        }
+        (count, last) = (count + 1, record);
+        false
+    };
+    let deferred = left.extract_if(.., is_deferred).collect();
+    std::mem::replace(left, deferred)
+}
+
+/// Combines consecutive records with consecutive locks and the same outcome, unless they have a result.
+fn items(settlements: &[Settlement]) -> Vec<v1::Settlement> {
+    let continues = |last: &Settlement, next: &Settlement| {
+        let DeliveryId { partition, offset, lock_id } = last.id;
+        next.id == DeliveryId { partition, offset: offset.wrapping_add(1), lock_id: lock_id.wrapping_add(1) }
+            && next.outcome == last.outcome
+            && (next.outcome == ACCEPT || !matches!(next.outcome, Outcome::Accept(_)))
+    };
+    let item = |run: &[Settlement]| {
+        let DeliveryId { partition, offset, lock_id } = run[0].id;
+        let count = u32::try_from(run.len()).unwrap_or(u32::MAX);
+        v1::Settlement { partition, offset, count, lock_id, outcome: Some(run[0].outcome.clone()) }
+    };
+    settlements.chunk_by(continues).map(item).collect()
+}

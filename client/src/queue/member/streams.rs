@@ -1,0 +1,174 @@
+//! The `Consume` streams of a member, at most one to each broker.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::stream;
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::consume_request::Step;
+use tidelog_proto::api::v1::queues_client::QueuesClient;
+use tidelog_proto::ids::BrokerId;
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http;
+use tonic::transport::Channel;
+use tower::ServiceExt as _;
+
+use super::liveness::Liveness;
+use crate::CallError;
+use crate::connection::broker_streams::ended_by_broker;
+use crate::connection::pool::{Connections, MESSAGE_BYTES_MAX};
+
+/// The length of the queue for events of all streams. If it is full, streams stop reading from their brokers.
+pub(super) const EVENTS_MAX: usize = 64;
+
+/// A message of a stream, or its end.
+pub(super) struct Event {
+    pub(super) broker: BrokerId,
+    stream: u64,
+    pub(super) message: Result<v1::ConsumeResponse, CallError>,
+}
+
+pub(super) struct Streams {
+    connections: Arc<Connections>,
+    open: BTreeMap<BrokerId, Stream>,
+    last_id: u64,
+    sender: mpsc::Sender<Event>,
+    pub(super) events: mpsc::Receiver<Event>,
+}
+
+/// Dropping it aborts the call.
+struct Stream {
+    id: u64,
+    address: Arc<str>,
+    /// Bounded by the prefetch: a broker that reads no requests receives no credit either.
+    requests: mpsc::UnboundedSender<v1::ConsumeRequest>,
+    liveness: Arc<Liveness>,
+    task: AbortHandle,
+}
+
+impl Streams {
+    pub(super) fn new(connections: Arc<Connections>) -> Self {
+        let (sender, events) = mpsc::channel(EVENTS_MAX);
+        Self { connections, open: BTreeMap::new(), last_id: 0, sender, events }
+    }
+
+    pub(super) fn brokers(&self) -> Vec<BrokerId> {
+        self.open.keys().copied().collect()
+    }
+
+    /// Returns the address of the stream to a broker; `None` without a stream.
+    pub(super) fn address(&self, broker: BrokerId) -> Option<&Arc<str>> {
+        self.open.get(&broker).map(|stream| &stream.address)
+    }
+
+    /// Checks whether an event belongs to an open stream.
+    pub(super) fn is_current(&self, event: &Event) -> bool {
+        self.open.get(&event.broker).is_some_and(|stream| stream.id == event.stream)
+    }
+
+    pub(super) fn open(&mut self, broker: BrokerId, address: Arc<str>, open: v1::ConsumeOpen) {
+        self.last_id += 1;
+        let (id, (requests, receiver), liveness) = (self.last_id, mpsc::unbounded_channel(), Arc::default());
+        let call = Call {
+            connections: Arc::clone(&self.connections),
+            broker,
+            stream: id,
+            address: Arc::clone(&address),
+            probes: requests.clone(),
+            liveness: Arc::clone(&liveness),
+            events: self.sender.clone(),
+        };
+        let task = tokio::spawn(async move { call.report(Err(call.run(receiver).await)).await }).abort_handle();
+        self.open.insert(broker, Stream { id, address, requests, liveness, task });
+        self.send(broker, Step::Open(open));
+    }
+
+    pub(super) fn send(&self, broker: BrokerId, step: Step) {
+        if let Some(stream) = self.open.get(&broker) {
+            stream.liveness.note_request();
+            // Fails if the stream has ended, which its last event reports.
+            drop(stream.requests.send(v1::ConsumeRequest { step: Some(step) }));
+        }
+    }
+
+    pub(super) fn close(&mut self, broker: BrokerId) {
+        self.open.remove(&broker);
+    }
+
+    /// Leaves the queue on all brokers, and waits until they have ended their streams.
+    pub(super) async fn leave(&mut self) {
+        self.open.keys().for_each(|broker| self.send(*broker, Step::Leave(v1::ConsumeLeave {})));
+        while !self.open.is_empty()
+            && let Some(event) = self.events.recv().await
+        {
+            if event.message.is_err() && self.is_current(&event) {
+                self.close(event.broker);
+            }
+        }
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The task of one stream.
+struct Call {
+    connections: Arc<Connections>,
+    broker: BrokerId,
+    stream: u64,
+    address: Arc<str>,
+    probes: mpsc::UnboundedSender<v1::ConsumeRequest>,
+    liveness: Arc<Liveness>,
+    events: mpsc::Sender<Event>,
+}
+
+impl Call {
+    /// Runs the call, and returns why it has ended.
+    async fn run(&self, requests: mpsc::UnboundedReceiver<v1::ConsumeRequest>) -> CallError {
+        let channel = match self.connections.member_channel(&self.address) {
+            Ok(channel) => channel,
+            Err(error) => return error,
+        };
+        // Brokers answer an empty settlement at once. No other message has its sequence, which is 0.
+        let probe = || drop(self.probes.send(v1::ConsumeRequest { step: Some(Step::Settle(Default::default())) }));
+        let settings = self.connections.settings;
+        tokio::select! {
+            biased;
+            ended = self.exchange(Channel::clone(&channel), requests) => match ended {
+                Ok(()) => ended_by_broker(&self.address),
+                Err(status) => self.connections.error(&self.address, &status),
+            },
+            after = self.liveness.broken(settings.keep_alive_interval, settings.connect_timeout, probe) => {
+                self.connections.retire(&channel);
+                CallError::TimedOut { address: self.address.to_string(), after }
+            }
+        }
+    }
+
+    async fn exchange(
+        &self,
+        channel: Channel,
+        mut requests: mpsc::UnboundedReceiver<v1::ConsumeRequest>,
+    ) -> Result<(), Status> {
+        let liveness = Arc::clone(&self.liveness);
+        let watch = move |response: http::Response<Body>| response.map(|body| liveness.watch(body));
+        let mut stub = QueuesClient::new(channel.map_response(watch)).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let requests = stream::poll_fn(move |context| requests.poll_recv(context));
+        let mut responses = stub.consume(requests).await?.into_inner();
+        while let Some(message) = responses.message().await? {
+            self.report(Ok(message)).await;
+        }
+        Ok(())
+    }
+
+    async fn report(&self, message: Result<v1::ConsumeResponse, CallError>) {
+        // Fails only if the member has ended, which aborts this task.
+        drop(self.events.send(Event { broker: self.broker, stream: self.stream, message }).await);
+    }
+}

@@ -1,0 +1,403 @@
+//! The task of a member: follows the leaders, passes records to the consumer, and sends settlements and credit.
+//!
+//! It keeps a stream to every replica of the topic, not only to the leaders. A new leader can then announce itself, and
+//! the member reports its locks within one round trip, even if the former leader hangs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::consume_request::Step;
+use tidelog_proto::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::command::Command;
+use super::credit::Credits;
+use super::held::Held;
+use super::streams::{EVENTS_MAX, Event, Streams};
+use crate::CallError;
+use crate::queue::definition::Queue;
+use crate::queue::error::QueueError;
+use crate::queue::job::Job;
+use crate::queue::job::context::{DeliveryId, Interruption, JobContext};
+
+/// How long a closing member waits for the answers to its outcomes.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a member waits for the brokers to confirm that it has left.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a former leader may keep credit or unanswered settlements before its stream is replaced.
+const FORMER_LEADER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The shortest interval between renewals.
+const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// The time without a retry after which the backoff starts again.
+const BACKOFF_RESET: Duration = Duration::from_secs(3);
+
+/// The settings of a member.
+#[derive(Clone, Debug)]
+pub(crate) struct MemberSettings {
+    pub(crate) member_id: String,
+    pub(crate) client_id: String,
+    pub(crate) prefetch: usize,
+    /// 0: the default of the brokers.
+    pub(crate) bytes_max: u32,
+    pub(crate) auto_renew: bool,
+}
+
+/// The timers of a member. An idle member of a healthy cluster has none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    Renew,
+    /// Refreshes the metadata, and resumes the paused partitions.
+    Retry,
+    Reconnect(BrokerId),
+    FormerLeader(BrokerId),
+    Close,
+}
+
+pub(crate) struct MemberTask {
+    queue: Queue,
+    settings: MemberSettings,
+    /// Cloned for new jobs. Weak, so that the task notices when the application has dropped everything.
+    commands: mpsc::WeakUnboundedSender<Command>,
+    deliveries: mpsc::UnboundedSender<Result<Vec<Job>, QueueError>>,
+    streams: Streams,
+    credits: Credits,
+    held: Held,
+    topic_id: Option<TopicId>,
+    /// The last known leader of each partition.
+    routes: Vec<Option<(BrokerId, LeaderEpoch)>>,
+    /// The brokers in `routes`.
+    leaders: BTreeSet<BrokerId>,
+    /// The partitions whose settlements wait after a retriable error.
+    paused: BTreeSet<u32>,
+    timers: BTreeMap<Timer, Instant>,
+    /// The number of consecutive retries of a timer, and the time of the last one.
+    retries: BTreeMap<Timer, (u32, Instant)>,
+    is_stopped: bool,
+    is_closing: bool,
+    /// Dropped with the task, which notifies the caller of `close`.
+    closed: Option<oneshot::Sender<()>>,
+}
+
+impl MemberTask {
+    pub(crate) fn new(
+        queue: Queue,
+        settings: MemberSettings,
+        commands: mpsc::WeakUnboundedSender<Command>,
+        deliveries: mpsc::UnboundedSender<Result<Vec<Job>, QueueError>>,
+    ) -> Self {
+        Self {
+            streams: Streams::new(Arc::clone(&queue.cluster.connections)),
+            queue,
+            settings,
+            commands,
+            deliveries,
+            credits: Credits::default(),
+            held: Held::default(),
+            topic_id: None,
+            routes: Vec::new(),
+            leaders: BTreeSet::new(),
+            paused: BTreeSet::new(),
+            timers: BTreeMap::new(),
+            retries: BTreeMap::new(),
+            is_stopped: false,
+            is_closing: false,
+            closed: None,
+        }
+    }
+
+    /// Runs until the consumer is closed or dropped, or the queue is gone.
+    pub(crate) async fn run(mut self, commands: mpsc::UnboundedReceiver<Command>) {
+        let served = self.serve(commands).await;
+        // Revokes the remaining jobs before the brokers pass their records to other members.
+        self.held = Held::default();
+        if let Err(error) = served {
+            // Fails if the application has dropped the consumer.
+            drop(self.deliveries.send(Err(error)));
+        }
+        // After a timeout, the brokers treat the member as lost.
+        let _ = timeout(LEAVE_TIMEOUT, self.streams.leave()).await;
+    }
+
+    async fn serve(&mut self, mut commands: mpsc::UnboundedReceiver<Command>) -> Result<(), QueueError> {
+        let mut metadata = self.queue.cluster.metadata.changes();
+        let (mut alarm, mut has_handles) = (pin!(sleep_until(Instant::now())), true);
+        match self.queue.known_topic() {
+            Ok(_) => self.refresh(None),
+            Err(_) => drop(self.queue.current_topic().await?),
+        }
+        self.follow_metadata()?;
+        loop {
+            self.send();
+            if self.is_closing && (self.held.is_settled() || !self.timers.contains_key(&Timer::Close)) {
+                return Ok(());
+            }
+            let due = self.timers.values().min().copied();
+            if let Some(due) = due.filter(|due| *due != alarm.deadline()) {
+                alarm.as_mut().reset(due);
+            }
+            tokio::select! {
+                biased;
+                () = &mut alarm, if due.is_some() => self.expire_timers()?,
+                Ok(()) = metadata.changed() => self.follow_metadata()?,
+                command = commands.recv(), if has_handles => {
+                    has_handles = command.is_some();
+                    self.take_command(command);
+                }
+                Some(event) = self.streams.events.recv() => self.take_event(event)?,
+            }
+            for _ in 0..EVENTS_MAX {
+                let Ok(event) = self.streams.events.try_recv() else { break };
+                self.take_event(event)?;
+            }
+            while let Ok(command) = commands.try_recv() {
+                self.take_command(Some(command));
+            }
+        }
+    }
+
+    /// Handles a command; `None` after the application has dropped the consumer and all jobs.
+    fn take_command(&mut self, command: Option<Command>) {
+        match command {
+            Some(Command::Settle(settlement)) => self.held.settle(settlement),
+            Some(Command::SettleAll(all)) => all.into_iter().for_each(|settlement| self.held.settle(settlement)),
+            Some(Command::Stop) => self.is_stopped = true,
+            Some(Command::Close(closed)) => {
+                self.closed = Some(closed);
+                self.start_closing();
+            }
+            None => self.start_closing(),
+        }
+    }
+
+    fn start_closing(&mut self) {
+        self.is_closing = true;
+        self.start_timer(Timer::Close, CLOSE_TIMEOUT);
+    }
+
+    /// Sends settlements, and with them the credit for their slots.
+    fn send(&mut self) {
+        let Self { streams, credits, held, routes, leaders, paused, .. } = self;
+        if self.is_stopped {
+            // Precedes the releases, whose records would otherwise return to this member.
+            credits.withdraw(|broker, step| streams.send(broker, step));
+        }
+        let route = |partition: u32| {
+            let (leader, _) = (*routes.get(partition as usize)?)?;
+            (streams.address(leader).is_some() && !paused.contains(&partition)).then_some(leader)
+        };
+        held.flush(route, |broker, message| streams.send(broker, Step::Settle(message)));
+        if !self.is_stopped {
+            let slots = self.settings.prefetch.saturating_sub(held.used_slots()) as u64;
+            credits.grant(slots, |broker| leaders.contains(&broker), |broker, step| streams.send(broker, step));
+        }
+    }
+
+    /// Updates the routes, and opens the missing streams.
+    fn follow_metadata(&mut self) -> Result<(), QueueError> {
+        let snapshot = self.queue.cluster.metadata.current();
+        if let Some(error) = snapshot.replacement() {
+            return Err(error.clone().into());
+        }
+        let topic = self.queue.known_topic()?;
+        if self.topic_id.replace(topic.id) != Some(topic.id) {
+            self.held.reset_lock_ids();
+        }
+        self.routes.resize(topic.partitions.len(), None);
+        for (number, partition) in (0_u32..).zip(&topic.partitions) {
+            let route = partition.leader.map(|leader| (leader, partition.leader_epoch));
+            if let Some((leader, _)) = route.filter(|_| route != self.routes[number as usize]) {
+                self.routes[number as usize] = route;
+                self.paused.remove(&number);
+                self.held.renew(number);
+                self.timers.remove(&Timer::Reconnect(leader));
+            }
+            if partition.leader.and_then(|leader| snapshot.address(leader)).is_none() {
+                self.back_off(Timer::Retry);
+            }
+        }
+        let leaders: BTreeSet<BrokerId> = self.routes.iter().flatten().map(|(leader, _)| *leader).collect();
+        for former in &self.leaders - &leaders {
+            self.timers.insert(Timer::FormerLeader(former), Instant::now() + FORMER_LEADER_TIMEOUT);
+        }
+        self.leaders = leaders;
+        for broker in self.streams.brokers() {
+            if self.streams.address(broker) != snapshot.address(broker) {
+                self.close_stream(broker);
+            }
+        }
+        let mut brokers = self.leaders.clone();
+        brokers.extend(topic.partitions.iter().flat_map(|partition| partition.replicas.iter()));
+        for broker in brokers {
+            let is_due = self.streams.address(broker).is_none() && !self.timers.contains_key(&Timer::Reconnect(broker));
+            if let Some(address) = snapshot.address(broker).filter(|_| is_due) {
+                self.open_stream(broker, Arc::clone(address));
+            }
+        }
+        Ok(())
+    }
+
+    fn open_stream(&mut self, broker: BrokerId, address: Arc<str>) {
+        let MemberSettings { member_id, client_id, bytes_max, .. } = self.settings.clone();
+        let (queue, acquired) = (self.queue.name().to_owned(), self.held.acquired());
+        // The first request has no answer. The renewal finds the locks that were lost while there was no stream.
+        for run in &acquired {
+            if self.leader(run.partition) == Some(broker) {
+                self.held.renew(run.partition);
+            }
+        }
+        self.streams.open(broker, address, v1::ConsumeOpen { queue, member_id, client_id, acquired, bytes_max });
+        self.credits.open(broker);
+    }
+
+    fn close_stream(&mut self, broker: BrokerId) {
+        self.streams.close(broker);
+        self.credits.close(broker);
+        self.held.lose_stream(broker);
+    }
+
+    fn leader(&self, partition: u32) -> Option<BrokerId> {
+        self.routes.get(partition as usize)?.map(|(leader, _)| leader)
+    }
+
+    fn take_event(&mut self, event: Event) -> Result<(), QueueError> {
+        if !self.streams.is_current(&event) {
+            return Ok(());
+        }
+        let broker = event.broker;
+        match event.message {
+            Ok(message) => self.take_message(broker, message),
+            Err(error) => {
+                self.close_stream(broker);
+                self.back_off(Timer::Reconnect(broker));
+                // A follower may not know a new queue yet.
+                if self.leaders.contains(&broker) {
+                    match error {
+                        error if error.is_retriable() => self.refresh(None),
+                        CallError::Refused { error, .. } => return Err(QueueError::Refused(error)),
+                        error => return Err(error.into()),
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn take_message(&mut self, broker: BrokerId, message: v1::ConsumeResponse) {
+        self.credits.receive(broker, &message);
+        let jobs = self.take_records(broker, message.records);
+        for (records, why) in [(message.revoked, Interruption::Revoked), (message.cancelled, Interruption::Cancelled)] {
+            for v1::RevokedRecord { partition, offset, lock_id } in records {
+                self.held.interrupt(DeliveryId { partition, offset, lock_id }, why);
+            }
+        }
+        for result in message.settled {
+            for (partition, error) in self.held.answered(broker, result) {
+                if let Some(leader) = error.leader() {
+                    self.queue.cluster.metadata.take_hint(&self.queue.topic, PartitionId::new(partition), leader);
+                }
+                if self.leader(partition) == Some(broker) {
+                    self.paused.insert(partition);
+                    self.back_off(Timer::Retry);
+                }
+            }
+        }
+        if message.leadership_changed {
+            self.held.announce().into_iter().for_each(|locks| self.streams.send(broker, Step::Settle(locks)));
+            self.paused.clear();
+            self.refresh(Some(broker));
+            // The broker may not know the new leaders yet.
+            self.back_off(Timer::Retry);
+        } else if message.has_available && !self.leaders.contains(&broker) {
+            self.refresh(Some(broker));
+        }
+        if !jobs.is_empty() {
+            // If the consumer is stopped, the dropped jobs are released.
+            drop(self.deliveries.send(Ok(jobs)));
+        }
+    }
+
+    fn take_records(&mut self, broker: BrokerId, records: Vec<v1::DeliveredRecord>) -> Vec<Job> {
+        // Without a handle, the member is about to leave, which releases the records.
+        let Some(commands) = self.commands.upgrade() else { return Vec::new() };
+        if let Some(lock_ms) = records.iter().map(|record| record.lock_ms).min() {
+            self.renew_within(Duration::from_millis(lock_ms.into()));
+        }
+        let (mut jobs, mut is_misrouted) = (Vec::with_capacity(records.len()), false);
+        for record in records {
+            // Either the sender or the route is outdated. In both cases, the current leader must know the lock.
+            if self.leader(record.partition) != Some(broker) {
+                self.held.renew(record.partition);
+                is_misrouted = true;
+            }
+            let context = JobContext::new(&self.queue.topic, record);
+            if self.held.deliver(broker, &context) {
+                jobs.push(Job::new(context, commands.clone()));
+            }
+        }
+        if is_misrouted {
+            self.refresh(Some(broker));
+            self.back_off(Timer::Retry);
+        }
+        jobs
+    }
+
+    fn expire_timers(&mut self) -> Result<(), QueueError> {
+        let now = Instant::now();
+        let expired: Vec<_> = self.timers.extract_if(.., |_, due| *due <= now).collect();
+        for (timer, _) in expired {
+            match timer {
+                Timer::Renew => self.held.renew_all().into_iter().for_each(|lock| self.renew_within(lock)),
+                Timer::Retry => {
+                    self.paused.clear();
+                    self.refresh(None);
+                }
+                Timer::FormerLeader(broker) => {
+                    let is_stuck = self.credits.has_unused(broker) || self.held.awaits(broker);
+                    if is_stuck && !self.leaders.contains(&broker) {
+                        self.close_stream(broker);
+                    }
+                }
+                Timer::Reconnect(_) | Timer::Close => {}
+            }
+        }
+        self.follow_metadata()
+    }
+
+    /// Schedules the renewal of all locks, early enough for a lock of this duration to survive one failed renewal.
+    fn renew_within(&mut self, lock: Duration) {
+        if self.settings.auto_renew {
+            self.start_timer(Timer::Renew, (lock / 3).max(RENEWAL_INTERVAL_MIN));
+        }
+    }
+
+    /// Starts a timer, unless it is due earlier.
+    fn start_timer(&mut self, timer: Timer, delay: Duration) {
+        let due = Instant::now() + delay;
+        self.timers.entry(timer).and_modify(|earlier| *earlier = due.min(*earlier)).or_insert(due);
+    }
+
+    /// Starts a timer with the next delay of its backoff, unless it runs.
+    fn back_off(&mut self, timer: Timer) {
+        self.timers.entry(timer).or_insert_with(|| {
+            let recent = self.retries.get(&timer).filter(|(_, last)| last.elapsed() < BACKOFF_RESET);
+            let retries = recent.map_or(1, |(retries, _)| retries.saturating_add(1));
+            let due = Instant::now() + self.queue.cluster.backoff.random_delay(retries);
+            self.retries.insert(timer, (retries, due));
+            due
+        });
+    }
+
+    /// Requests new metadata, preferably from a broker that has just sent a message.
+    fn refresh(&self, from: Option<BrokerId>) {
+        let address = from.and_then(|broker| self.streams.address(broker)).cloned();
+        self.queue.cluster.metadata.refresh_soon_from((*self.queue.topic).clone(), address);
+    }
+}

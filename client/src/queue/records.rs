@@ -1,0 +1,7 @@
+//! Lists and changes the records of a queue without acquiring them.
+
+pub(super) mod change;
+pub(super) mod dead_letter;
+pub(super) mod list;
+pub(super) mod pace;
+pub(super) mod redrive;

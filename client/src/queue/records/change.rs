@@ -1,0 +1,172 @@
+//! Changes records without a lock: seek, replay, settle, cancel.
+
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::queues_client::QueuesClient;
+use tidelog_proto::queue::RECORDS_PER_CALL_MAX;
+
+use super::list::{QueueRecord, RecordPages, RecordSelection};
+use super::pace::{Pace, RateLimiter};
+use crate::queue::definition::Queue;
+use crate::queue::error::QueueError;
+use crate::queue::status::RecordState;
+use crate::{ConsumedRecord, Position};
+
+/// A change of records that needs no lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordAction {
+    /// Delivers the records at once, with 0 failed attempts, regardless of their delay and expiry. Leaves acquired,
+    /// blocked and unread records unchanged.
+    Reset,
+    /// Like `Reset`, but only for dead and forgotten records, so that it can be repeated.
+    Redrive,
+    /// Settles unsettled records as done, and revokes their locks. A dead record stops blocking its key.
+    Settle,
+    /// Settles unsettled records as cancelled, and interrupts their jobs.
+    Cancel,
+    /// Moves unsettled records to the dead-letter topic, and revokes their locks.
+    DeadLetter,
+}
+
+/// The result of [`Queue::change_records`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChangedRecords {
+    /// The offsets that the action has changed.
+    pub changed: Vec<u64>,
+    /// The offsets that cannot be reset because retention or compaction has removed their records.
+    pub missing: Vec<u64>,
+}
+
+/// The result of an operation on selected records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ChangeSummary {
+    /// The number of selected records.
+    pub selected: u64,
+    /// The number of changed records; 0 in a dry run.
+    pub changed: u64,
+    /// The number of dead letters that a redrive appends to the topic as copies, which consumer groups see too. A dry
+    /// run does not detect the copies that compaction makes necessary.
+    pub copied: u64,
+}
+
+impl Queue {
+    /// Changes records of a partition. Returns once a majority of the replicas has synced the changes.
+    ///
+    /// # Errors
+    /// If an offset is beyond the end of the log, or a call fails. Some records may be changed by then.
+    pub async fn change_records(
+        &self,
+        partition: u32,
+        offsets: &[u64],
+        action: RecordAction,
+    ) -> Result<ChangedRecords, QueueError> {
+        let action = i32::from(match action {
+            RecordAction::Reset => v1::RecordAction::Reset,
+            RecordAction::Redrive => v1::RecordAction::Redrive,
+            RecordAction::Settle => v1::RecordAction::Settle,
+            RecordAction::Cancel => v1::RecordAction::Cancel,
+            RecordAction::DeadLetter => v1::RecordAction::DeadLetter,
+        });
+        let (leader, mut all) = (self.leader(partition).await?, ChangedRecords::default());
+        for offsets in offsets.chunks(RECORDS_PER_CALL_MAX) {
+            let change = |tries| {
+                let (queue, offsets) = (self.name().to_owned(), offsets.to_vec());
+                let request = v1::ChangeRecordsRequest { queue, partition, offsets, action };
+                self.cluster.call_once(leader, tries, &QueuesClient::change_records, request)
+            };
+            let answer = self.cluster.retried(change).await?;
+            all.changed.extend(answer.changed);
+            all.missing.extend(answer.missing);
+        }
+        Ok(all)
+    }
+
+    /// Changes the selected records, except those that are appended after the operation has started.
+    ///
+    /// # Errors
+    /// If the selection or the rate is invalid, or a call fails. Some records may be changed by then.
+    pub async fn change_selected(
+        &self,
+        selection: RecordSelection,
+        action: RecordAction,
+        pace: Pace,
+    ) -> Result<ChangeSummary, QueueError> {
+        let (mut steps, mut summary) = (Steps::new(self, selection, pace)?, ChangeSummary::default());
+        while let Some((partition, records)) = steps.next().await? {
+            summary.selected += records.len() as u64;
+            if !pace.dry_run {
+                let offsets: Vec<u64> = records.iter().map(|record| record.offset.get()).collect();
+                summary.changed += self.change_records(partition, &offsets, action).await?.changed.len() as u64;
+            }
+        }
+        Ok(summary)
+    }
+
+    /// Delivers the selected records again, in this queue only. Without states, selects the settled records that are
+    /// meant for this queue.
+    ///
+    /// # Errors
+    /// See [`Queue::change_selected`].
+    pub async fn replay(&self, mut selection: RecordSelection, pace: Pace) -> Result<ChangeSummary, QueueError> {
+        if selection.states.is_empty() {
+            let is_replayed = |state: &RecordState| state.is_final() && *state != RecordState::Skipped;
+            selection.states = RecordState::ALL.into_iter().filter(is_replayed).collect();
+        }
+        self.change_selected(selection, RecordAction::Reset, pace).await
+    }
+
+    /// Moves the queue in all partitions, like [`Queue::seek_partition`]. Returns the new offset of each.
+    ///
+    /// # Errors
+    /// If an offset is beyond the end of the log, or a call fails. Some partitions may be moved by then.
+    pub async fn seek(&self, position: Position) -> Result<Vec<u64>, QueueError> {
+        let offsets = self.offsets_at(position).await?;
+        for (partition, offset) in (0..).zip(&offsets) {
+            self.seek_partition(partition, *offset).await?;
+        }
+        Ok(offsets)
+    }
+
+    /// Settles the records before an offset, delivers all others as new ones, and revokes all locks in the partition.
+    ///
+    /// # Errors
+    /// If the offset is beyond the end of the log, or the call fails.
+    pub async fn seek_partition(&self, partition: u32, offset: u64) -> Result<(), QueueError> {
+        let leader = self.leader(partition).await?;
+        let request = v1::SeekQueueRequest { queue: self.name().to_owned(), partition, offset };
+        let seek = |tries| self.cluster.call_once(leader, tries, &QueuesClient::seek_queue, request.clone());
+        self.cluster.retried(seek).await.map(drop).map_err(QueueError::Call)
+    }
+}
+
+/// Divides selected records into steps at a pace.
+pub(super) struct Steps {
+    pages: RecordPages,
+    limiter: RateLimiter,
+    remaining: usize,
+}
+
+impl Steps {
+    pub(super) fn new(queue: &Queue, mut selection: RecordSelection, pace: Pace) -> Result<Self, QueueError> {
+        // Without a fixed end, a redrive of records that fail again would never finish.
+        selection.to.get_or_insert(Position::End);
+        let limiter = RateLimiter::new(pace.rate)?;
+        let limiter = if pace.dry_run { RateLimiter::new(None)? } else { limiter };
+        // Each step is listed just before its change, so a slow operation does not act on outdated states.
+        let pages = queue.records(selection).page_size(u32::try_from(limiter.step_records()).unwrap_or(u32::MAX));
+        let remaining = pace.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+        Ok(Self { pages, limiter, remaining })
+    }
+
+    /// Waits for the next step. Returns its partition and its records.
+    pub(super) async fn next(&mut self) -> Result<Option<(u32, Vec<ConsumedRecord>)>, QueueError> {
+        if self.remaining == 0 {
+            return Ok(None);
+        }
+        let Some(page) = self.pages.next().await? else { return Ok(None) };
+        let records: Vec<_> = page.into_iter().take(self.remaining).map(|QueueRecord { record, .. }| record).collect();
+        self.remaining -= records.len();
+        self.limiter.ready().await;
+        self.limiter.count(records.len());
+        Ok(records.first().map(|first| first.partition.get()).map(|partition| (partition, records)))
+    }
+}

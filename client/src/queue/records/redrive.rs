@@ -1,0 +1,219 @@
+//! Browses, redrives and discards the dead letters of a queue.
+//!
+//! A dead letter is settled only after its record is in the queue again, so an interrupted redrive loses nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tidelog_proto::queue::{DLQ_SUFFIX, ONLY_FOR_QUEUE};
+use tokio::time::sleep;
+
+use super::change::{ChangeSummary, RecordAction, Steps};
+use super::dead_letter::{DeadLetter, is_redriven};
+use super::list::RecordSelection;
+use super::pace::Pace;
+use crate::queue::definition::{Queue, list_queues};
+use crate::queue::error::QueueError;
+use crate::queue::status::{RecordState, TaskId};
+use crate::{PartitionId, Position, Record};
+
+/// How often a redrive tries to reset a record whose move to the dead-letter topic is not committed yet.
+const RESETS_MAX: u32 = 5;
+
+/// The dead letters of a queue that were neither redriven nor discarded. Selections refer to the dead-letter topic.
+#[derive(Clone, Debug)]
+pub struct DeadLetters {
+    source: Queue,
+    /// The ID of the source's topic, as in the headers of dead letters.
+    topic_id: String,
+    letters: Queue,
+}
+
+/// The result of resetting the original of a dead letter.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Original {
+    Reset,
+    Missing,
+    StillDead,
+}
+
+impl Queue {
+    /// Opens the dead letters of the queue.
+    ///
+    /// # Errors
+    /// If the queue keeps no dead letters, or a call fails.
+    pub async fn dead_letters(&self) -> Result<DeadLetters, QueueError> {
+        let (name, queues) = (self.name(), list_queues(&self.cluster).await?);
+        let find = |name: &str| queues.iter().find(|queue| queue.name == name).cloned();
+        let source = find(name).ok_or_else(|| QueueError::Unknown { name: name.to_owned() })?;
+        let letters = find(&format!("{name}{DLQ_SUFFIX}"));
+        let letters = letters.filter(|letters| source.dead_letter_topic.as_ref() == Some(&letters.topic));
+        let letters = letters.ok_or_else(|| QueueError::NoDeadLetters { name: name.to_owned() })?;
+        Ok(DeadLetters {
+            topic_id: self.admin().describe_topic(&source.topic).await?.id.to_string(),
+            source: Self::new(Arc::clone(&self.cluster), source).await?,
+            letters: Self::new(Arc::clone(&self.cluster), letters).await?,
+        })
+    }
+}
+
+impl DeadLetters {
+    /// Returns the queue `NAME.dlq`, whose unsettled records are the dead letters.
+    #[must_use]
+    pub const fn queue(&self) -> &Queue {
+        &self.letters
+    }
+
+    /// Returns the first `max` selected dead letters.
+    ///
+    /// # Errors
+    /// If the selection is invalid, or a call fails.
+    pub async fn list(&self, selection: RecordSelection, max: usize) -> Result<Vec<DeadLetter>, QueueError> {
+        let records = self.letters.records(selection).collect(max).await?;
+        Ok(records.into_iter().map(|listed| listed.record.into()).collect())
+    }
+
+    /// Returns the dead letter at a position in the dead-letter topic.
+    ///
+    /// # Errors
+    /// If the partition does not exist, or the call fails.
+    pub async fn get(&self, partition: u32, offset: u64) -> Result<Option<DeadLetter>, QueueError> {
+        Ok(self.list(RecordSelection::record(partition, offset), 1).await?.pop())
+    }
+
+    /// Drops the selected dead letters, and unblocks their keys. The dead-letter topic keeps them until its retention.
+    ///
+    /// # Errors
+    /// If the selection or the rate is invalid, or a call fails. Some dead letters may be dropped by then.
+    pub async fn discard(&self, selection: RecordSelection, pace: Pace) -> Result<ChangeSummary, QueueError> {
+        let (mut steps, mut summary) = (Steps::new(&self.letters, selection, pace)?, ChangeSummary::default());
+        while let Some((partition, records)) = steps.next().await? {
+            summary.selected += records.len() as u64;
+            if !pace.dry_run {
+                let offsets: Vec<u64> = records.iter().map(|record| record.offset.get()).collect();
+                for record in records {
+                    self.unblock(&record.into()).await?;
+                }
+                summary.changed += self.settle(partition, &offsets).await?;
+            }
+        }
+        Ok(summary)
+    }
+
+    /// Delivers the records of the selected dead letters again, with 0 failed attempts.
+    ///
+    /// The original is reset in place, so other readers of the topic see nothing. If it is deleted, a copy is appended,
+    /// which other queues skip. An incomplete dead letter without an original stays.
+    ///
+    /// # Errors
+    /// If the selection or the rate is invalid, or a call fails. A second redrive continues with the rest.
+    pub async fn redrive(&self, selection: RecordSelection, pace: Pace) -> Result<ChangeSummary, QueueError> {
+        let (mut steps, mut summary) = (Steps::new(&self.letters, selection, pace)?, ChangeSummary::default());
+        let starts = if pace.dry_run { self.source.offsets_at(Position::Start).await? } else { Vec::new() };
+        while let Some((partition, records)) = steps.next().await? {
+            summary.selected += records.len() as u64;
+            let letters: Vec<DeadLetter> = records.into_iter().map(DeadLetter::from).collect();
+            if pace.dry_run {
+                let is_copied = |letter: &&DeadLetter| {
+                    let source = letter.source_in(&self.topic_id);
+                    let is_deleted = source.is_none_or(|it| Some(&it.offset) < starts.get(it.partition as usize));
+                    is_deleted && letter.incomplete.is_none()
+                };
+                summary.copied += letters.iter().filter(is_copied).count() as u64;
+                continue;
+            }
+            let originals = self.reset_originals(&letters).await?;
+            let (mut offsets, mut copies) = (Vec::new(), Vec::new());
+            for (letter, original) in letters.iter().zip(originals) {
+                match original {
+                    Original::Reset => {}
+                    Original::Missing if letter.incomplete.is_none() => {
+                        copies.push((letter, self.source.send(self.copy(letter, letter.to_record())).await?));
+                    }
+                    Original::Missing | Original::StillDead => continue,
+                }
+                offsets.push(letter.record.offset.get());
+            }
+            for (letter, delivery) in copies {
+                delivery.await?;
+                self.unblock(letter).await?;
+                summary.copied += 1;
+            }
+            summary.changed += self.settle(partition, &offsets).await?;
+        }
+        Ok(summary)
+    }
+
+    /// Replaces a dead letter with an edited record, usually from [`DeadLetter::to_record`].
+    ///
+    /// The record is appended to the topic, behind the waiting records of its key. Other queues skip it, but consumer
+    /// groups see it. Its schedule, its message ID and the headers of the dead letter are removed.
+    ///
+    /// # Errors
+    /// If a call fails. The dead letter then stays, although the record may be stored.
+    pub async fn redrive_edited(&self, letter: &DeadLetter, edited: Record) -> Result<TaskId, QueueError> {
+        let task = self.source.submit(self.copy(letter, edited)).await?;
+        self.unblock(letter).await?;
+        self.settle(letter.record.partition.get(), &[letter.record.offset.get()]).await?;
+        Ok(task.id().clone())
+    }
+
+    /// Addresses a record to the source queue, and to the partition of the original unless its key has changed.
+    fn copy(&self, letter: &DeadLetter, mut record: Record) -> Record {
+        let source = letter.source_in(&self.topic_id).filter(|_| record.key == letter.record.key);
+        record.partition = record.partition.or(source.map(|source| PartitionId::new(source.partition)));
+        record.headers.retain(|(key, value)| is_redriven(key, value.as_deref()));
+        record.header(ONLY_FOR_QUEUE, self.source.name().to_owned())
+    }
+
+    /// Resets the originals of dead letters. Returns one result for each dead letter.
+    async fn reset_originals(&self, letters: &[DeadLetter]) -> Result<Vec<Original>, QueueError> {
+        let mut by_partition = BTreeMap::<u32, Vec<(usize, u64)>>::new();
+        for (index, letter) in letters.iter().enumerate() {
+            if let Some(source) = letter.source_in(&self.topic_id) {
+                by_partition.entry(source.partition).or_default().push((index, source.offset));
+            }
+        }
+        let mut originals = vec![Original::Missing; letters.len()];
+        for (partition, mut left) in by_partition {
+            for tries in 1..=RESETS_MAX {
+                let offsets: Vec<u64> = left.iter().map(|(_, offset)| *offset).collect();
+                let answer = self.source.change_records(partition, &offsets, RecordAction::Redrive).await?;
+                for &(index, offset) in &left {
+                    originals[index] = if answer.missing.contains(&offset) {
+                        Original::Missing
+                    } else if answer.changed.contains(&offset) || !self.is_dead(partition, offset).await? {
+                        Original::Reset
+                    } else {
+                        Original::StillDead
+                    };
+                }
+                left.retain(|(index, _)| originals[*index] == Original::StillDead);
+                if left.is_empty() {
+                    break;
+                }
+                sleep(self.source.cluster.backoff.random_delay(tries)).await;
+            }
+        }
+        Ok(originals)
+    }
+
+    /// Lets the later records of a dead letter's key proceed. An original that was replayed meanwhile stays unsettled.
+    async fn unblock(&self, letter: &DeadLetter) -> Result<(), QueueError> {
+        if self.source.listing().config("on_dead_letter") == Some("block")
+            && let Some(source) = letter.source_in(&self.topic_id)
+            && self.is_dead(source.partition, source.offset).await?
+        {
+            self.source.change_records(source.partition, &[source.offset], RecordAction::Settle).await?;
+        }
+        Ok(())
+    }
+
+    async fn is_dead(&self, partition: u32, offset: u64) -> Result<bool, QueueError> {
+        Ok(self.source.task_at(partition, offset).status().await?.status.state == RecordState::Dead)
+    }
+
+    async fn settle(&self, partition: u32, offsets: &[u64]) -> Result<u64, QueueError> {
+        Ok(self.letters.change_records(partition, offsets, RecordAction::Settle).await?.changed.len() as u64)
+    }
+}
