@@ -1,0 +1,122 @@
+//! Queues on three brokers: prefetch, leadership transfers and failures.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tidelog_client::{BrokerId, Client, Record};
+use tidelog_server::TestCluster;
+use tokio::time::{sleep, timeout};
+
+use super::steps::{accept, next, number, open, produce, submit, total, until};
+use crate::running::{PATIENCE, create};
+
+async fn transfer(client: &Client, partition: u32, to: u32) {
+    let (admin, to) = (client.admin(), BrokerId::new(to));
+    until("the leader changes", async || admin.transfer_leadership("orders", partition, Some(to)).await == Ok(to))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_prefetch_is_exact_wherever_the_records_are() {
+    let cluster = TestCluster::start(3).await.unwrap();
+    let client = Client::connect(cluster.bootstrap()).await.unwrap();
+    create(&client, "orders", 3).await;
+    for partition in 0..3 {
+        transfer(&client, partition, partition + 1).await;
+    }
+    let queue = open(&client, "emails", &[]).await;
+    for (prefetch, partitions) in [(1, 3), (2, 3), (7, 3), (7, 1)] {
+        let mut consumer = queue.consumer().prefetch(prefetch).build();
+        for number in 0..12 {
+            submit(&queue, Record::task("a").partition(number % partitions)).await;
+        }
+        let batch = consumer.next_batch(prefetch, PATIENCE).await.unwrap();
+        assert_eq!((batch.len(), total(&queue, |it| it.acquired).await), (prefetch, prefetch as u64));
+        batch.accept().await.unwrap();
+        accept(&mut consumer, 12 - prefetch).await;
+        consumer.close().await;
+    }
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_planned_transfer_repeats_no_record_and_an_isolated_leader_revokes_no_lock() {
+    let cluster = TestCluster::start(3).await.unwrap();
+    let client = Client::connect(cluster.bootstrap()).await.unwrap();
+    create(&client, "orders", 1).await;
+    let queue = open(&client, "emails", &[]).await;
+    let task = submit(&queue, Record::task("slow")).await;
+    let result = tokio::spawn(async move { task.result(PATIENCE).await });
+    produce(&client, "orders", 0..1500).await;
+    let mut consumer = queue.consumer().prefetch(20).build();
+    let slow = next(&mut consumer).await;
+    let (mut seen, mut settlements) = (BTreeSet::new(), Vec::new());
+    for leader in [2, 3, 1] {
+        let work = async {
+            for _ in 0..500 {
+                let job = next(&mut consumer).await;
+                assert!(seen.insert(number(Some(job.value()))) && job.attempt() == 1, "{job:?}");
+                settlements.push(tokio::spawn(job.accept()));
+                // Takes long enough that deliveries and outcomes are in flight during the transfer.
+                if seen.len() % 5 == 0 {
+                    sleep(Duration::from_millis(1)).await;
+                }
+            }
+        };
+        tokio::join!(work, transfer(&client, 0, leader));
+    }
+    for settlement in settlements {
+        assert_eq!(settlement.await.unwrap(), Ok(()));
+    }
+    assert_eq!((slow.interruption(), total(&queue, |it| it.accepted).await), (None, 1500));
+
+    cluster.cut_off(1);
+    assert_eq!(timeout(PATIENCE, slow.accept_with("done")).await, Ok(Ok(())));
+    cluster.heal();
+    assert_eq!(result.await.unwrap(), Ok(Some("done".into())));
+    consumer.close().await;
+    cluster.stop().await.unwrap();
+}
+
+/// Workers accept records of three partitions on three brokers, while each broker is killed once.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn accepted_records_stay_accepted_when_leaders_fail() {
+    let mut cluster = TestCluster::start(3).await.expect("three brokers");
+    let client = Client::connect(cluster.bootstrap()).await.expect("the cluster responds");
+    create(&client, "orders", 3).await;
+    let queue = client.queue("emails").topic("orders").open().await.expect("the queue is created");
+    let total = 600;
+    let producing = tokio::spawn({
+        let client = client.clone();
+        async move {
+            for first in (0..total).step_by(20) {
+                produce(&client, "orders", first..first + 20).await;
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    });
+    let (mut accepted, mut deliveries) = (BTreeSet::new(), 0);
+    let mut consumer = queue.consumer().prefetch(20).build();
+    let mut kills = vec![1, 2, 3];
+    while accepted.len() < total as usize {
+        if accepted.len() > 150 * (4 - kills.len())
+            && let Some(id) = kills.pop()
+        {
+            cluster.kill(id).expect("the broker runs");
+            cluster.restart(id).await.expect("the broker restarts");
+        }
+        let next = timeout(PATIENCE, consumer.next()).await;
+        let job = next.unwrap_or_else(|_| panic!("{} of {total} records after {PATIENCE:?}", accepted.len()));
+        let job = job.expect("open").expect("the queue delivers");
+        let value = number(job.record().value.as_deref());
+        deliveries += 1;
+        assert!(!accepted.contains(&value), "{value} was accepted and is delivered again");
+        if job.accept().await.is_ok() {
+            accepted.insert(value);
+        }
+    }
+    producing.await.expect("all records are stored");
+    consumer.close().await;
+    assert!(deliveries < total + 200, "{deliveries} deliveries of {total} records");
+    cluster.stop().await.expect("a clean shutdown");
+}
