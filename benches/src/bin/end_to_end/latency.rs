@@ -100,7 +100,7 @@ fn latencies(address: &str, load: &str, time: &str) -> Outcome<[f64; 4]> {
 }
 
 /// Writes and syncs record values at the record rate, one after the other into an allocated file.
-fn syncs(dir: &Path, count: u32) -> Outcome<[f64; 4]> {
+pub(crate) fn syncs(dir: &Path, count: u32) -> Outcome<[f64; 4]> {
     let file = RawFile::allocated(&dir.join("raw"), u64::from(count) * RECORD_BYTES as u64)?;
     settle(dir)?;
     let (mut nanos, start) = (Vec::new(), Instant::now());

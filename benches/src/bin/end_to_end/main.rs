@@ -13,6 +13,7 @@ mod latency;
 mod life;
 mod peers;
 mod produce;
+mod queues;
 mod scale;
 mod scaling;
 mod shape;
@@ -44,6 +45,9 @@ struct Arguments {
     /// Benchmarks to run [default: all].
     #[arg(long, value_delimiter = ',')]
     only: Vec<Part>,
+    /// Systems to compare with [default: all that are installed].
+    #[arg(long, value_delimiter = ',', value_parser = ["none", "iggy", "kafka", "nats", "rabbitmq", "redis"])]
+    peers: Vec<String>,
     #[command(subcommand)]
     command: Option<Hidden>,
 }
@@ -71,6 +75,10 @@ enum Part {
     Scaling,
     /// Comparison with Redis, NATS, RabbitMQ, Kafka and Iggy, if they are installed.
     Peers,
+    /// Acks and latency of queues, beside Redis, NATS, RabbitMQ and Kafka, if they are installed.
+    Queues,
+    /// Queues with three brokers, single acks, delayed records and idle members.
+    QueueTargets,
 }
 
 fn main() -> ExitCode {
@@ -97,7 +105,9 @@ impl Arguments {
                     report.add(latency::by_rate(&tidelog, scale)?);
                     report.add(scaling::three_brokers(dir, &tidelog, scale)?);
                 }
-                Part::Peers => peers::measure(dir, scale, report)?,
+                Part::Peers => peers::measure(dir, scale, &self.peers, report)?,
+                Part::Queues => queues::comparison::measure(dir, scale, &self.peers, report)?,
+                Part::QueueTargets => report.add(queues::targets::measure(dir, scale)?),
             }
         }
         tidelog.stop()

@@ -45,11 +45,11 @@ static WORKS: [(&str, [u32; 3]); 5] = [
     ("10 KiB, 1 partition", [10 * 1024, 1, 256 * 1024]),
 ];
 
-/// A system under comparison, as described in `peers.toml`.
-struct Peer {
-    name: &'static str,
+/// A system.
+pub(crate) struct Peer {
+    pub(crate) name: &'static str,
     /// Its commands and other texts in `peers.toml`.
-    texts: BTreeMap<&'static str, &'static str>,
+    pub(crate) texts: BTreeMap<&'static str, &'static str>,
     /// The variables of its commands.
     variables: BTreeMap<&'static str, String>,
 }
@@ -58,21 +58,9 @@ struct Peer {
 /// of a latency.
 type Figures = BTreeMap<&'static str, Vec<f64>>;
 
-/// Measures the installed systems, and prints how to install the others.
-pub(crate) fn measure(dir: &Path, scale: &Scale, report: &mut Report) -> Outcome<()> {
-    let mut peers = Vec::new();
-    for (name, texts) in toml::from_str::<BTreeMap<_, BTreeMap<_, _>>>(include_str!("peers.toml"))? {
-        let peer = Peer { name, texts, variables: BTreeMap::new() };
-        let version = peer.command("version", dir)?.output()?;
-        if version.status.success() {
-            let version = format!("{name} {}", String::from_utf8_lossy(&version.stdout).trim());
-            println!("peer: {version}");
-            report.machine.peers.push(version);
-            peers.push(peer);
-        } else {
-            println!("NOT MEASURED: {name} is not installed; to install it: {}", peer.texts["get"]);
-        }
-    }
+/// Measures Tidelog and the selected systems that are installed.
+pub(crate) fn measure(dir: &Path, scale: &Scale, selected: &[String], report: &mut Report) -> Outcome<()> {
+    let mut peers = installed(dir, "produce", selected, report)?;
     for durability in ["synced", "unsynced"] {
         let mut rounds: Vec<Vec<Figures>> = Vec::new();
         for _ in 0..scale.peer_warm_ups + scale.rounds {
@@ -91,13 +79,44 @@ pub(crate) fn measure(dir: &Path, scale: &Scale, report: &mut Report) -> Outcome
     Ok(())
 }
 
+/// Returns the installed systems that have a tool, and prints how to install the others. An empty selection means all.
+pub(crate) fn installed(dir: &Path, tool: &str, selected: &[String], report: &mut Report) -> Outcome<Vec<Peer>> {
+    let mut peers = Vec::new();
+    for (name, texts) in toml::from_str::<BTreeMap<_, BTreeMap<_, _>>>(include_str!("peers.toml"))? {
+        let peer = Peer { name, texts, variables: BTreeMap::new() };
+        let is_selected = selected.is_empty() || name == "Tidelog" || selected.contains(&name.to_lowercase());
+        if !is_selected || !peer.texts.contains_key(tool) {
+            continue;
+        }
+        let version = peer.command("version", dir)?.output()?;
+        if version.status.success() {
+            let version = format!("{name} {}", String::from_utf8_lossy(&version.stdout).trim());
+            println!("peer: {version}");
+            if !report.machine.peers.contains(&version) {
+                report.machine.peers.push(version);
+            }
+            peers.push(peer);
+        } else {
+            println!("NOT MEASURED: {name} is not installed; to install it: {}", peer.texts["get"]);
+        }
+    }
+    Ok(peers)
+}
+
+/// Warms memory: the host of a virtual machine provides pages slowly, which would slow down the first system.
+pub(crate) fn warm_memory(dir: &Path, bytes: u64) -> io::Result<()> {
+    let warm = dir.join("warm");
+    io::copy(&mut io::repeat(0).take(bytes), &mut File::create(&warm)?)?;
+    fs::remove_file(warm)
+}
+
 impl Peer {
     fn set(&mut self, variable: &'static str, value: impl ToString) {
         self.variables.insert(variable, value.to_string());
     }
 
     /// Returns a command of the system. Its `PATH` includes the programs of all installed systems.
-    fn command(&self, name: &str, dir: &Path) -> Outcome<Command> {
+    pub(crate) fn command(&self, name: &str, dir: &Path) -> Outcome<Command> {
         let program = env::current_exe()?;
         let programs = program.parent().ok_or("this program has no folder")?.display();
         let (peers, path) = (format!("{programs}/../peers"), env::var("PATH")?);
@@ -108,27 +127,30 @@ impl Peer {
         Ok(command)
     }
 
-    /// Starts the system in a new folder, runs its tools, and kills it. The figures of the previous turn determine the
-    /// number of records.
-    fn turn(&mut self, dir: &Path, durability: &str, previous: Option<&Figures>, scale: &Scale) -> Outcome<Figures> {
-        fs::create_dir(dir)?;
-        // Warms memory: the host of a virtual machine provides pages slowly, which would slow down the first system.
-        let warm = dir.join("warm");
-        io::copy(&mut io::repeat(0).take(8 * scale.moved_bytes_min), &mut File::create(&warm)?)?;
-        fs::remove_file(warm)?;
-        settle(dir)?;
+    /// Starts the server on unused ports, with its files in `dir`.
+    pub(crate) fn start_server(&mut self, dir: &Path, durability: &str) -> Outcome<ChildProcess> {
         let free_port = || Outcome::Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port());
         let port = free_port()?;
         self.set("PORT", port);
         self.set("PORT2", free_port()?);
         self.set("PORT3", free_port()?);
         self.set("FLUSH", self.texts[durability]);
-        self.set("DURATION", scale.peer_seconds);
         let log = File::create(dir.join("server.log"))?;
         let mut server = self.command("server", dir)?;
         let server = server.stdout(log.try_clone()?).stderr(log);
         let server = ChildProcess::spawn_listening(server, port, PATIENCE)
             .map_err(|error| format!("{error}\n{}", fs::read_to_string(dir.join("server.log")).unwrap_or_default()))?;
+        Ok(server)
+    }
+
+    /// Starts the system in a new folder, runs its tools, and kills it. The figures of the previous turn determine the
+    /// number of records.
+    fn turn(&mut self, dir: &Path, durability: &str, previous: Option<&Figures>, scale: &Scale) -> Outcome<Figures> {
+        fs::create_dir(dir)?;
+        warm_memory(dir, 8 * scale.moved_bytes_min)?;
+        settle(dir)?;
+        self.set("DURATION", scale.peer_seconds);
+        let server = self.start_server(dir, durability)?;
         let mut figures = Figures::new();
         let tools = TABLES.into_iter().filter(|(at, tool, _)| *at == durability && self.texts.contains_key(tool));
         for (_, tool, _) in tools.collect::<Vec<_>>() {

@@ -32,6 +32,12 @@ pub(crate) struct Scale {
     pub(crate) peer_warm_ups: usize,
     /// Number of workloads in the comparison with other systems.
     pub(crate) peer_works: usize,
+    /// Records in the backlog of a queue.
+    pub(crate) queue_records: u64,
+    /// Duration of a load on a queue, in seconds.
+    pub(crate) queue_seconds: u64,
+    /// Duration of the measurement of idle members, in seconds: a multiple of the time between their keep-alives.
+    pub(crate) idle_seconds: u64,
 }
 
 impl Scale {
@@ -51,6 +57,9 @@ impl Scale {
             peer_seconds: 3,
             peer_warm_ups: 2,
             peer_works: 5,
+            queue_records: 1_000_000,
+            queue_seconds: 3,
+            idle_seconds: 9,
         }
     }
 
@@ -69,6 +78,9 @@ impl Scale {
             peer_seconds: 1,
             peer_warm_ups: 0,
             peer_works: 2,
+            queue_records: 50_000,
+            queue_seconds: 1,
+            idle_seconds: 1,
             ..Self::full(1)
         }
     }

@@ -1,0 +1,137 @@
+//! The targets of queues that need no other system: replication, single acks, delayed records and idle members.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tidelog_benches::Outcome;
+use tidelog_benches::cluster_process::ClusterProcess;
+use tidelog_benches::report::{Bound, Row, Section, Target};
+use tidelog_benches::rounds::Rounds;
+use tidelog_benches::samples::Samples;
+use tidelog_client::{Client, Record};
+use tokio::runtime::Runtime;
+
+use super::loads::{self, create_queue, with_broker};
+use super::raw_member;
+use super::workers::{PATIENCE, Workers, now_nanos, value};
+use crate::latency;
+use crate::scale::Scale;
+use crate::tidelog::Tidelog;
+
+/// The figures of a round, with their targets.
+const FIGURES: [(&str, Option<Bound>); 11] = [
+    ("three brokers, durable acks/s", Some(Bound::AtLeast(50_000.0))),
+    ("each ack in its own message, durable acks/s", Some(Bound::AtLeast(40_000.0))),
+    ("pwrite + fdatasync, p50, ms", None),
+    ("pwrite + fdatasync, p99, ms", None),
+    ("one ack, p99, ms", None),
+    ("one ack, p99, to 2 x fdatasync p99 + 0.5 ms", Some(Bound::AtMost(1.0))),
+    ("a million delayed records, anonymous MB of the queue", Some(Bound::AtMost(16.0))),
+    ("delayed records that the queue has not read", Some(Bound::AtMost(0.0))),
+    ("10,000 due per second, lateness p50, ms", None),
+    ("10,000 due per second, lateness p99, ms", Some(Bound::AtMost(50.0))),
+    ("1,000 idle members, broker's % of a core", Some(Bound::Below(1.0))),
+];
+
+const SYNCS: u32 = 1500;
+const DUE_PER_MS: u64 = 10;
+const IDLE_MEMBERS: usize = 1000;
+
+/// Time for the queue to read the delayed records, in addition to twice the time that they take to produce.
+const READ_TIME: Duration = Duration::from_secs(2);
+
+pub(crate) fn measure(dir: &Path, scale: &Scale) -> Outcome<Section> {
+    // Each idle member has a connection, and the usual limit is 1,024 descriptors.
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })?;
+    let rounds = Rounds::run(
+        scale.rounds,
+        &mut [
+            &mut || three_brokers(dir, scale),
+            &mut || with_broker(dir, |tidelog| single_acks(dir, tidelog, scale)),
+            &mut || with_broker(dir, |plain| with_broker(dir, |tidelog| delayed(plain, tidelog, scale))),
+            &mut || with_broker(dir, |tidelog| idle(tidelog, scale)),
+        ],
+    )?;
+    let (mut rows, mut targets) = (Vec::new(), Vec::new());
+    for (figure, (name, bound)) in FIGURES.into_iter().enumerate() {
+        let found = rounds.spread(|round| round[figure]);
+        rows.push(Row { name: name.to_owned(), cells: vec![found] });
+        targets.extend(bound.map(|bound| Target::new(name, bound, found.median)));
+    }
+    Ok(Section { title: "Queue targets: 100 B, 1 partition", columns: vec!["figure"], charted: 0, rows, targets })
+}
+
+fn three_brokers(dir: &Path, scale: &Scale) -> Outcome<Vec<f64>> {
+    let dir = tempfile::tempdir_in(dir)?;
+    let cluster = ClusterProcess::start(dir.path())?;
+    let bootstrap = cluster.bootstrap();
+    let [acks, _] = Runtime::new()?.block_on(async {
+        loads::backlog(&Client::connect(&bootstrap).await?, 3, scale, |queue| Workers::start(&bootstrap, queue)).await
+    })?;
+    cluster.stop()?;
+    Ok(vec![acks])
+}
+
+/// Measures acks that share no message, and then acks that share no sync, beside the syncs of the disk.
+fn single_acks(dir: &Path, tidelog: &Tidelog, scale: &Scale) -> Outcome<Vec<f64>> {
+    let [acks, _] = tidelog.runtime.block_on(loads::backlog(&tidelog.client, 1, scale, |queue| {
+        Workers::spawn(|progress| raw_member::work(tidelog.address().to_owned(), queue.name().to_owned(), progress))
+    }))?;
+    let [sync_p50, sync_p99, ..] = latency::syncs(dir, SYNCS)?;
+    let [_, ack_p99] = tidelog.runtime.block_on(loads::single_acks(&tidelog.client, scale))?;
+    Ok(vec![acks, sync_p50, sync_p99, ack_p99, ack_p99 / (2.0 * sync_p99 + 0.5)])
+}
+
+/// Produces the same delayed records to a broker without a queue, `plain`, and to one with a queue. Returns how much
+/// more the memory of the latter grows, its unread records, and the lateness in the first seconds of the schedule.
+fn delayed(plain: &Tidelog, tidelog: &Tidelog, scale: &Scale) -> Outcome<Vec<f64>> {
+    let anonymous = |of: &Tidelog| of.broker.usage().map(|usage| usage.resident_anonymous_bytes as f64 / 1e6);
+    let excess = || Outcome::Ok(anonymous(tidelog)? - anonymous(plain)?);
+    let counted = scale.queue_seconds * 1000 * DUE_PER_MS;
+    let store = async |client: &Client, topic: &str, delay: Duration| {
+        let first_ms = now_nanos()? / 1_000_000 + u64::try_from(delay.as_millis())?;
+        let record = |number| {
+            let due_ms: u64 = first_ms + number / DUE_PER_MS;
+            let value = value((number < counted).then_some(due_ms * 1_000_000));
+            Record::to(topic).value(value).deliver_at(due_ms.cast_signed())
+        };
+        loads::store(client, scale.queue_records, record).await
+    };
+    let (before, topic, start) = (excess()?, plain.create_topic(1, &[])?, Instant::now());
+    plain.runtime.block_on(store(&plain.client, &topic, READ_TIME))?;
+    let delay = 2 * start.elapsed() + READ_TIME;
+    tidelog.runtime.block_on(async {
+        let queue = create_queue(&tidelog.client, "delayed", 1).await?;
+        let mut workers = Workers::start(tidelog.address(), &queue);
+        store(&tidelog.client, queue.topic(), delay).await?;
+        workers.wait_until(|progress| progress.confirmed() > 0).await?;
+        let at_first_delivery = excess()?;
+        let [p50, p99] = workers.latency(counted).await?;
+        let growth = excess()?.max(at_first_delivery) - before;
+        // Unread records need no memory, so the growth is only valid without them.
+        let unread: u64 = queue.describe().await?.partitions.iter().map(|partition| partition.unread).sum();
+        Ok(vec![growth, unread as f64, p50, p99])
+    })
+}
+
+/// Returns the CPU use of a broker whose members wait for records, each on its own connection.
+fn idle(tidelog: &Tidelog, scale: &Scale) -> Outcome<Vec<f64>> {
+    let join = async {
+        let queue = create_queue(&tidelog.client, "idle", 1).await?;
+        for _ in 0..IDLE_MEMBERS {
+            let client = Client::connect(tidelog.address()).await?;
+            let mut consumer = client.queue(queue.name()).open().await?.consumer().build();
+            // The task ends with the runtime.
+            tokio::spawn(async move { consumer.next().await });
+        }
+        while queue.describe().await?.members.len() < IDLE_MEMBERS {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Outcome::Ok(())
+    };
+    let joined = tidelog.runtime.block_on(async { tokio::time::timeout(PATIENCE, join).await });
+    joined.map_err(|_| "the idle members did not join in time")??;
+    Ok(vec![Samples::take(&tidelog.broker, scale.idle_seconds)?.row("").cells[0].median])
+}
