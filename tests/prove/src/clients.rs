@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use serde_json::{Value, json};
 use tidelog_client::{
     AutoCommit, BrokerId, Client, ConsumedRecord, Consumer, IsolationLevel, ListedOffset, NewTopic, Offset,
-    OffsetCommit, OffsetSpec, Partitioning, Position, Record,
+    OffsetCommit, OffsetSpec, Partitioning, Position, Producer, Record,
 };
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -125,17 +125,22 @@ impl Clients {
     /// # Panics
     /// Panics if the topic cannot be created.
     pub async fn start(&self, replicas: u32, configs: &[(&str, &str)]) -> Vec<JoinHandle<()>> {
-        let admin = self.client.admin();
-        while admin.describe_cluster().await.map_or(0, |cluster| cluster.voters.len()) < replicas as usize {
-            sleep(POLL).await;
-        }
-        let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).replication_factor(replicas);
-        let topic = configs.iter().fold(topic, |topic, (key, value)| topic.config(*key, *value));
-        admin.create_topic(topic).await.expect("a topic");
+        self.create_topic(PARTITIONS, replicas, configs).await;
         for group in [WATCHED, SHARED] {
             self.begin_group(group).await;
         }
         self.resume()
+    }
+
+    /// Creates the topic, once the cluster has as many voters as the topic has replicas.
+    pub(crate) async fn create_topic(&self, partitions: u32, replicas: u32, configs: &[(&str, &str)]) {
+        let admin = self.client.admin();
+        while admin.describe_cluster().await.map_or(0, |cluster| cluster.voters.len()) < replicas as usize {
+            sleep(POLL).await;
+        }
+        let topic = NewTopic::new(TOPIC).partitions(partitions).replication_factor(replicas);
+        let topic = configs.iter().fold(topic, |topic, (key, value)| topic.config(*key, *value));
+        admin.create_topic(topic).await.expect("a topic");
     }
 
     /// Starts three producers, a consumer that reads from the leaders, three consumers that each read from one replica,
@@ -145,7 +150,7 @@ impl Clients {
         let mut tasks: Vec<_> =
             DELIVERY_TIMEOUTS.into_iter().map(|patience| tokio::spawn(self.clone().send(patience))).collect();
         let racks = std::iter::once(None).chain((1..=3).map(|broker| Some(rack(broker))));
-        tasks.extend(racks.map(|rack| tokio::spawn(self.clone().read(rack))));
+        tasks.extend(racks.map(|rack| tokio::spawn(self.clone().read(PARTITIONS, rack))));
         let places = (0..BROKERS_READ).flat_map(|broker| (0..PARTITIONS).map(move |partition| (broker, partition)));
         let plain = self.connect.into_iter().flat_map(|connect| places.clone().map(move |place| (connect, place)));
         tasks.extend(plain.map(|(connect, place)| tokio::spawn(self.clone().read_plain(connect, place))));
@@ -181,59 +186,73 @@ impl Clients {
             let mut is_sure = true;
             while is_sure && !self.is_over() {
                 let partition = fastrand::u32(..PARTITIONS);
-                let values: Vec<u64> = (0..fastrand::u32(1..=4)).map(|_| self.recorder.next()).collect();
-                let action = |records: &[(u64, Option<u64>)]| json!({ "action": "send", "partition": name(partition), "records": records });
-                let mut records: Vec<(u64, Option<u64>)> = values.into_iter().map(|value| (value, None)).collect();
-                self.recorder.invoke(process, &action(&records));
-                let mut deliveries = Vec::new();
-                for (value, _) in &records {
-                    // Each record has its own key, so compaction keeps it.
-                    let value = value.to_string();
-                    let record = Record::to(TOPIC).partition(partition).key(value.clone()).value(value);
-                    deliveries.push(producer.send(record).await.expect("the buffer has room"));
-                }
-                let (mut acked, mut may_be_stored) = (0, false);
-                for ((_, offset), delivery) in records.iter_mut().zip(deliveries) {
-                    match delivery.await {
-                        Ok(stored) => (*offset, acked) = (stored.offset.map(Offset::get), acked + 1),
-                        Err(error) => may_be_stored |= error.may_be_stored(),
-                    }
-                }
-                is_sure = acked == records.len();
-                let kind = match (is_sure, acked > 0 || may_be_stored) {
-                    (true, _) => "ok",
-                    (false, true) => "info",
-                    (false, false) => "fail",
-                };
-                self.recorder.write(process, kind, &action(&records));
+                let values = (0..fastrand::u32(1..=4)).map(|_| self.recorder.next());
+                // Each record has its own key, so compaction keeps it.
+                let record = |value: String| Record::to(TOPIC).partition(partition).key(value.clone()).value(value);
+                let records = values.map(|value| (value, record(value.to_string()))).collect();
+                is_sure = self.send_together(process, &producer, partition, records).await;
                 sleep(self.pause).await;
             }
         }
     }
 
+    /// Sends records with these values as one operation. Returns whether all were acknowledged.
+    pub(crate) async fn send_together(
+        &self,
+        process: u64,
+        producer: &Producer,
+        partition: u32,
+        sent: Vec<(u64, Record)>,
+    ) -> bool {
+        let action = |records: &[_]| json!({ "action": "send", "partition": name(partition), "records": records });
+        let mut records: Vec<(u64, Option<u64>)> = sent.iter().map(|(value, _)| (*value, None)).collect();
+        self.recorder.invoke(process, &action(&records));
+        let mut deliveries = Vec::new();
+        for (_, record) in sent {
+            deliveries.push(producer.send(record).await.expect("the buffer has room"));
+        }
+        let (mut acked, mut may_be_stored) = (0, false);
+        for ((_, offset), delivery) in records.iter_mut().zip(deliveries) {
+            match delivery.await {
+                Ok(stored) => (*offset, acked) = (stored.offset.map(Offset::get), acked + 1),
+                Err(error) => may_be_stored |= error.may_be_stored(),
+            }
+        }
+        let is_sure = acked == records.len();
+        let kind = match (is_sure, acked > 0 || may_be_stored) {
+            (true, _) => "ok",
+            (false, true) => "info",
+            (false, false) => "fail",
+        };
+        self.recorder.write(process, kind, &action(&records));
+        is_sure
+    }
+
     /// Reads all partitions from their start: from the leaders, or from the replicas in a rack. With a rack, the
     /// consumer keeps reading from that replica even if the replica is cut off, lags or loses its leadership.
-    async fn read(self, rack: Option<String>) {
+    pub(crate) async fn read(self, partitions: u32, rack: Option<String>) {
         let process = self.recorder.next();
-        let start = (0..PARTITIONS).map(|partition| (TOPIC, partition, Position::Start));
+        let start = (0..partitions).map(|partition| (TOPIC, partition, Position::Start));
         let consumer = self.client.consumer().assign(start);
         let consumer = rack.into_iter().fold(consumer, tidelog_client::ConsumerBuilder::rack);
         let mut consumer = consumer.build().await.expect("partitions that exist");
-        let partitions: BTreeMap<String, u64> = (0..PARTITIONS).map(|partition| (name(partition), 0)).collect();
+        let partitions: BTreeMap<String, u64> = (0..partitions).map(|partition| (name(partition), 0)).collect();
         self.recorder.note(process, &json!({ "action": "assign", "partitions": partitions }));
         while !self.is_over() {
-            self.poll(process, &mut consumer).await;
+            self.poll(process, &mut consumer, |_| ()).await;
             sleep(self.pause).await;
         }
     }
 
-    /// Polls once. Returns whether there may be more records.
-    async fn poll(&self, process: u64, consumer: &mut Consumer) -> bool {
+    /// Polls once, and passes each record to `inspect`. Returns whether there may be more records.
+    async fn poll(&self, process: u64, consumer: &mut Consumer, inspect: impl Fn(&ConsumedRecord)) -> bool {
         let mut polled = Polled::begin(&self.recorder, process);
         let mut next = timeout(POLL, consumer.next()).await.ok();
         let has_ended = matches!(next, Some(None));
         while let Some(Some(record)) = next {
-            if !polled.take(&record.expect("stored records are readable")) {
+            let record = record.expect("stored records are readable");
+            inspect(&record);
+            if !polled.take(&record) {
                 break;
             }
             next = consumer.next().now_or_never();
@@ -326,9 +345,14 @@ impl Clients {
         for number in 0..COORDINATOR_COUNT * 4 {
             self.begin_group(&format!("late-{number}")).await;
         }
+        self.read_to_end(PARTITIONS, |_| ()).await;
+    }
+
+    /// Records the final read, and passes each record to `inspect`.
+    pub(crate) async fn read_to_end(&self, partitions: u32, inspect: impl Fn(&ConsumedRecord)) {
         let (process, mut consumer) = (self.recorder.next(), self.client.consumer());
         let mut ends = BTreeMap::new();
-        for partition in 0..PARTITIONS {
+        for partition in 0..partitions {
             let latest = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
             let end = self.client.admin().list_offset(TOPIC, partition, latest).await;
             let end = end.expect("all faults have healed").offset.expect("an end offset");
@@ -336,7 +360,7 @@ impl Clients {
             ends.insert(name(partition), end.get());
         }
         let mut consumer = consumer.build().await.expect("partitions that exist");
-        while self.poll(process, &mut consumer).await {}
+        while self.poll(process, &mut consumer, &inspect).await {}
         self.recorder.note(process, &json!({ "action": "drained", "partitions": ends }));
     }
 }

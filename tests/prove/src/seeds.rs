@@ -21,11 +21,11 @@ pub struct Simulated {
     pub failed: Vec<(u64, String)>,
 }
 
-/// Runs the binary `simulate` for each seed. Stores temporary files in `dir`.
+/// Runs the binary `simulate` for each seed, with these options. Stores temporary files in `dir`.
 ///
 /// # Errors
 /// Fails if the binary cannot be started.
-pub fn simulate_seeds(simulate: &Path, dir: &Path, seeds: Range<u64>) -> io::Result<Simulated> {
+pub fn simulate_seeds(simulate: &Path, options: &[&str], dir: &Path, seeds: Range<u64>) -> io::Result<Simulated> {
     let (next, simulated) = (AtomicU64::new(seeds.start), Mutex::new(Simulated::default()));
     let run = || -> io::Result<()> {
         loop {
@@ -34,7 +34,8 @@ pub fn simulate_seeds(simulate: &Path, dir: &Path, seeds: Range<u64>) -> io::Res
                 return Ok(());
             }
             let history = dir.join(format!("{seed}.history"));
-            let output = Command::new(simulate).arg(seed.to_string()).arg("--history").arg(&history).output()?;
+            let mut command = Command::new(simulate);
+            let output = command.arg(seed.to_string()).args(options).arg("--history").arg(&history).output()?;
             // A run that ended early may have written no history.
             fs::remove_file(&history).ok();
             let Ok(mut simulated) = simulated.lock() else { return Ok(()) };

@@ -41,6 +41,8 @@ pub(crate) type AnyError = Box<dyn Error>;
 /// Brokers 1 to `count`, each on its own host.
 pub(crate) struct Cluster {
     machines: Vec<Rc<SimulatedMachine>>,
+    /// Whether the disks record their operations.
+    is_traced: bool,
 }
 
 /// A machine across restarts.
@@ -61,11 +63,13 @@ pub(crate) fn address(id: u32) -> String {
 
 impl Cluster {
     /// Starts `count` brokers with empty disks. The fourth broker stays down until it is restarted.
-    pub(crate) fn start(sim: &mut Sim<'_>, count: u32) -> Result<Self, AnyError> {
+    pub(crate) fn start(sim: &mut Sim<'_>, count: u32, is_traced: bool) -> Result<Self, AnyError> {
         let mut machines = Vec::new();
         for id in 1..=count {
             let environment = SimulatedEnvironment::new(fastrand::u64(..));
-            environment.start_trace();
+            if is_traced {
+                environment.start_trace();
+            }
             let slowness = Rc::default();
             let machine = Rc::new(SimulatedMachine { life: RefCell::new(environment), slowness });
             machines.push(Rc::clone(&machine));
@@ -75,7 +79,14 @@ impl Cluster {
                 sim.crash(host(id));
             }
         }
-        Ok(Self { machines })
+        Ok(Self { machines, is_traced })
+    }
+
+    /// Moves the clocks that stamp log entries to 1970, where the clock of the simulated process starts. Queues compare
+    /// the times in record headers with both.
+    pub(crate) fn align_clocks(&self) {
+        // No series of jumps makes a clock negative.
+        self.machines.iter().for_each(|machine| machine.life.borrow().set_now_ms(4 * CLOCK_JUMP_MS_MAX));
     }
 
     pub(crate) fn brokers(&self) -> std::ops::RangeInclusive<u32> {
@@ -94,7 +105,11 @@ impl Cluster {
     /// Kills a broker and removes its disk. The next start uses an empty disk.
     pub(crate) fn take_disk(&self, sim: &mut Sim<'_>, id: u32) {
         let seed = fastrand::u64(..);
-        self.end(sim, id, |_| SimulatedEnvironment::new(seed));
+        self.end(sim, id, |life| {
+            let next = SimulatedEnvironment::new(seed);
+            next.set_now_ms(life.now_ms());
+            next
+        });
     }
 
     /// Cuts the power of a broker's machine. Unsynced data may be lost in whole or in part.
@@ -106,7 +121,9 @@ impl Cluster {
     fn end(&self, sim: &mut Sim<'_>, id: u32, next: impl FnOnce(&SimulatedEnvironment) -> SimulatedEnvironment) {
         let mut life = self.machine(id).life.borrow_mut();
         let next = next(&life);
-        next.start_trace();
+        if self.is_traced {
+            next.start_trace();
+        }
         // The next environment was created first, so that the broker's remaining tasks fail on the old one.
         sim.crash(host(id));
         *life = next;

@@ -15,6 +15,15 @@ pub(crate) const CLIENTS: &str = "clients";
 /// Faults per run.
 const FAULTS: u32 = 8;
 
+/// Faults per short run.
+const SHORT_FAULTS: u32 = 3;
+
+/// Divides the duration of faults and pauses in a short run.
+const SHORT_SPEEDUP: u32 = 2;
+
+/// How long a leader has to be isolated until the others replace it.
+const ELECTION: Duration = Duration::from_millis(1500);
+
 /// How long a fault lasts, in milliseconds.
 const DURATION_MS: std::ops::Range<u64> = 100..5000;
 
@@ -87,6 +96,10 @@ impl Replacements {
 pub(crate) struct Faults {
     next_at: Duration,
     left: u32,
+    /// Divides the duration of faults and pauses.
+    speedup: u32,
+    /// The leader that the next fault deposes; `None`: any fault.
+    victim: Option<u32>,
     acting: Vec<(Duration, Fault)>,
     replacements: Replacements,
     /// Whether a segment is corrupt or a disk was removed. The remaining copies then have to stay intact.
@@ -150,11 +163,24 @@ impl Fault {
         }
     }
 
+    /// Picks a fault that ends the leadership of a broker.
+    fn deposing(leader: u32) -> Self {
+        match fastrand::u32(..3) {
+            0 => Self::Killed(leader),
+            1 => Self::PowerCut(vec![leader]),
+            _ => Self::Isolated(leader),
+        }
+    }
+
     /// Picks a duration. Isolation lasts longest, so that sessions of group members expire, and the other replicas
-    /// delete entries that the isolated replica lacks.
-    fn lasts(&self) -> Duration {
-        let longer = if matches!(self, Self::Unreachable(_) | Self::Isolated(_)) { 3 } else { 1 };
-        Duration::from_millis(fastrand::u64(DURATION_MS)) * longer
+    /// delete entries that the isolated replica lacks. In a short run, it only outlasts an election.
+    fn lasts(&self, speedup: u32) -> Duration {
+        let lasts = Duration::from_millis(fastrand::u64(DURATION_MS)) / speedup;
+        match self {
+            Self::Unreachable(_) | Self::Isolated(_) if speedup == 1 => lasts * 3,
+            Self::Isolated(_) => ELECTION + lasts / 2,
+            _ => lasts,
+        }
     }
 
     /// Starts the fault. Returns whether that was possible.
@@ -210,11 +236,19 @@ impl Faults {
         Self {
             next_at: begin,
             left: FAULTS,
+            speedup: 1,
+            victim: None,
             acting: acting.collect(),
             replacements,
             has_lost_a_copy: false,
             over_since: None,
         }
+    }
+
+    /// Schedules a few short faults, from now on. The first one deposes this leader.
+    pub(crate) fn short(leader: u32, cluster: &Cluster, replacements: Replacements) -> Self {
+        let faults = Self::new(Duration::ZERO, cluster, replacements);
+        Self { left: SHORT_FAULTS, speedup: SHORT_SPEEDUP, victim: Some(leader), ..faults }
     }
 
     /// Returns when the last fault ended; `None` while faults are active or still to come.
@@ -242,8 +276,8 @@ impl Faults {
         if now < self.next_at {
             return;
         }
-        self.next_at = now + Duration::from_millis(fastrand::u64(PAUSE_MS));
-        let fault = Fault::random(cluster);
+        self.next_at = now + Duration::from_millis(fastrand::u64(PAUSE_MS)) / self.speedup;
+        let fault = self.victim.take().map_or_else(|| Fault::random(cluster), Fault::deposing);
         // A broker has only one fault at a time, because the end of one fault would also end the other.
         let is_free = |id: &u32| self.acting.iter().all(|(_, other)| !other.brokers().contains(id));
         let loses_a_copy = matches!(fault, Fault::Rot(_) | Fault::Replaced(_));
@@ -255,7 +289,7 @@ impl Faults {
             }
             recorder.fault(fault.name(), "begun");
             recorder.fault(fault.name(), "acted");
-            self.acting.push((now + fault.lasts(), fault));
+            self.acting.push((now + fault.lasts(self.speedup), fault));
             self.left -= 1;
         }
     }

@@ -9,6 +9,7 @@
 //! | `faults` | chooses and schedules the faults |
 //! | `disk` | runs simulated disks in simulated time |
 //! | `network` | connects brokers and clients through the simulated network |
+//! | `queues` | a short run with members of queues |
 //! | `replicas` | compares the replicas on all disks at the end |
 
 #![forbid(unsafe_code)]
@@ -17,12 +18,15 @@ mod cluster;
 mod disk;
 mod faults;
 mod network;
+mod queues;
 mod replicas;
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -33,11 +37,11 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tidelog_checker::{Status, check};
 use tidelog_client::{BrokerId, Client};
-use tidelog_prove::{Clients, Recorder};
+use tidelog_prove::{Clients, Recorder, Simulated, simulate_seeds};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::cluster::{AnyError, Cluster, address};
+use crate::cluster::{AnyError, Cluster, FOUNDERS, address};
 use crate::faults::{CLIENTS, Faults, Replacements};
 
 /// Simulates a cluster under faults, and checks what its clients observed.
@@ -49,8 +53,14 @@ struct Arguments {
     /// Seed that determines the whole run.
     seed: u64,
     /// Output file for the history of the clients.
+    #[arg(long, required_unless_present = "seeds")]
+    history: Option<PathBuf>,
+    /// Runs members of queues instead of consumer groups, for a shorter time.
     #[arg(long)]
-    history: PathBuf,
+    queues: bool,
+    /// Runs this many seeds from SEED on, one for each available core at a time, and prints those that fail.
+    #[arg(long, value_name = "COUNT", conflicts_with_all = ["history", "trace", "log"])]
+    seeds: Option<u64>,
     /// Output file for all disk operations.
     #[arg(long)]
     trace: Option<PathBuf>,
@@ -61,6 +71,9 @@ struct Arguments {
 
 /// Time without faults at the start and at the end. Operations have to succeed then.
 const CALM: Duration = Duration::from_secs(7);
+
+/// Time without faults at the end of a run with queues, before the producers stop.
+const SHORT_CALM: Duration = Duration::from_millis(300);
 
 /// Timeout of the whole run, in simulated time.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -83,7 +96,11 @@ fn main() -> ExitCode {
         #[expect(clippy::disallowed_methods, reason = "the simulation would continue without the task")]
         std::process::exit(101);
     }));
-    match simulate(&arguments) {
+    let status = match &arguments.history {
+        Some(history) => simulate(&arguments, history),
+        None => simulate_range(&arguments),
+    };
+    match status {
         Ok(Status::Valid) => ExitCode::SUCCESS,
         Ok(Status::Invalid) => ExitCode::FAILURE,
         Ok(Status::Unknown) => ExitCode::from(2),
@@ -94,41 +111,75 @@ fn main() -> ExitCode {
     }
 }
 
-fn simulate(arguments: &Arguments) -> Result<Status, AnyError> {
+/// Runs each seed in a process of its own, because clocks and random numbers belong to the process.
+fn simulate_range(arguments: &Arguments) -> Result<Status, AnyError> {
+    let (count, dir) = (arguments.seeds.unwrap_or(1), tempfile::tempdir()?);
+    let options: &[&str] = if arguments.queues { &["--queues"] } else { &[] };
+    let seeds = arguments.seed..arguments.seed.saturating_add(count);
+    let Simulated { idle, failed } = simulate_seeds(&std::env::current_exe()?, options, dir.path(), seeds)?;
+    for (seed, output) in &failed {
+        println!("seed {seed} failed: {output}");
+    }
+    println!("{count} seeds: {} failed, {idle} held too little to judge", failed.len());
+    Ok(match (failed.is_empty(), idle < count) {
+        (false, _) => Status::Invalid,
+        (true, false) => Status::Unknown,
+        (true, true) => Status::Valid,
+    })
+}
+
+fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
+    let network_seed = fastrand::u64(..);
+    // Messages arrive at the next tick at the earliest. Short ticks cost the most CPU time.
+    let tick = Duration::from_millis(fastrand::u64(if arguments.queues { 4..=10 } else { 1..=10 }));
+    let latency = Duration::from_millis(fastrand::u64(1..20));
     let mut sim = turmoil::Builder::new()
-        .rng_seed(fastrand::u64(..))
+        .rng_seed(network_seed)
         .simulation_duration(PATIENCE)
-        // Messages arrive at the next tick at the earliest.
-        .tick_duration(Duration::from_millis(fastrand::u64(1..=10)))
-        .max_message_latency(Duration::from_millis(fastrand::u64(1..20)))
+        .tick_duration(tick)
+        .max_message_latency(latency)
         .tcp_capacity(4096)
         .enable_random_order()
         .build();
-    let cluster = Cluster::start(&mut sim, fastrand::u32(3..=4))?;
+    let brokers = if arguments.queues { FOUNDERS } else { fastrand::u32(3..=4) };
+    let cluster = Cluster::start(&mut sim, brokers, arguments.trace.is_some())?;
     let now = Arc::new(AtomicU64::new(0));
     let clock = Arc::clone(&now);
     let clock = move || turmoil::sim_elapsed().unwrap_or(Duration::from_micros(clock.load(Ordering::Relaxed)));
-    let recorder = Arc::new(Recorder::create(&arguments.history, clock)?);
+    let recorder = Arc::new(Recorder::create(history, clock)?);
     let over = watch::Sender::new(false);
     let (of_clients, until) = (Arc::clone(&recorder), over.subscribe());
-    let addresses: Vec<String> = cluster.brokers().map(address).collect();
+    let addresses = cluster.brokers().map(address).collect::<Vec<_>>().join(",");
     let replacements = Replacements::default();
-    sim.client(CLIENTS, use_cluster(of_clients, addresses.join(","), replacements.clone(), until));
+    let clients = connect(of_clients, addresses.clone(), replacements.clone(), until);
+    let victim = Rc::new(Cell::new(None));
+    let (mut faults, calm) = if arguments.queues {
+        cluster.align_clocks();
+        let victim = Rc::clone(&victim);
+        sim.client(CLIENTS, async move { queues::run(clients.await?, addresses, tick + latency, victim).await });
+        (None, SHORT_CALM)
+    } else {
+        sim.client(CLIENTS, async { use_cluster(clients.await?).await });
+        (Some(Faults::new(CALM, &cluster, replacements.clone())), CALM)
+    };
 
     let mut trace = arguments.trace.as_ref().map(File::create).transpose()?.map(BufWriter::new);
-    let mut faults = Faults::new(CALM, &cluster, replacements);
     loop {
         let is_finished = sim.step()?;
         now.store(u64::try_from(sim.elapsed().as_micros())?, Ordering::Relaxed);
-        let lines = cluster.take_trace();
         if let Some(trace) = &mut trace {
+            let lines = cluster.take_trace();
             lines.iter().try_for_each(|line| writeln!(trace, "{} {line}", sim.elapsed().as_millis()))?;
         }
         if is_finished {
             break;
         }
+        if let Some(leader) = victim.take() {
+            faults = Some(Faults::short(leader, &cluster, replacements.clone()));
+        }
+        let Some(faults) = &mut faults else { continue };
         faults.act(&mut sim, &cluster, &recorder);
-        if faults.over_since().is_some_and(|since| sim.elapsed() >= since + CALM) {
+        if faults.over_since().is_some_and(|since| sim.elapsed() >= since + calm) {
             over.send_replace(true);
         }
     }
@@ -137,7 +188,7 @@ fn simulate(arguments: &Arguments) -> Result<Status, AnyError> {
     if compared == 0 {
         return Err("no entry is on two replicas".into());
     }
-    let verdict = check(BufReader::new(File::open(&arguments.history)?))?;
+    let verdict = check(BufReader::new(File::open(history)?))?;
     print!("seed {}, {:.1} s: {verdict}", arguments.seed, sim.elapsed().as_secs_f64());
     Ok(verdict.status())
 }
@@ -154,17 +205,22 @@ async fn replace(client: Client, replacements: Replacements) {
     }
 }
 
-/// Runs the clients until the faults are over, then reads all partitions.
-async fn use_cluster(
+/// Connects to the cluster, and starts to replace brokers that lose their disks.
+async fn connect(
     recorder: Arc<Recorder>,
     addresses: String,
     replacements: Replacements,
     over: watch::Receiver<bool>,
-) -> Result<(), AnyError> {
+) -> Result<Clients, AnyError> {
     let client = Client::builder(addresses).connect_by(network::connect).connect().await?;
     let pause = Duration::from_millis(fastrand::u64(20..400));
     let clients = Clients { recorder, client, connect: None, pause, over };
     tokio::spawn(replace(clients.client.clone(), replacements));
+    Ok(clients)
+}
+
+/// Runs the clients until the faults are over, then reads all partitions.
+async fn use_cluster(clients: Clients) -> Result<(), AnyError> {
     let compacted: &[_] = &[("segment_ms", "500"), ("cleanup_policy", "compact"), ("min_cleanable_dirty_ratio", "0")];
     let configs = if fastrand::bool() { compacted } else { &[("segment_ms", "2000")] };
     let tasks = clients.start(3, configs).await;

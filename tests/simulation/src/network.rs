@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use tidelog_prove::Socket;
 use tidelog_raft::peers::Connector;
 use tidelog_server::{ByteStream, Port};
 use tonic::transport::{Endpoint, Uri};
@@ -19,6 +20,11 @@ pub(crate) const PORT: u16 = 7420;
 /// Connects to `host:port`.
 pub(crate) async fn connect(address: String) -> io::Result<TcpStream> {
     TcpStream::connect(address).await
+}
+
+/// Connects a member of a queue to `host:port`.
+pub(crate) fn dial(address: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
+    async { Ok(Box::new(connect(address).await?) as _) }.boxed()
 }
 
 /// Returns the connector between brokers.

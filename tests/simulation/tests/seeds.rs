@@ -13,13 +13,17 @@ use tidelog_prove::{Simulated, simulate_seeds};
 /// Number of seeds by default.
 const SEEDS: u64 = 8;
 
+/// Number of seeds with queues. `simulate 0 --queues --seeds 1000` runs more.
+const QUEUE_SEEDS: &str = "3";
+
 /// Number of seeds that run twice and must produce the same output.
 const REPEATED: u64 = 1;
 
-fn simulate(seed: u64, dir: &Path, name: &str) {
+fn simulate(seed: u64, options: &[&str], dir: &Path, name: &str) {
     let file = |kind: &str| dir.join(format!("{seed}-{name}.{kind}"));
     Command::new(env!("CARGO_BIN_EXE_simulate"))
         .arg(seed.to_string())
+        .args(options)
         .arg("--history")
         .arg(file("history"))
         .arg("--trace")
@@ -38,7 +42,7 @@ fn simulated_clusters_keep_all_guarantees_under_faults() {
     let first = number("TIDELOG_CLUSTER_SEED_FROM").unwrap_or(0);
     let count = number("TIDELOG_CLUSTER_SEEDS").unwrap_or(SEEDS);
     let simulate = Path::new(env!("CARGO_BIN_EXE_simulate"));
-    let Simulated { idle, failed } = simulate_seeds(simulate, dir.path(), first..first + count).unwrap();
+    let Simulated { idle, failed } = simulate_seeds(simulate, &[], dir.path(), first..first + count).unwrap();
     for (seed, said) in &failed {
         eprintln!("seed {seed}: {said}");
     }
@@ -52,11 +56,20 @@ fn simulated_clusters_keep_all_guarantees_under_faults() {
 }
 
 #[test]
+fn simulated_queues_keep_all_guarantees_under_faults() {
+    let arguments = ["0", "--queues", "--seeds", QUEUE_SEEDS];
+    let output = Command::new(env!("CARGO_BIN_EXE_simulate")).args(arguments).output().unwrap();
+    let said = [&output.stdout, &output.stderr].map(|said| String::from_utf8_lossy(said)).concat();
+    assert!(output.status.success(), "reproduce each with simulate SEED --queues --history FILE: {said}");
+}
+
+#[test]
 fn a_seed_reproduces_its_history_and_trace() {
     let dir = tempfile::tempdir().unwrap();
-    for seed in 0..number("TIDELOG_CLUSTER_REPEATED").unwrap_or(REPEATED) {
-        simulate(seed, dir.path(), "first");
-        simulate(seed, dir.path(), "second");
+    let seeds = 0..number("TIDELOG_CLUSTER_REPEATED").unwrap_or(REPEATED);
+    for (seed, options) in seeds.flat_map(|seed| [(seed, &[][..]), (seed, &["--queues"])]) {
+        simulate(seed, options, dir.path(), "first");
+        simulate(seed, options, dir.path(), "second");
         for kind in ["history", "trace"] {
             let [first, second] =
                 ["first", "second"].map(|name| dir.path().join(format!("{seed}-{name}.{kind}"))).map(|path| {
@@ -64,8 +77,8 @@ fn a_seed_reproduces_its_history_and_trace() {
                     fs::remove_file(path).unwrap();
                     bytes
                 });
-            assert!(!first.is_empty(), "seed {seed}: the {kind} is empty");
-            assert!(first == second, "seed {seed}: the {kind} differs between two runs");
+            assert!(!first.is_empty(), "seed {seed} {options:?}: the {kind} is empty");
+            assert!(first == second, "seed {seed} {options:?}: the {kind} differs between two runs");
         }
     }
 }

@@ -28,6 +28,10 @@ pub(crate) enum Layer {
     Membership,
     /// Simulates clusters, each determined by its seed.
     ClusterSeeds,
+    /// Transfers leaderships, and kills, pauses and isolates leaders, while members of queues fail, hang and crash.
+    Queues,
+    /// Simulates clusters with queues, each determined by its seed.
+    QueueSeeds,
     /// Simulates disks under a log, each determined by its seed.
     StorageSeeds,
     /// Fuzzes all code that parses untrusted bytes, guided by coverage.
@@ -69,7 +73,9 @@ impl Layer {
             Self::Mixture => prove(&["--faults", "50"]),
             Self::Cuts => prove(&["--faults", "50", "--fault", "cut,one-way-cut"]),
             Self::Membership => prove(&["--faults", "20", "--fault", MEMBERSHIP]),
-            Self::ClusterSeeds => cluster_seeds(seeds_done),
+            Self::ClusterSeeds => cluster_seeds(&[], seeds_done),
+            Self::Queues => prove(&["--queues", "erratic", "--transfers", "20", "--restarts", "3", "--faults", "20"]),
+            Self::QueueSeeds => cluster_seeds(&["--queues"], seeds_done),
             Self::StorageSeeds => storage_seeds(seeds_done),
             Self::Fuzz => {
                 let targets = said(&Command::new(FUZZ).arg("targets").output()?);
@@ -97,13 +103,13 @@ fn prove(arguments: &[&str]) -> Result<Round, Box<dyn Error>> {
 }
 
 /// Simulates clusters, starting with the seed `first`.
-fn cluster_seeds(first: u64) -> Result<Round, Box<dyn Error>> {
+fn cluster_seeds(options: &[&str], first: u64) -> Result<Round, Box<dyn Error>> {
     let (simulate, dir) = (std::env::current_exe()?.with_file_name("simulate"), tempfile::tempdir()?);
-    let simulated = simulate_seeds(&simulate, dir.path(), first..first + CLUSTER_SEEDS)?;
+    let simulated = simulate_seeds(&simulate, options, dir.path(), first..first + CLUSTER_SEEDS)?;
     let mut round = Round::default();
     for (seed, said) in simulated.failed {
         eprintln!("simulate {seed}: {said}");
-        round.found.get_or_insert(format!("simulate {seed} --history FILE"));
+        round.found.get_or_insert([&["simulate", &seed.to_string()], options, &["--history FILE"]].concat().join(" "));
     }
     // A failed round does not count, so its seeds run again.
     if round.found.is_none() {

@@ -77,6 +77,11 @@ impl Fault {
         matches!(self, Self::LostMajority)
     }
 
+    /// Returns whether the fault involves the coordinators of consumer groups, which a run with queues lacks.
+    pub(crate) const fn needs_groups(self) -> bool {
+        matches!(self, Self::Replace | Self::Exchange | Self::Reassign | Self::LostMajority)
+    }
+
     /// Returns whether each broker needs its own file system.
     pub(crate) const fn needs_disk(self) -> bool {
         matches!(self, Self::PowerCut | Self::PowerCutAll | Self::FullDisk)
@@ -132,9 +137,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Injects a fault, waits, and heals it.
-    pub(crate) async fn inject(&mut self, fault: Fault, recorder: &Recorder) -> io::Result<()> {
-        let victim = fastrand::usize(..self.brokers.len());
+    /// Injects a fault into the broker with the index `victim`, waits, and heals it.
+    pub(crate) async fn inject(&mut self, fault: Fault, victim: usize, recorder: &Recorder) -> io::Result<()> {
         let other = (victim + fastrand::usize(1..self.brokers.len().max(2))) % self.brokers.len();
         let lasts = Duration::from_millis(fastrand::u64(DURATION_MS)) / self.speedup;
         let mut injection = None;
@@ -204,6 +208,12 @@ impl Cluster {
     pub(crate) fn start(&mut self, broker: usize) -> io::Result<()> {
         self.name_others(broker);
         self.brokers[broker].start()
+    }
+
+    /// Shuts a broker down cleanly, which transfers its leaderships, and starts it again.
+    pub(crate) fn restart(&mut self, broker: usize) -> io::Result<()> {
+        self.brokers[broker].shut_down()?;
+        self.start(broker)
     }
 
     /// Sets the addresses of the other brokers for the next start.

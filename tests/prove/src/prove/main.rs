@@ -7,7 +7,8 @@
 //! | `disk` | file systems that can lose power |
 //! | `injection` | failures and delays of system calls |
 //! | `audit` | checks that answers wait for their syncs |
-//! | `clients`, `member`, `recorder` | the library: clients, and the history that they record |
+//! | `queue_run` | a run with members of queues |
+//! | `clients`, `member`, `queues`, `recorder` | the library: clients, and the history that they record |
 
 #![forbid(unsafe_code)]
 
@@ -16,6 +17,7 @@ mod disk;
 mod injection;
 mod nemesis;
 mod process;
+mod queue_run;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -38,6 +40,7 @@ use crate::disk::Disk;
 use crate::injection::Injection;
 use crate::nemesis::{Cluster, Fault};
 use crate::process::Broker;
+use crate::queue_run::QueueRun;
 
 /// Injects faults into a cluster under load, and checks what its clients observed.
 ///
@@ -52,7 +55,7 @@ struct Arguments {
     /// Number of faults.
     #[arg(long, default_value_t = 20)]
     faults: u32,
-    /// Faults to choose from [default: all].
+    /// Faults to choose from [default: all; with --queues: kills, pauses and cuts].
     #[arg(long = "fault", value_delimiter = ',')]
     kinds: Vec<Fault>,
     /// Injects faults five times as fast. Suits killed processes and failing disks, but leaves no time for leader
@@ -66,6 +69,8 @@ struct Arguments {
     /// Injects no faults. Instead delays every sync, and checks that acknowledgements, commits and votes wait for it.
     #[arg(long)]
     audit: bool,
+    #[command(flatten)]
+    queue_run: QueueRun,
     /// The broker program [default: `tidelog` in the directory of this program].
     #[arg(long)]
     tidelog: Option<PathBuf>,
@@ -86,7 +91,11 @@ const PATIENCE_PER_FAULT: Duration = Duration::from_secs(30);
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    match prove(&Arguments::parse()).await {
+    let mut arguments = Arguments::parse();
+    if arguments.queue_run.queues.is_some() && arguments.kinds.is_empty() {
+        arguments.kinds = queue_run::FAULTS.to_vec();
+    }
+    match prove(&arguments).await {
         Ok(Some(Status::Valid)) => ExitCode::SUCCESS,
         Ok(Some(Status::Invalid)) => ExitCode::FAILURE,
         Ok(Some(Status::Unknown)) => ExitCode::from(2),
@@ -100,6 +109,10 @@ async fn main() -> ExitCode {
 
 /// Runs the faults and returns the verdict; `None` if no fault can be injected here.
 async fn prove(arguments: &Arguments) -> Result<Option<Status>, Box<dyn Error>> {
+    let QueueRun { queues, transfers, restarts } = arguments.queue_run;
+    if let Some(fault) = arguments.kinds.iter().find(|kind| queues.is_some() && kind.needs_groups()) {
+        return Err(format!("the fault {} is not available with --queues", fault.name()).into());
+    }
     let temporary = tempfile::tempdir()?;
     let dir = arguments.keep.as_deref().unwrap_or(temporary.path());
     std::fs::create_dir_all(dir)?;
@@ -115,7 +128,7 @@ async fn prove(arguments: &Arguments) -> Result<Option<Status>, Box<dyn Error>> 
     if kinds.is_empty() {
         return Ok(None);
     }
-    let patience = PATIENCE + PATIENCE_PER_FAULT * arguments.faults;
+    let patience = PATIENCE + PATIENCE_PER_FAULT * (arguments.faults + transfers + restarts);
     let verdict = timeout(patience, run(arguments, dir, disks, &kinds)).await;
     let verdict =
         verdict.unwrap_or_else(|_| Err(format!("the run did not end within {} s", patience.as_secs()).into()));
@@ -166,53 +179,62 @@ async fn run(arguments: &Arguments, dir: &Path, disks: Vec<Disk>, kinds: &[Fault
 
     let (path, begun) = (dir.join(HISTORY), Instant::now());
     let recorder = Arc::new(Recorder::create(&path, move || begun.elapsed())?);
-    let (mut over, pause) = (watch::Sender::new(false), Duration::from_millis(10));
+    let (over, pause) = (watch::Sender::new(false), Duration::from_millis(10));
     let client_of_all = client.clone();
-    let mut clients = Clients {
+    let clients = Clients {
         recorder: Arc::clone(&recorder),
         client: client_of_all,
         connect: Some(connect),
         pause,
         over: over.subscribe(),
     };
-    // Enable compaction, so that Raft entries that a lagging broker still needs get deleted. No record is lost, because
-    // each has its own key.
-    let configs = [("segment_ms", "1000"), ("cleanup_policy", "compact"), ("min_cleanable_dirty_ratio", "0")];
-    let mut tasks = clients.start(arguments.brokers.min(3), &configs).await;
     let finished = watch::Sender::new(false);
     let leaders = tokio::spawn(count_leaders(client, finished.subscribe()));
-    sleep(CALM).await;
+    let faults: Vec<Fault> = (0..arguments.faults).filter_map(|_| fastrand::choice(kinds).copied()).collect();
+    match arguments.queue_run.queues {
+        Some(workers) => arguments.queue_run.run(workers, &mut cluster, (clients, over), &faults).await?,
+        None => run_groups(&mut cluster, (clients, over), &faults).await?,
+    }
+    finished.send_replace(true);
+    recorder.finish()?;
+
+    let verdict = check(BufReader::new(File::open(&path)?))?;
     let mut done: BTreeMap<Fault, u32> = BTreeMap::new();
-    for _ in 0..arguments.faults {
-        let fault = *fastrand::choice(kinds).ok_or("a fault")?;
+    for fault in faults {
+        *done.entry(fault).or_default() += 1;
+    }
+    let done: String = done.into_iter().map(|(fault, count)| format!(", {count} {}", fault.name())).collect();
+    println!("{} brokers, {} s, {} leader changes{done}", arguments.brokers, begun.elapsed().as_secs(), leaders.await?);
+    print!("{verdict}");
+    Ok(verdict.status())
+}
+
+/// Runs producers, consumers and consumer groups through the faults, and then reads all partitions.
+async fn run_groups(
+    cluster: &mut Cluster,
+    (mut clients, mut over): (Clients, watch::Sender<bool>),
+    faults: &[Fault],
+) -> Result<(), Box<dyn Error>> {
+    // Compaction deletes entries of sealed segments, which a lagging broker may still need. It keeps all records: each
+    // has its own key.
+    let configs = [("segment_ms", "1000"), ("cleanup_policy", "compact"), ("min_cleanable_dirty_ratio", "0")];
+    let mut tasks = clients.start(u32::try_from(cluster.brokers.len().min(3))?, &configs).await;
+    sleep(CALM).await;
+    for &fault in faults {
         if fault.needs_stopped_clients() {
             end(&over, &mut tasks).await?;
         }
-        cluster.inject(fault, &recorder).await?;
+        cluster.inject(fault, fastrand::usize(..cluster.brokers.len()), &clients.recorder).await?;
         if fault.needs_stopped_clients() {
             over = watch::Sender::new(false);
             clients.over = over.subscribe();
             tasks = clients.resume();
         }
-        *done.entry(fault).or_default() += 1;
     }
     sleep(CALM).await;
     end(&over, &mut tasks).await?;
-    finished.send_replace(true);
     clients.drain().await;
-    recorder.finish()?;
-
-    let verdict = check(BufReader::new(File::open(&path)?))?;
-    let done: Vec<String> = done.into_iter().map(|(fault, count)| format!("{count} {}", fault.name())).collect();
-    println!(
-        "{} brokers, {} s, {} leader changes, {}",
-        arguments.brokers,
-        begun.elapsed().as_secs(),
-        leaders.await?,
-        done.join(", ")
-    );
-    print!("{verdict}");
-    Ok(verdict.status())
+    Ok(())
 }
 
 /// Stops all clients and waits for them.

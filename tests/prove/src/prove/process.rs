@@ -104,6 +104,12 @@ impl Broker {
         child.wait().map(drop)
     }
 
+    /// Requests a clean shutdown, and waits for the end of the process.
+    pub(crate) fn shut_down(&mut self) -> io::Result<()> {
+        self.signal(Signal::TERM)?;
+        self.child.take().map_or(Ok(()), |mut child| child.wait().map(drop))
+    }
+
     /// Kills the process and deletes the data directory.
     pub(crate) fn lose_data(&mut self) -> io::Result<()> {
         self.kill()?;

@@ -1,0 +1,83 @@
+//! Runs members of queues through planned leadership transfers, and then through faults.
+
+use std::error::Error;
+use std::time::Duration;
+
+use clap::Args;
+use tidelog_prove::{Clients, PARTITIONS, QueueClients, Workers, Workload, dial, planned_transfer};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::nemesis::{Cluster, Fault};
+
+/// The faults of a run with queues, unless others are requested.
+pub(crate) const FAULTS: [Fault; 5] = [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Cut, Fault::OneWayCut];
+
+/// Time without faults at the start and at the end.
+const CALM: Duration = Duration::from_secs(2);
+
+/// Pause after a planned transfer, in milliseconds.
+const PAUSE_MS: std::ops::Range<u64> = 100..800;
+
+/// The options of a run with queues.
+#[derive(Args)]
+pub(crate) struct QueueRun {
+    /// Runs members of queues instead of consumer groups. Each fault hits the leader of a partition.
+    #[arg(long, value_name = "WORKERS", conflicts_with = "audit")]
+    pub(crate) queues: Option<Workers>,
+    /// Number of planned leadership transfers before the faults. They must not repeat a delivery.
+    #[arg(long, default_value_t = 0, requires = "queues")]
+    pub(crate) transfers: u32,
+    /// Number of clean restarts of a leader before the faults. They count as transfers.
+    #[arg(long, default_value_t = 0, requires = "queues")]
+    pub(crate) restarts: u32,
+}
+
+impl QueueRun {
+    /// Starts the clients, disturbs the cluster, and records the final state.
+    pub(crate) async fn run(
+        &self,
+        workers: Workers,
+        cluster: &mut Cluster,
+        (clients, over): (Clients, watch::Sender<bool>),
+        faults: &[Fault],
+    ) -> Result<(), Box<dyn Error>> {
+        let workload = Workload {
+            workers,
+            partitions: PARTITIONS,
+            replicas: u32::try_from(cluster.brokers.len().min(3))?,
+            is_compacted: false,
+            prefetch: 512,
+            // A lock of a steady member outlasts every fault.
+            lock_ms: if workers == Workers::Steady { 10_000 } else { 3_000 },
+            // A busy machine can stall a process or a sync for more than a second.
+            latency_max_ms: 2_000,
+            addresses: cluster.brokers.iter().map(|broker| broker.addresses.join(",")).collect::<Vec<_>>().join(","),
+            dial,
+        };
+        let queues = QueueClients::start(Clients { pause: clients.pause * 3, ..clients.clone() }, workload).await?;
+        sleep(CALM).await;
+        for number in 0..self.transfers + self.restarts {
+            if number >= self.transfers {
+                let leader = any_leader(&queues, cluster).await;
+                planned_transfer(&clients.recorder, 0..PARTITIONS, async { cluster.restart(leader) }).await?;
+            } else if !queues.transfer().await {
+                return Err("a leadership transfer failed without a fault".into());
+            }
+            sleep(Duration::from_millis(fastrand::u64(PAUSE_MS))).await;
+        }
+        for fault in faults {
+            let leader = any_leader(&queues, cluster).await;
+            cluster.inject(*fault, leader, &clients.recorder).await?;
+        }
+        sleep(CALM).await;
+        over.send_replace(true);
+        queues.finish().await
+    }
+}
+
+/// Returns the index of a broker that leads a partition.
+async fn any_leader(queues: &QueueClients, cluster: &Cluster) -> usize {
+    let leader = queues.any_leader().await.get();
+    cluster.brokers.iter().position(|broker| broker.id == leader).unwrap_or(0)
+}

@@ -1,0 +1,82 @@
+//! Connections that break when their member crashes, so that the client cannot release its records.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+/// A connection to a broker.
+pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+/// Opens a connection. The address is `host:port`.
+pub type Dial = fn(String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>>;
+
+/// Connects over TCP.
+#[must_use]
+pub fn dial(address: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
+    async move {
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        Ok(Box::new(stream) as _)
+    }
+    .boxed()
+}
+
+/// All connections of one client. Clones share whether they are cut.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Link(Arc<AtomicBool>);
+
+impl Link {
+    /// Fails all further reads, writes and connection attempts.
+    pub(super) fn cut(&self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) async fn connect(self, dial: Dial, address: String) -> io::Result<impl Socket> {
+        self.check()?;
+        Ok(LinkedSocket { socket: dial(address).await?, link: self })
+    }
+
+    fn check(&self) -> io::Result<()> {
+        if self.0.load(Ordering::SeqCst) { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
+    }
+}
+
+struct LinkedSocket {
+    socket: Box<dyn Socket>,
+    link: Link,
+}
+
+impl AsyncRead for LinkedSocket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.link.check()?;
+        Pin::new(&mut self.socket).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for LinkedSocket {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.link.check()?;
+        Pin::new(&mut self.socket).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_shutdown(context)
+    }
+}
