@@ -25,6 +25,9 @@ const RECORDS_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// The most that a delivery adds to the size of its record.
 const DELIVERY_BYTES: usize = 48;
 
+/// The memory of one refused settlement, with its error.
+const REFUSAL_BYTES: usize = 400;
+
 /// Identifies a stream of a member. A member gets a new stream ID each time it connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct StreamId(pub(super) u64);
@@ -234,6 +237,16 @@ impl Members {
         }
     }
 
+    /// Checks whether a stream is open.
+    pub(super) fn is_connected(&self, stream: StreamId) -> bool {
+        self.by_stream.get(&stream).is_some_and(|member| member.answers.is_some())
+    }
+
+    /// Reserves memory for refusals that cannot be sent yet. Ends the stream and returns `None` if there is none left.
+    pub(super) fn reserve_refusals(&mut self, stream: StreamId, count: usize) -> Option<OwnedSemaphorePermit> {
+        self.by_stream.get_mut(&stream)?.reserve(count * REFUSAL_BYTES)
+    }
+
     /// Sends all messages.
     pub(super) fn flush(&mut self) {
         while let Some(stream) = self.touched.pop_first() {
@@ -273,13 +286,33 @@ impl Member {
         // The size of the records is known already.
         let records = std::mem::take(&mut message.records);
         let bytes = std::mem::take(&mut self.outgoing_bytes) + message.encoded_len() + size_of_val(&message);
-        let Some(answers) = &self.answers else { return };
-        // Sending fails if the stream has ended, which its session reports.
-        if let Ok(permit) = Arc::clone(&self.unread).try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX)) {
+        let refusals: usize = message.settled.iter().map(|result| result.refused.len()).sum();
+        if let (Some(permit), Some(answers)) = (self.reserve(bytes + refusals * REFUSAL_BYTES), &self.answers) {
+            // Sending fails if the stream has ended, which its session reports.
             drop(answers.send(Ok((v1::ConsumeResponse { records, ..message }, permit))));
-        } else {
-            drop(answers.send(Err(status(&overloaded("the member does not read its responses")))));
-            self.answers = None;
         }
+    }
+
+    /// Reserves memory for responses. Ends the stream and returns `None` if there is none left.
+    fn reserve(&mut self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let permit = Arc::clone(&self.unread).try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX)).ok();
+        if let Some(answers) = self.answers.take_if(|_| permit.is_none()) {
+            drop(answers.send(Err(status(&overloaded("the member has too many unread responses")))));
+        }
+        permit
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_ends_when_its_refusals_take_too_much_memory() {
+        let (mut members, (answers, mut sent), stream) = (Members::default(), mpsc::unbounded_channel(), StreamId(1));
+        members.join(stream, &v1::ConsumeOpen::default(), answers).unwrap();
+        let _first = members.reserve_refusals(stream, 100_000).unwrap();
+        assert!(members.reserve_refusals(stream, 100_000).is_none());
+        assert!(sent.try_recv().unwrap().is_err() && !members.is_connected(stream));
     }
 }

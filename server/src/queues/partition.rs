@@ -35,6 +35,8 @@ pub(super) struct LedPartition {
     /// Where the last read of new records ended.
     pub(super) place: ReadPlace,
     pub(super) high_watermark: watch::Receiver<Offset>,
+    /// Retention is about to delete the records below this offset, so they must not become unsettled again.
+    pub(super) retained_from: Offset,
     pub(super) activity: Activity,
     pub(super) waiters: Waiters,
     /// Dropped with the partition, which ends the futures that wait on its behalf.

@@ -3,20 +3,27 @@
 //! A queue holds its unsettled records for `retention_hold_ms` beyond the topic's `retention_ms`. After that, or when
 //! the disk is nearly full, the leader moves them to the dead-letter topic, which ends the hold.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_log::{LogConfig, LogReader};
 use tidelog_proto::ids::{Offset, RaftIndex};
-use tidelog_raft::metadata::QueuePolicy;
-use tidelog_raft::queues::QueueState;
+use tidelog_raft::metadata::{Queue, QueuePolicy};
+use tidelog_raft::queues::{QueueChange, QueueNumber, QueueState};
 use tidelog_raft::{Group, Hold, ReplicatedLog as _};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::commands::Command;
 use super::dispatcher::CleanUp;
 use super::history::first_entry_since;
+use super::partition::{LedPartition, Waiter};
 use super::record::millis;
 use crate::replicas::Node;
+
+/// How long retention waits for the queues of a partition. After that, it deletes nothing until its next run.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 
 /// The oldest parts of the log that the state of a queue refers to.
 #[derive(Clone, Copy, Debug)]
@@ -26,42 +33,91 @@ struct Needs {
     result: Option<(Offset, RaftIndex)>,
 }
 
-/// One run of retention for one queue.
+/// One run of retention for one partition.
 struct Run {
     log: LogReader,
     config: LogConfig,
-    policy: QueuePolicy,
+    /// The log start offset that retention would set without queues.
+    wanted: Offset,
     now_ms: i64,
     is_disk_low: bool,
 }
 
 /// Returns what the queues of a partition hold. Also asks them to release what they have held for too long.
 pub(crate) async fn hold(node: &Node, group: &Group, config: &LogConfig, now_ms: i64) -> Hold {
-    let (identity, metadata, mut all) = (group.identity(), node.metadata.state().borrow().clone(), Hold::default());
+    let (identity, metadata) = (group.identity(), node.metadata.state().borrow().clone());
+    let queues: Vec<Arc<Queue>> =
+        metadata.queues().filter(|queue| queue.topic_id == identity.topic_id).cloned().collect();
+    remove_deleted(group, &queues, metadata.last_queue()).await;
+    // A full disk accepts no dead letters, so a hold would never end, and would stop all topics of the broker.
+    if queues.is_empty() || node.path.disk_shortage().is_some() {
+        return Hold::default();
+    }
+    let held = timeout(ANSWERED_WITHIN, ask_queues(node, group, &queues, config, now_ms)).await;
+    held.ok().flatten().unwrap_or(Hold { offset: Some(Offset::ZERO), index: Some(RaftIndex::ZERO) })
+}
+
+/// Returns `None` if the task of a queue does not answer, for example during a change of the leader.
+async fn ask_queues(
+    node: &Node,
+    group: &Group,
+    queues: &[Arc<Queue>],
+    config: &LogConfig,
+    now_ms: i64,
+) -> Option<Hold> {
+    let (partition, log, config) = (group.identity().partition, group.reader().clone(), config.clone());
     let is_disk_low = node.path.metrics.disk().is_some_and(|(free, _)| free / 2 < node.config.disk_reserve_bytes);
-    for queue in
-        metadata.queues().filter(|queue| queue.topic_id == identity.topic_id).map(Arc::clone).collect::<Vec<_>>()
-    {
+    let needs = |queue: &Queue| {
         let needs = group.look_at_queues(|queues| queues.get(queue.number).map(|state| Needs::of(state)));
-        let needs = needs.unwrap_or_else(|| Needs::of(&QueueState::new(queue.start(identity.partition))));
-        let run = Run {
-            log: group.reader().clone(),
-            config: config.clone(),
-            policy: queue.configs.policy(),
-            now_ms,
-            is_disk_low,
-        };
-        let Some((hold, demands, is_holding_long)) = node.path.blocking.run(move || run.judge(needs)).await else {
-            return Hold { offset: Some(Offset::ZERO), index: Some(RaftIndex::ZERO) };
-        };
-        all = Hold { offset: lower(all.offset, hold.offset), index: lower(all.index, hold.index) };
-        let task = node.queues.running.borrow().get(&queue.name).cloned();
-        if let Some(task) = task {
-            drop(task.send(Command::CleanUp { partition: identity.partition, demands, is_holding_long }).await);
+        needs.unwrap_or_else(|| Needs::of(&QueueState::new(queue.start(partition))))
+    };
+    let asked: Vec<_> = queues.iter().map(|queue| (Arc::clone(queue), needs(queue))).collect();
+    let judge_all = move || {
+        let run =
+            Run { wanted: log.retention_start(&config, now_ms).unwrap_or_default(), log, config, now_ms, is_disk_low };
+        let judged = asked.iter().map(|(queue, needs)| (run.judge(&queue.configs.policy(), *needs), needs.unsettled));
+        (run.wanted, judged.collect::<Vec<_>>())
+    };
+    let (wanted, judged) = node.path.blocking.run(judge_all).await?;
+    let index = judged.iter().filter_map(|((hold, ..), _)| hold.index).min();
+    if !group.leadership().borrow().is_serving {
+        return Some(Hold { offset: Some(Offset::ZERO), index });
+    }
+    let mut start = judged.iter().filter_map(|((hold, ..), _)| hold.offset).fold(wanted, Offset::min);
+    for (queue, ((_, demands, is_holding_long), unsettled)) in queues.iter().zip(judged) {
+        let task = node.queues.running.borrow().get(&queue.name).cloned()?;
+        task.send(Command::CleanUp { partition, demands, is_holding_long }).await.ok()?;
+        if start > group.reader().log_start_offset() && start <= unsettled {
+            // An operator may have reset an older record since the state was read. Stop further resets, wait for the
+            // commit of the earlier ones, and read the state again.
+            let (reply, committed) = oneshot::channel();
+            let stop_resets = move |led: &mut LedPartition| {
+                led.retained_from = start;
+                led.wait(Waiter::Call(reply));
+            };
+            task.send(Command::Visit(partition, Box::new(stop_resets))).await.ok()?;
+            committed.await.ok()?;
+            start = start.min(needs(queue).unsettled);
         }
     }
-    // A full disk accepts no dead letters, so a hold would never end, and would stop all topics of the broker.
-    if node.path.disk_shortage().is_some() { Hold::default() } else { all }
+    Some(Hold { offset: Some(start), index })
+}
+
+/// Removes the state of deleted queues, if this broker leads the partition. `last` is the newest queue that this broker
+/// knows; the partition may have the state of newer ones.
+async fn remove_deleted(group: &Group, existing: &[Arc<Queue>], last: QueueNumber) {
+    let existing: BTreeSet<QueueNumber> = existing.iter().map(|queue| queue.number).collect();
+    let stored: Vec<QueueNumber> = group.look_at_queues(|queues| queues.iter().map(|(number, _)| number).collect());
+    for number in stored.into_iter().filter(|number| *number <= last && !existing.contains(number)) {
+        let epoch = group.leadership().borrow().epoch;
+        if !matches!(
+            timeout(ANSWERED_WITHIN, group.change_queue(&QueueChange::deletion(number), epoch)).await,
+            Ok(Ok(_))
+        ) {
+            // The next run of retention tries again.
+            return;
+        }
+    }
 }
 
 impl Needs {
@@ -78,17 +134,20 @@ impl Needs {
 
 impl Run {
     /// Returns what the queue holds, what it must release, and whether it has used half of its time. Blocks.
-    fn judge(&self, needs: Needs) -> (Hold, CleanUp, bool) {
-        let held_for = self.policy.retention_hold;
-        let results_from = needs.result.map(|(_, index)| self.first_entry_within(index, self.policy.result_retention));
+    fn judge(&self, policy: &QueuePolicy, needs: Needs) -> (Hold, CleanUp, bool) {
+        let held_for = policy.retention_hold;
+        let results_from = needs.result.map(|(_, index)| self.first_entry_within(index, policy.result_retention));
         let mut demands = CleanUp { results_before: results_from.unwrap_or_default(), ..CleanUp::default() };
         let mut hold = Hold { offset: needs.result.map(|(offset, _)| offset), index: results_from };
+        if self.is_disk_low {
+            hold = Hold::default();
+        }
         if held_for.is_zero() {
             return (hold, demands, false);
         }
         hold.offset = lower(hold.offset, Some(needs.unsettled));
         hold.index = lower(hold.index, needs.failure.map(|index| self.first_entry_within(index, held_for)));
-        let Some(wanted) = self.log.retention_start(&self.config, self.now_ms) else { return (hold, demands, false) };
+        let wanted = self.wanted;
         demands.evict_below = if self.is_disk_low { wanted } else { wanted.min(self.start_after(held_for)) };
         (hold, demands, needs.unsettled < wanted.min(self.start_after(held_for / 2)))
     }

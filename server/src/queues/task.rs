@@ -13,7 +13,7 @@ use tidelog_proto::ids::{LeaderEpoch, PartitionId, RaftIndex};
 use tidelog_raft::metadata::{MetadataState, Queue, QueuePolicy};
 use tidelog_raft::queues::QueueChange;
 use tidelog_raft::{ProduceError, TransferDelay};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::commands::{Command, Counters};
@@ -77,6 +77,8 @@ struct Unanswered {
     /// The number of waiters for this message.
     remaining: usize,
     result: v1::SettlementResult,
+    /// The memory of the refusals in `result`.
+    reserved: Option<OwnedSemaphorePermit>,
 }
 
 struct QueueTask {
@@ -90,7 +92,7 @@ struct QueueTask {
     /// Replicas on this broker whose leadership is watched.
     watched: BTreeSet<PartitionId>,
     members: Members,
-    /// When the task last had a member, or else when it started.
+    /// When the task last had a member, or took over a partition whose earlier members it cannot know.
     last_member: Instant,
     unanswered: BTreeMap<MessageNumber, Unanswered>,
     last_message: MessageNumber,

@@ -36,8 +36,17 @@ impl MessageIds {
 
     /// Forgets the IDs of records that were appended before a time, and the oldest IDs beyond the maximum number.
     pub(super) fn forget_before(&mut self, time_ms: i64) {
+        self.forget(time_ms, IDS_MAX);
+    }
+
+    /// Forgets the oldest tenth of the IDs.
+    pub(super) fn forget_oldest(&mut self) {
+        self.forget(i64::MIN, self.len() * 9 / 10);
+    }
+
+    fn forget(&mut self, time_ms: i64, kept_max: usize) {
         while let Some(id) = self.recent.get(self.forgotten)
-            && (id.append_ms < time_ms || self.len() - self.forgotten > IDS_MAX)
+            && (id.append_ms < time_ms || self.len() - self.forgotten > kept_max)
         {
             if self.by_hash.get(&id.hash) == Some(&id.offset) {
                 self.by_hash.remove(&id.hash);

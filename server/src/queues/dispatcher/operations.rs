@@ -199,6 +199,16 @@ impl Dispatcher {
         self.pass(Offset::ZERO, 0);
     }
 
+    /// Forgets the oldest message IDs if they outnumber the unsettled records. Call this when the state is too large to
+    /// read on: otherwise the IDs alone would stop the queue until their window ends.
+    pub(crate) fn make_room(&mut self) {
+        let unsettled = self.records.len() + self.committed.delayed.len() + self.committed.blocked.len();
+        if unsettled < self.message_ids.len() && self.available.len() == 0 && self.steps.is_empty() {
+            self.message_ids.forget_oldest();
+            self.pass(self.position, 0);
+        }
+    }
+
     /// Forgets old history, and commits the progress over skipped records, so that retention can delete them.
     pub(crate) fn clean_up(&mut self, demands: CleanUp, now: Now) {
         self.evict_below = demands.evict_below;

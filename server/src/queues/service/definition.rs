@@ -73,8 +73,13 @@ pub(super) async fn put_queue(node: &Node, request: v1::PutQueueRequest) -> Resu
         if !dead_letters.is_empty() {
             let topic_id = dead_letter_topic(node, &dead_letters, &topic).await?;
             command.dead_letter_topic = Some(topic_id);
+            // An existing topic may contain the dead letters of a deleted queue with the same name.
+            let starts = match state.topic(topic_id) {
+                Some(existing) => offsets(node, existing, v1::NamedOffset::Latest).await?,
+                None => Vec::new(),
+            };
             // The queue of the dead letters comes first, so that no queue exists without it.
-            put_dead_letter_queue(node, &command.name, topic_id).await?;
+            put_dead_letter_queue(node, &command.name, topic_id, starts).await?;
         }
     }
     if created || !command.configs.is_empty() {
@@ -85,17 +90,19 @@ pub(super) async fn put_queue(node: &Node, request: v1::PutQueueRequest) -> Resu
 }
 
 /// Creates the queue whose unsettled records are the dead letters of another queue.
-async fn put_dead_letter_queue(node: &Node, of: &GroupId, topic_id: TopicId) -> Result<(), v1::Error> {
+async fn put_dead_letter_queue(
+    node: &Node,
+    of: &GroupId,
+    topic_id: TopicId,
+    starts: Vec<Offset>,
+) -> Result<(), v1::Error> {
     // Several queues may share a dead-letter topic.
     let filter = format!(r#"header["{DLQ_QUEUE}"] == "{of}""#);
     let configs = [("attempts_max", "none"), ("filter", &filter), ("retention_hold_ms", "0")];
     let configs = configs.map(|(key, value)| canonical_queue_config(key, Some(value.to_owned()))).into();
     let name = queue_name(&format!("{of}{DLQ_SUFFIX}"))?;
-    propose(
-        node,
-        MetadataCommand::PutQueue(PutQueue { name, topic_id, starts: Vec::new(), dead_letter_topic: None, configs }),
-    )
-    .await
+    propose(node, MetadataCommand::PutQueue(PutQueue { name, topic_id, starts, dead_letter_topic: None, configs }))
+        .await
 }
 
 /// Deletes a queue, and the queue of its dead letters.

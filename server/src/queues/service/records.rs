@@ -102,7 +102,8 @@ pub(super) async fn change(
         let apply = move |led: &mut LedPartition| {
             let may_grow = led.share.records_free() > 0;
             let apply_one = |(offset, terms): (Offset, Option<Terms>)| {
-                (led.dispatcher.change(offset, action, terms.as_ref(), may_grow), offset, terms)
+                let kept = terms.as_ref().filter(|_| offset >= led.retained_from);
+                (led.dispatcher.change(offset, action, kept, may_grow), offset, terms)
             };
             let outcomes: Vec<_> = left.into_iter().map(apply_one).collect();
             let later = outcomes.iter().find(|(changed, ..)| *changed == Changed::Later);
@@ -138,7 +139,7 @@ pub(super) async fn seek(node: &Node, request: v1::SeekQueueRequest) -> Result<v
     let (sender, committed) = oneshot::channel();
     let seek = move |led: &mut LedPartition| {
         // During another seek, the sender is dropped, and the caller repeats the call.
-        let is_accepted = led.dispatcher.seek(offset.max(led.group.reader().log_start_offset()));
+        let is_accepted = led.dispatcher.seek(offset.max(led.group.reader().log_start_offset()).max(led.retained_from));
         led.waiters.seeks.extend(is_accepted.then_some(sender));
     };
     access.visit(seek).await?;

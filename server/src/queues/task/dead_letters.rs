@@ -129,11 +129,15 @@ async fn write_letters(
     writer: DeadLetterWriter,
 ) -> Result<u64, v1::Error> {
     let mut letters = letters.into_iter();
-    let Some(first) = letters.next() else { return Ok(0) };
+    let Some(mut first) = letters.next() else { return Ok(0) };
     let mut end = first.number;
     // The first one is written alone. A topic that does not know the producer accepts any sequence number, so it could
     // accept the second after refusing the first, and then mistake the first for a duplicate.
-    let written = write(node, topic_id, writer.partition, vec![first.batch(writer.producer)?], &mut end).await;
+    let mut written = write(node, topic_id, writer.partition, vec![first.batch(writer.producer)?], &mut end).await;
+    if written.as_ref().is_err_and(|error| error.known_code() == Some(ErrorCode::InvalidTimestamp)) {
+        first.record.timestamp_ms = now_ms();
+        written = write(node, topic_id, writer.partition, vec![first.batch(writer.producer)?], &mut end).await;
+    }
     match written {
         Err(error) if matches!(error.known_code(), Some(ErrorCode::BatchTooLarge | ErrorCode::InvalidRecord)) => {
             let batch = first.without_content("too_large").batch(writer.producer)?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::FutureExt as _;
 use tidelog_log::{LogIdentity, ReadPlace};
-use tidelog_proto::ids::{LeaderEpoch, PartitionId};
+use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId};
 use tidelog_raft::queues::QueueState;
 use tidelog_raft::{Leadership, ReplicatedLog as _, TransferDelay};
 use tokio::sync::watch;
@@ -106,6 +106,7 @@ impl QueueTask {
         }
         let memory_bytes_max = usize::try_from(self.node.config.queue_memory_bytes_max).unwrap_or(usize::MAX);
         self.last_generation += 1;
+        self.last_member = Instant::now();
         let led = LedPartition {
             group: Arc::clone(&open.group),
             epoch,
@@ -119,6 +120,7 @@ impl QueueTask {
                 policy: Arc::clone(&self.policy),
             },
             high_watermark,
+            retained_from: Offset::ZERO,
             activity: Activity::default(),
             waiters: Waiters::default(),
             alive: watch::Sender::new(()),

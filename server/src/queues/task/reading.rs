@@ -29,6 +29,9 @@ impl QueueTask {
         let (position, end, wanted) =
             (led.dispatcher.position(), led.end(), led.dispatcher.wanted(!self.members.is_empty()));
         let count = wanted.min(free);
+        if free == 0 && position < end {
+            led.dispatcher.make_room();
+        }
         if count > 0 && position < end {
             let place = if led.place.offset() == position { led.place.clone() } else { ReadPlace::at(position) };
             if let Some(read) = led.reader.try_read_on(place.clone(), end, count) {

@@ -48,13 +48,19 @@ impl QueueTask {
     }
 
     pub(super) fn settle(&mut self, stream: StreamId, settlements: v1::Settlements) {
-        let Some(holder) = self.members.holder(stream) else { return };
+        let Some(holder) = self.members.holder(stream).filter(|_| self.members.is_connected(stream)) else { return };
         self.last_message.0 += 1;
         let (message, now) = (self.last_message, now());
         let result = v1::SettlementResult { sequence: settlements.sequence, refused: Vec::new() };
-        self.unanswered.insert(message, Unanswered { stream, holder, received: now.instant, remaining: 1, result });
+        self.unanswered.insert(
+            message,
+            Unanswered { stream, holder, received: now.instant, remaining: 1, result, reserved: None },
+        );
         settlements.items.iter().for_each(|item| self.settle_item(message, item, now));
         self.answer(message);
+        if let Some(waiting) = self.unanswered.get_mut(&message).filter(|waiting| !waiting.result.refused.is_empty()) {
+            waiting.reserved = self.members.reserve_refusals(stream, waiting.result.refused.len());
+        }
     }
 
     /// Continues the requests whose decisions are committed.

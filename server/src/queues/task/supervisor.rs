@@ -1,11 +1,10 @@
 //! Runs one task for each queue of the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidelog_proto::group::GroupId;
-use tidelog_raft::ReplicatedLog as _;
-use tidelog_raft::queues::{QueueChange, QueueNumber};
+use tidelog_raft::queues::QueueNumber;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
@@ -23,8 +22,8 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut monitor = std::pin::pin!(monitor::run(&node));
     loop {
         let now = metadata.borrow_and_update().clone();
-        let deleted: Vec<QueueNumber> =
-            tasks.keys().filter(|number| now.queues().all(|queue| queue.number != **number)).copied().collect();
+        let existing: BTreeSet<QueueNumber> = now.queues().map(|queue| queue.number).collect();
+        let deleted: Vec<QueueNumber> = tasks.keys().filter(|number| !existing.contains(number)).copied().collect();
         for (name, task) in deleted.iter().filter_map(|number| tasks.remove(number)) {
             task.abort();
             node.queues.running.send_modify(|running| drop(running.remove(&name)));
@@ -36,7 +35,6 @@ pub(crate) async fn run(node: Arc<Node>) {
             tasks.insert(number, (name.clone(), task));
             node.queues.running.send_modify(|running| drop(running.insert(name, commands)));
         }
-        forget_deleted(&node, &now);
         tokio::select! {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => break,
@@ -48,25 +46,5 @@ pub(crate) async fn run(node: Arc<Node>) {
         task.abort();
         // Waits until the cancelled task has dropped its reference to the node.
         drop(task.await);
-    }
-}
-
-/// Removes the state of deleted queues from the partitions that this broker leads.
-fn forget_deleted(node: &Arc<Node>, now: &tidelog_raft::metadata::MetadataState) {
-    let open: Vec<_> = node.partitions().values().map(|partition| Arc::clone(&partition.group)).collect();
-    for group in open {
-        // This broker may not know the newest queues yet.
-        let is_deleted =
-            |number: &QueueNumber| *number <= now.last_queue() && now.queues().all(|queue| queue.number != *number);
-        let deleted: Vec<QueueNumber> =
-            group.look_at_queues(|queues| queues.iter().map(|(number, _)| number).filter(is_deleted).collect());
-        for number in deleted {
-            let group = Arc::clone(&group);
-            // Repeated after the next change of the metadata, if it fails.
-            tokio::spawn(async move {
-                let epoch = group.leadership().borrow().epoch;
-                drop(group.change_queue(&QueueChange::deletion(number), epoch).await);
-            });
-        }
     }
 }

@@ -167,3 +167,20 @@ fn a_message_id_is_committed_while_its_duplicate_is_pending() {
     leader.pass(250);
     assert_eq!(leader.drain(), [2]);
 }
+
+#[test]
+fn a_full_state_makes_room_by_forgetting_its_oldest_message_ids() {
+    let mut leader = Leader::new("dedup_window_ms=1h", &[]);
+    for id in 0..10 {
+        leader.produce("", &[(MESSAGE_ID, id)]);
+    }
+    assert_eq!(leader.drain().len(), 10);
+    let before = leader.dispatcher.bytes();
+    leader.dispatcher.make_room();
+    leader.commit().unwrap();
+    assert!(leader.dispatcher.bytes() < before);
+    for id in [0, 1] {
+        leader.produce("", &[(MESSAGE_ID, id)]);
+    }
+    assert_eq!(leader.drain(), [10]);
+}
