@@ -57,6 +57,12 @@ groups:
         annotations:
           summary: "group {{ $labels.group }} is {{ $value | humanizeDuration }} behind"
           action: "tidelog group describe tells in which partitions, and who reads them"
+      - alert: TidelogQueueMissedRecords
+        expr: sum by (queue) (increase(tidelog_queue_settled_total{outcome="missed"}[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "records were deleted before queue {{ $labels.queue }} had settled them"
+          action: "check the free disk space, and retention_hold_ms of the queue"
       - alert: TidelogSlowDisk
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(tidelog_storage_sync_seconds_bucket[5m]))) > 0.5
         for: 5m
