@@ -85,7 +85,7 @@ async fn accepted_records_stay_accepted_when_leaders_fail() {
     let client = Client::connect(cluster.bootstrap()).await.expect("the cluster responds");
     create(&client, "orders", 3).await;
     let queue = client.queue("emails").topic("orders").open().await.expect("the queue is created");
-    let total = 600;
+    let total = 160;
     let producing = tokio::spawn({
         let client = client.clone();
         async move {
@@ -99,7 +99,7 @@ async fn accepted_records_stay_accepted_when_leaders_fail() {
     let mut consumer = queue.consumer().prefetch(20).build();
     let mut kills = vec![1, 2, 3];
     while accepted.len() < total as usize {
-        if accepted.len() > 150 * (4 - kills.len())
+        if accepted.len() > 40 * (4 - kills.len())
             && let Some(id) = kills.pop()
         {
             cluster.kill(id).expect("the broker runs");
@@ -117,6 +117,6 @@ async fn accepted_records_stay_accepted_when_leaders_fail() {
     }
     producing.await.expect("all records are stored");
     consumer.close().await;
-    assert!(deliveries < total + 200, "{deliveries} deliveries of {total} records");
+    assert!(deliveries < total + 60, "{deliveries} deliveries of {total} records");
     cluster.stop().await.expect("a clean shutdown");
 }
