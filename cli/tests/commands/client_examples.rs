@@ -54,3 +54,20 @@ fn every_example_of_the_client_runs() {
         assert!(reading.join().unwrap().0.is_some(), "{name}");
     }
 }
+
+#[test]
+fn every_example_of_queues_runs_to_its_end() {
+    let broker = Broker::start();
+    let examples: [(&str, &[&str]); 4] = [
+        ("order_pipeline", &["order 2: paid at attempt 2", "dead letter: no lamp in stock", "notified 3 customers"]),
+        ("notifications", &["email: new login, invoice, newsletter", "sms: new login, parcel", "other: reminder"]),
+        ("worker_pool", &[": 9\n", "is dead", "12 squared is 144"]),
+        ("reminder", &["is cancelled", "reminded Ada"]),
+    ];
+    for (name, expected) in examples {
+        let Some(mut command) = example(name, &[name, &broker.address]) else { return };
+        let output = command.output().unwrap();
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && expected.iter().all(|text| stdout.contains(text)), "{name}: {output:?}");
+    }
+}
