@@ -107,7 +107,6 @@ impl Producer {
     }
 
     async fn take(&self, record: &Record) -> Result<Delivery, SendError> {
-        record.check_delay()?;
         // Reads the clock only when the call first has to wait.
         let deadline = LazyCell::new(|| Instant::now() + self.max_block);
         let topic = match self.cluster.metadata.known_topic(&record.topic) {

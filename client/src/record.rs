@@ -7,11 +7,6 @@ use tidelog_proto::api::TraceContext;
 use tidelog_proto::ids::PartitionId;
 use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, MESSAGE_ID, PRIORITY, PRIORITY_MAX};
 
-use crate::SendError;
-
-/// The longest delay that queues support: 10 years.
-const DELAY_MAX: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
-
 /// A record to send: a topic and optional fields.
 ///
 /// Null and empty differ: a record without a value has a null value, not an empty one. In a compacted topic, a null
@@ -26,8 +21,6 @@ pub struct Record {
     /// `None`: the time of `send`.
     pub(crate) timestamp_ms: Option<i64>,
     pub(crate) trace: Option<TraceContext>,
-    /// The time of [`Record::deliver_at`], so that `send` checks it without a search of the headers.
-    pub(crate) deliver_at_ms: Option<i64>,
 }
 
 impl Record {
@@ -42,7 +35,6 @@ impl Record {
             headers: Vec::new(),
             timestamp_ms: None,
             trace: None,
-            deliver_at_ms: None,
         }
     }
 
@@ -108,11 +100,10 @@ impl Record {
     /// Sets the earliest time at which queues deliver the record, in milliseconds since the Unix epoch. Other readers
     /// of the topic see it at once.
     ///
-    /// `send` refuses a delay of more than 10 years. A queue dead-letters a record whose delay exceeds the retention of
-    /// the topic plus `retention_hold_ms`, or whose time is before 1973 and so most likely in seconds.
+    /// A queue dead-letters a record whose delay exceeds 10 years, or the retention of the topic plus
+    /// `retention_hold_ms`. It does the same if the time is before 1973, which most likely means seconds.
     #[must_use]
-    pub fn deliver_at(mut self, time_ms: i64) -> Self {
-        self.deliver_at_ms = Some(time_ms);
+    pub fn deliver_at(self, time_ms: i64) -> Self {
         self.replace_header(DELIVER_AT, time_ms.to_string())
     }
 
@@ -161,10 +152,11 @@ impl Record {
         self.headers.iter().rfind(|(key, _)| key == MESSAGE_ID)?.1.as_deref()
     }
 
-    pub(crate) fn check_delay(&self) -> Result<(), SendError> {
-        let Some(time_ms) = self.deliver_at_ms else { return Ok(()) };
-        let delay = Duration::from_millis(time_ms.saturating_sub(wall_clock_ms()).try_into().unwrap_or(0));
-        if delay > DELAY_MAX { Err(SendError::DelayTooLong { delay, max: DELAY_MAX }) } else { Ok(()) }
+    /// Returns the time from now until `tidelog-deliver-at`, if the record has a valid one in the future.
+    pub(crate) fn delay(&self) -> Option<Duration> {
+        let value = self.headers.iter().rfind(|(key, _)| key == DELIVER_AT)?.1.as_deref()?;
+        let time_ms: i64 = str::from_utf8(value).ok()?.parse().ok()?;
+        time_ms.saturating_sub(wall_clock_ms()).try_into().ok().map(Duration::from_millis)
     }
 
     /// Returns the bytes that the record takes in the producer's buffer, including overhead.

@@ -104,14 +104,6 @@ pub enum SendError {
         /// The time that `send` waited for room.
         waited: Duration,
     },
-    /// The delivery time of the record is too far in the future.
-    #[error("the record is delayed by {} days, the maximum is {}", .delay.as_secs() / 86_400, .max.as_secs() / 86_400)]
-    DelayTooLong {
-        /// The requested delay.
-        delay: Duration,
-        /// The maximum delay.
-        max: Duration,
-    },
     /// The producer is closed.
     #[error("the producer is closed; build another one")]
     Closed,
@@ -129,7 +121,6 @@ impl SendError {
             | Self::Partition { .. }
             | Self::NoPartition { .. }
             | Self::RecordTooLarge { .. }
-            | Self::DelayTooLong { .. }
             | Self::Closed => false,
         }
     }

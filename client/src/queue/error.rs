@@ -69,6 +69,14 @@ pub enum QueueError {
         /// The queue without a filter.
         queue: String,
     },
+    /// The delivery time of the record is too far in the future.
+    #[error("the record is delayed by {} days, the maximum is {}", .delay.as_secs() / 86_400, .max.as_secs() / 86_400)]
+    DelayTooLong {
+        /// The requested delay.
+        delay: Duration,
+        /// The maximum delay.
+        max: Duration,
+    },
     /// A rate is too low, or not a number.
     #[error("the rate must be a positive number of records per second, and at least one record per day")]
     InvalidRate,
@@ -130,6 +138,7 @@ impl QueueError {
             | Self::NoDeadLetters { .. }
             | Self::NoCommittedOffsets { .. }
             | Self::NothingUnroutable { .. }
+            | Self::DelayTooLong { .. }
             | Self::InvalidRate
             | Self::ForeignTask { .. }
             | Self::TaskFailed { .. } => false,

@@ -14,6 +14,9 @@ use super::records::change::RecordAction;
 use super::status::{RecordState, RecordStatus, TaskId, TaskStatus};
 use crate::{Delivery, ProducerBuilder, Record};
 
+/// The longest delay of a task. A queue would dead-letter a record with a longer one.
+const DELAY_MAX: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
+
 /// The longest wait in one call.
 const POLL_MAX: Duration = Duration::from_secs(10);
 
@@ -35,6 +38,9 @@ impl Queue {
     /// # Errors
     /// If the record is not stored, or its outcome is unknown.
     pub async fn submit(&self, record: Record) -> Result<Task, QueueError> {
+        if let Some(delay) = record.delay().filter(|delay| *delay > DELAY_MAX) {
+            return Err(QueueError::DelayTooLong { delay, max: DELAY_MAX });
+        }
         let stored = self.send(record).await?.await?;
         let partition = stored.partition.get();
         Ok(self.task_at(partition, stored.offset.ok_or(QueueError::UnknownOffset { partition })?.get()))

@@ -3,7 +3,7 @@
 use futures_util::{StreamExt as _, stream};
 use tidelog_client::{
     Compression, ErrorCode, Queue, QueueError, QueueStart, Record, RecordAction, RecordSelection, RecordState,
-    SendError, SettleError,
+    SettleError,
 };
 use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tidelog_proto::api::v1::consume_request::Step;
@@ -103,7 +103,7 @@ async fn the_client_refuses_long_delays_and_large_results() {
     let (_running, _client, queue) = start(&[("backoff_ms", "0")]).await;
     let century = HOUR * 24 * 36_500;
     let refused = queue.submit(Record::task("a").deliver_in(century)).await;
-    assert!(matches!(refused, Err(QueueError::Send(SendError::DelayTooLong { .. }))));
+    assert!(matches!(refused, Err(QueueError::DelayTooLong { .. })));
     let (task, mut consumer) = (submit(&queue, Record::task("a")).await, queue.consumer().build());
     let refused = next(&mut consumer).await.retry_after(century, "busy").await;
     assert_eq!(refused, Err(SettleError::DelayTooLong { delay: century, max: HOUR * 24 * 7 }));
