@@ -71,7 +71,7 @@ pub(crate) enum Command {
     /// List, describe and delete consumer groups, and reset their offsets.
     #[command(subcommand)]
     Group(Box<group::GroupCommand>),
-    /// Create, list, describe and delete queues, and consume their records one by one.
+    /// Manage queues, consume their records one by one, submit tasks, and redrive dead letters.
     #[command(subcommand)]
     Queue(Box<queue::QueueCommand>),
     /// Check the cluster's health, and manage brokers, replicas and leaders.

@@ -9,7 +9,7 @@
 //! | `components` | tables, forms, numbers, times, charts and the frame of all pages |
 //! | `view` | the context of a page, and the reasons why it cannot be shown |
 //! | `request` | decoding of addresses and forms, and allowed host names |
-//! | `overview`, `topics`, `groups`, `brokers`, `alerts` | the pages |
+//! | `overview`, `topics`, `groups`, `queues`, `brokers`, `alerts` | the pages |
 //! | `records` | searching, downloading and writing the records of a topic |
 //! | `history` | the samples of the last hour that charts show |
 //! | `seek` | resetting the offsets of a group |
@@ -24,6 +24,7 @@ mod history;
 mod local_cluster;
 mod notice;
 mod overview;
+mod queues;
 mod records;
 mod request;
 mod seek;
@@ -136,7 +137,8 @@ impl Shared {
             return page(StatusCode::SERVICE_UNAVAILABLE, "text/plain", text);
         };
         let (mut path, parameters) = (path_parts(&request.path), parameters(&request.query));
-        let long_place = records::is_long(&path, &parameters).then(|| self.long_places.try_acquire());
+        let is_long = records::is_long(&path, &parameters) || queues::is_long(&path, &parameters);
+        let long_place = is_long.then(|| self.long_places.try_acquire());
         if matches!(long_place, Some(Err(_))) {
             let text = "too many long searches and downloads are running; try again when one has ended\n";
             return page(StatusCode::SERVICE_UNAVAILABLE, "text/plain", text);
@@ -194,6 +196,7 @@ impl Shared {
             ["topics", topic] => topics::show(view, topic).await,
             ["groups"] => groups::list(view).await,
             ["groups", group] => groups::show(view, group).await,
+            ["queues", rest @ ..] => queues::show(view, rest).boxed().await,
             ["brokers"] => brokers::show(view, self.local_cluster().await.as_ref()).await,
             ["alerts"] => alerts::show(view).await,
             _ => Err(Failure::NotFound("There is no such page.".to_owned())),
@@ -222,6 +225,7 @@ impl Shared {
                 ["topics", topic, "start"] => ("start", topics::delete_records(client, topic, &fields).await),
                 ["topics", topic, "deletion"] => ("deletion", topics::delete(client, topic, &fields).await),
                 ["groups", group, "offsets"] => ("seek", seek::set(client, group, &fields).await),
+                ["queues", rest @ ..] => queues::change(client, rest, &fields).boxed().await?,
                 ["brokers", verb] => match self.local_cluster().await {
                     Some(cluster) => ("faults", cluster.change(verb, &fields).await),
                     None => return Err(Failure::Refused("tidelog dev has not started this broker".to_owned())),

@@ -3,6 +3,7 @@
 mod context;
 mod dev;
 pub(crate) mod interrupted;
+mod queue;
 mod replay;
 mod resume;
 #[cfg(test)]
@@ -25,6 +26,8 @@ use tidelog_server::config::{ConfigError, Source};
 pub(crate) use self::context::ContextError;
 pub(crate) use self::dev::DevError;
 pub(crate) use self::interrupted::Interrupted;
+use self::queue::queue_message;
+pub(crate) use self::queue::{QueueCommandError, UNIMPLEMENTED};
 pub(crate) use self::replay::ReplayError;
 pub(crate) use self::resume::Resume;
 pub(crate) use self::usage::UsageError;
@@ -111,8 +114,10 @@ pub(crate) enum CommandError {
     Produce(String),
     #[error("{0}")]
     Send(#[from] SendError),
-    #[error("{0}")]
+    #[error("{}", queue_message(.0))]
     Queue(#[from] QueueError),
+    #[error("{0}")]
+    QueueCommand(#[from] QueueCommandError),
     #[error("{0}")]
     Backup(#[from] BackupError),
     #[error("topic {topic} has no records; to produce some, run: tidelog bench produce --topic {topic} --keep")]

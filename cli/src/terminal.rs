@@ -8,7 +8,7 @@ pub(crate) mod output;
 mod progress;
 mod table;
 
-pub(crate) use self::byte_text::{ByteCount, Counted, Quoted, listed, put_bytes};
+pub(crate) use self::byte_text::{ByteCount, Counted, Quoted, listed, printable, put_bytes, rounded_duration};
 pub(crate) use self::confirmation::Confirmation;
 pub(crate) use self::exit_status::ExitStatus;
 pub(crate) use self::next_step::next_step;

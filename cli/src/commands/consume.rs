@@ -12,14 +12,13 @@ use tidelog_client::{
     AutoCommit, Client, ConsumedRecord, Consumer, ConsumerBuilder, Filter, IsolationLevel, OutOfRange, PartitionId,
     Position, TopicName,
 };
-use tidelog_proto::filter::FilterError;
 
 use self::last::{LAST_MAX, Last};
 use crate::error::{CommandError, Interrupted, UsageError};
+use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::ranges::offsets::{OffsetRange, Place};
 use crate::ranges::read_range::{LeftOut, PartitionSpan, chosen, numbers, resolve, tell_times};
-use crate::ranges::timestamp::clock;
 use crate::records::format_parts::FormatParts;
 use crate::records::output::{RecordOutput, closed, output_record};
 use crate::records::output_format::OutputRecord;
@@ -87,10 +86,9 @@ pub(crate) struct Consume {
     /// is `%v\n`. No line break is added unless the format has a \n.
     #[arg(short, long, conflicts_with = "meta_only")]
     format: Option<FormatParts>,
-    /// Print only the records that match an expression, such as 'key == "a"'. Fields: key, value, timestamp,
-    /// header.NAME, and value.NAME for JSON values. Operators: == != < <= > >= ~ (regular expression) && || ! and
-    /// parentheses.
-    #[arg(long, value_name = "EXPR", value_parser = filter)]
+    /// Select records by an expression over key, value, timestamp, header.NAME and, where values are JSON, value.NAME,
+    /// with == != < <= > >= ~ (a pattern), && || ! and parentheses.
+    #[arg(long, value_name = "EXPR", value_parser = values::filter)]
     filter: Option<Filter>,
     /// Skip records of open and aborted transactions.
     #[arg(long)]
@@ -108,11 +106,6 @@ enum End {
     /// The requested records are written, or the output was closed.
     Complete,
     Interrupted,
-}
-
-/// Parses a filter expression. Times without a time zone are read as local time.
-fn filter(text: &str) -> Result<Filter, FilterError> {
-    Filter::parse(text, &clock())
 }
 
 impl Consume {

@@ -11,15 +11,17 @@ use clap::Subcommand;
 
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
-use crate::session::{Connection, running};
+use crate::session::running;
 use crate::terminal::Output;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum GroupCommand {
-    /// List all consumer groups.
+    /// List all consumer groups and queues.
+    ///
+    /// If there are queues, the last column is the kind. The lag of a queue is the number of its unsettled records.
     #[command(after_help = "Example:
   tidelog group list")]
-    List(Connection),
+    List(list::List),
     /// Describe a consumer group: its members, partitions, committed offsets and lag.
     ///
     /// LAG is the number of unread records. BEHIND is the age of the oldest one. TREND says whether that age has grown
@@ -49,7 +51,7 @@ impl GroupCommand {
         running::run(async {
             let mut output = Output::new(options.output);
             match self {
-                Self::List(connection) => list::run(connection, &mut output).await?,
+                Self::List(verb) => verb.run(&mut output).await?,
                 Self::Describe(verb) => verb.run(&mut output).await?,
                 Self::Seek(verb) => verb.run(&mut output).await?,
                 Self::Delete(verb) => verb.run(&mut output).await?,

@@ -14,6 +14,7 @@ use tidelog_client::{Client, Partitioning, Producer, Record, TopicDescription, T
 use tokio::sync::mpsc;
 
 use crate::error::{CommandError, Interrupted, UsageError};
+use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::ranges::read_range::topic_in_use;
 use crate::records::copy::new_record;
@@ -59,7 +60,7 @@ pub(crate) struct Produce {
     #[arg(short, long, allow_hyphen_values = true)]
     key: Option<String>,
     /// Header to add to every record. Can be repeated.
-    #[arg(short = 'H', long, value_name = "NAME:VALUE", value_parser = header)]
+    #[arg(short = 'H', long, value_name = "NAME:VALUE", value_parser = values::header)]
     header: Vec<(String, String)>,
     /// Store empty values as null. In a compacted topic such a record is a tombstone: it deletes its key.
     #[arg(long)]
@@ -110,13 +111,6 @@ enum PartitionerName {
     Sticky,
     /// The partition is set by --partition or by the input.
     Manual,
-}
-
-fn header(text: &str) -> Result<(String, String), String> {
-    let parts = text.split_once(':').filter(|(name, _)| !name.is_empty());
-    let (name, value) = parts.ok_or("a header is NAME:VALUE, such as source:web")?;
-    // Users often write a space after the colon, as in HTTP.
-    Ok((name.trim_end().to_owned(), value.trim_start().to_owned()))
 }
 
 fn trace_context(text: &str) -> Result<TraceContext, String> {

@@ -1,11 +1,19 @@
 //! `tidelog queue`: queues, with one module for each subcommand.
 
 mod consume;
-mod create;
+pub(crate) mod create;
 mod delete;
 mod describe;
-mod exec;
+pub(crate) mod dlq;
 mod list;
+mod listing;
+pub(crate) mod policy;
+mod records;
+pub(crate) mod replay;
+pub(crate) mod seek;
+pub(crate) mod submit;
+pub(crate) mod summary;
+mod task;
 
 use clap::Subcommand;
 
@@ -20,13 +28,17 @@ pub(crate) enum QueueCommand {
     ///
     /// Members share the records and acknowledge each one individually: accept, retry, release or reject. Other
     /// consumers still read the whole topic. A record that keeps failing moves to the dead-letter topic, QUEUE.dlq by
-    /// default.
+    /// default. If the queue exists, the command sets the given configs and keeps its position.
     #[command(after_help = "Examples:
   tidelog queue create emails --topic orders
-  tidelog queue create emails --topic orders --start earliest \\
-    -c attempts_max=10 -c backoff_ms=5s")]
+  tidelog queue create invoices --topic orders --start earliest \\
+    --attempts 10 --backoff 1s..10m --lock 30s --order key
+  tidelog queue create new-orders --topic orders --binding 'order.*.created'")]
     Create(create::Create),
-    /// List all queues.
+    /// List all queues with their backlog.
+    ///
+    /// READY records wait for a member. WAITING records wait for their time, their next attempt, or an earlier record
+    /// of their key. OLDEST is the age of the oldest unsettled record.
     #[command(after_help = "Example:
   tidelog queue list --output json")]
     List(list::List),
@@ -35,45 +47,95 @@ pub(crate) enum QueueCommand {
   tidelog queue describe emails")]
     Describe(describe::Describe),
     /// Alter configs of a queue.
+    ///
+    /// A new filter applies to the records that the queue reads from now on; `tidelog queue seek` applies it to older
+    /// ones.
     #[command(after_help = "Examples:
-  tidelog queue alter emails -c lock_ms=2m
+  tidelog queue alter emails --lock 2m -c retention_hold_ms=14d
   tidelog queue alter emails -c lock_ms=          # back to the default")]
-    Alter(create::Alter),
+    Alter(policy::Alter),
+    /// Stop the deliveries of a queue. Members can still settle the records that they hold.
+    #[command(after_help = "Example:
+  tidelog queue pause emails")]
+    Pause(policy::Pause),
+    /// Resume the deliveries of a paused queue.
+    #[command(after_help = "Example:
+  tidelog queue resume emails")]
+    Resume(policy::Pause),
     /// Delete a queue with its delivery state. Its topic and its dead-letter topic stay.
     #[command(after_help = "Example:
   tidelog queue delete emails")]
     Delete(delete::Delete),
-    /// Consume records of a queue: write them to standard output, or run a program for each.
-    ///
-    /// A record is accepted once it is written. With --exec, the program gets the value on standard input, and
-    /// TIDELOG_TOPIC, TIDELOG_PARTITION, TIDELOG_OFFSET, TIDELOG_KEY and TIDELOG_ATTEMPT as environment variables. Exit
-    /// code 0 accepts the record, 65 rejects it (it moves to the dead-letter topic), 75 releases it (delivered again at
-    /// once, which does not count as an attempt). Any other code is a failure: the queue delivers the record again
-    /// later.
+    Consume(consume::Consume),
+    /// List records with their delivery state, without acquiring them.
     #[command(after_help = "Examples:
-  tidelog queue consume emails
-  tidelog queue consume emails --exec './send.sh' -j 8
-  tidelog queue consume emails -n 10 --output json")]
-    Consume(Box<consume::Consume>),
+  tidelog queue records emails --state backoff --filter 'key == \"u7\"'
+  tidelog queue records emails --member mailer-1 -f '%o %v\\n'")]
+    Records(records::Records),
+    /// Move a queue: settle all records before a position, and deliver all others as new ones.
+    ///
+    /// Members may stay connected. They lose the locks of the records that they hold.
+    #[command(after_help = "Examples:
+  tidelog queue seek emails --to @-1h --dry-run
+  tidelog queue seek emails --to end              # discard the backlog")]
+    Seek(seek::Seek),
+    /// Deliver selected records again, in this queue only. Other records are not affected.
+    ///
+    /// The dead letter of a replayed record stays listed; `tidelog queue dlq QUEUE redrive` also removes it.
+    #[command(after_help = "Examples:
+  tidelog queue replay emails --from @-1h --filter 'key == \"u7\"' --rate 100
+  tidelog queue replay emails --from start --state backoff   # retry now")]
+    Replay(replay::Replay),
+    /// List, show, edit, drop and redrive the dead letters of a queue.
+    ///
+    /// Without a command, this lists them. Filters can use the headers tidelog-dlq-cause and tidelog-dlq-reason.
+    Dlq(dlq::Dlq),
+    /// Submit a task: produce one record to the topic of a queue, and print the ID of the task.
+    #[command(after_help = "Examples:
+  tidelog queue submit emails --value 'reminder' --delay 5m --ttl 1h
+  echo 'welcome' | tidelog queue submit emails --message-id u7-welcome")]
+    Submit(submit::Submit),
+    /// Show the state and the result of a task.
+    #[command(after_help = "Example:
+  tidelog queue status emails/0/1")]
+    Status(task::Status),
+    /// Cancel tasks. If a member processes a task, the broker asks it to stop.
+    #[command(after_help = "Example:
+  tidelog queue cancel \"$(tidelog queue submit emails -v hello --delay 1h)\"")]
+    Cancel(task::Cancel),
 }
 
 impl QueueCommand {
     pub(crate) fn run(self, options: Options) -> Result<Outcome, CommandError> {
-        if let Self::Consume(verb) = self {
-            return verb.run(options);
+        match self {
+            Self::Create(verb) => print(options, async |output| verb.run(output).await),
+            Self::List(verb) => print(options, async |output| verb.run(output).await),
+            Self::Describe(verb) => print(options, async |output| verb.run(output).await),
+            Self::Alter(verb) => print(options, async |output| verb.run(output).await),
+            Self::Pause(verb) => print(options, async |output| verb.run(true, output).await),
+            Self::Resume(verb) => print(options, async |output| verb.run(false, output).await),
+            Self::Delete(verb) => print(options, async |output| verb.run(output).await),
+            Self::Consume(verb) => verb.run(options),
+            Self::Records(verb) => print(options, async |output| verb.run(output).await),
+            Self::Seek(verb) => print(options, async |output| verb.run(output).await),
+            Self::Replay(verb) => print(options, async |output| verb.run(output).await),
+            Self::Dlq(verb) => print(options, async |output| verb.run(output).await),
+            Self::Submit(verb) => print(options, async |output| verb.run(output).await),
+            Self::Status(verb) => print(options, async |output| verb.run(output).await),
+            Self::Cancel(verb) => print(options, async |output| verb.run(output).await),
         }
-        running::run(async {
-            let mut output = Output::new(options.output);
-            match &self {
-                Self::Create(verb) => verb.run(&mut output).await?,
-                Self::List(verb) => verb.run(&mut output).await?,
-                Self::Describe(verb) => verb.run(&mut output).await?,
-                Self::Alter(verb) => verb.run(&mut output).await?,
-                Self::Delete(verb) => verb.run(&mut output).await?,
-                Self::Consume(_) => {}
-            }
-            output.finish()?;
-            Ok(Outcome::Done)
-        })
     }
+}
+
+/// Runs a subcommand that prints its results.
+fn print(
+    options: Options,
+    verb: impl AsyncFnOnce(&mut Output) -> Result<(), CommandError>,
+) -> Result<Outcome, CommandError> {
+    running::run(async {
+        let mut output = Output::new(options.output);
+        verb(&mut output).await?;
+        output.finish()?;
+        Ok(Outcome::Done)
+    })
 }

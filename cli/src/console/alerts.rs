@@ -10,6 +10,7 @@ use super::components::table::{Column, numbers, stacked, text, times};
 use super::components::time::moment_seconds;
 use super::request::encoded;
 use super::view::{ANSWER_TIMEOUT, Shown, View};
+use crate::commands::monitoring::alert::is_queue_rule;
 use crate::session::Brokers;
 
 /// How long a page waits for brokers if it shows only the number of alerts.
@@ -57,10 +58,7 @@ pub(super) fn of(brokers: &Brokers) -> Alerts {
         alerts.left_out += status.alerts_left_out;
         alerts.rows.extend(status.alerts.iter().map(|alert| {
             vec![
-                html! { @match &alert.group_id {
-                    Some(group) => { a href={ "/groups/" (encoded(group)) } { (alert.message) } },
-                    None => { a href="/brokers" { (alert.message) } },
-                } },
+                html! { a href=(address(&alert.rule, alert.group_id.as_deref())) { (alert.message) } },
                 html! { (alert.rule) },
                 moment_seconds(alert.since_ms),
                 html! { (broker.id) },
@@ -68,6 +66,16 @@ pub(super) fn of(brokers: &Brokers) -> Alerts {
         }));
     }
     alerts
+}
+
+/// Returns the address of the page that shows the subject of an alert.
+fn address(rule: &str, group_id: Option<&str>) -> String {
+    match group_id.map(encoded) {
+        Some(queue) if rule == "queue-dead-letters" => format!("/queues/{queue}/dlq"),
+        Some(queue) if is_queue_rule(rule) => format!("/queues/{queue}"),
+        Some(group) => format!("/groups/{group}"),
+        None => "/brokers".to_owned(),
+    }
 }
 
 impl Alerts {
@@ -80,5 +88,18 @@ impl Alerts {
             }
             @if self.left_out > 0 { p.hint { "And " (self.left_out) " more." } }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::address;
+
+    #[test]
+    fn an_alert_links_to_its_queue_group_or_broker() {
+        assert_eq!(address("queue-dead-letters", Some("emails")), "/queues/emails/dlq");
+        assert_eq!(address("queue-dead-letters-stuck", Some("emails")), "/queues/emails");
+        assert_eq!(address("group-lag", Some("queue-a/b")), "/groups/queue-a%2Fb");
+        assert_eq!(address("disk-space", None), "/brokers");
     }
 }

@@ -1,16 +1,19 @@
-//! Samples of the last hour, for charts. Limits on the number of samples and groups bound the memory use.
+//! Samples of the last hour, for charts. The numbers of samples, groups and queues bound the memory.
 
 mod latency;
+mod queues;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use maud::Markup;
+use maud::{Markup, html};
 use tidelog_client::{BrokerId, Client, Traffic};
 
 use self::latency::Latencies;
+use self::queues::{Flow, QueueSample, recent_flow};
 use super::components::chart::{Line, chart};
+use crate::commands::queue::summary::Queues;
 use crate::ranges::timestamp::now_ms;
 use crate::session::Brokers;
 
@@ -34,6 +37,9 @@ const SAMPLES_MAX: usize = 361;
 /// Maximum number of groups whose lag is kept: those with the largest lag.
 const GROUPS_MAX: usize = 100;
 
+/// The most queues that are sampled: the first by name. Each needs requests of its own.
+const QUEUES_MAX: usize = 100;
+
 /// Rates and latencies since the previous sample.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sample {
@@ -51,6 +57,7 @@ struct Samples {
     cluster: VecDeque<Sample>,
     /// The lag of each group in records, by time.
     groups: BTreeMap<String, VecDeque<(i64, u64)>>,
+    queues: BTreeMap<String, VecDeque<QueueSample>>,
 }
 
 /// The samples of the last hour.
@@ -102,6 +109,7 @@ impl History {
         let sample = self.samples().before.as_ref().map(|before| counters.since(before));
         sample.into_iter().for_each(|sample| self.add(sample));
         self.add_groups(client, time_ms).await;
+        self.add_queues(client).await;
         self.samples().before = Some(counters);
     }
 
@@ -142,6 +150,42 @@ impl History {
             let oldest = kept.iter().min_by_key(|(_, samples)| samples.back().copied()).map(|(group, _)| group.clone());
             oldest.and_then(|group| kept.remove(&group));
         }
+    }
+
+    async fn add_queues(&self, client: &Client) {
+        let Ok(queues) = Queues::list(client).await else { return };
+        let (mut sampled, time_ms) = (queues.sources(), now_ms());
+        sampled.truncate(QUEUES_MAX);
+        let summaries = queues.summaries(&sampled, ANSWER_TIMEOUT).await;
+        let kept = &mut self.samples().queues;
+        kept.retain(|name, _| sampled.iter().any(|queue| queue.name == *name));
+        for queue in summaries {
+            let samples = kept.entry(queue.listing.name.clone()).or_default();
+            samples.extend(QueueSample::of(&queue, time_ms));
+            samples.drain(..samples.len().saturating_sub(SAMPLES_MAX));
+        }
+    }
+
+    /// Returns the rates and the trend of a queue in the last minute; `None` if it was not sampled.
+    pub(super) fn queue_flow(&self, queue: &str) -> Option<Flow> {
+        recent_flow(self.samples().queues.get(queue)?, now_ms())
+    }
+
+    /// Draws the backlog and the rates of a queue; `None` if it was not sampled.
+    pub(super) fn queue_charts(&self, queue: &str) -> Option<Markup> {
+        let samples: Vec<QueueSample> = self.samples().queues.get(queue)?.iter().copied().collect();
+        let values = samples.iter().map(|sample| (sample.time_ms, Some(sample.unsettled as f64))).collect();
+        let line = |name, rate: fn(Flow) -> f64| {
+            let values = samples.windows(2).map(|pair| (pair[1].time_ms, pair[1].since(&pair[0]).map(rate)));
+            Line { name, values: values.collect() }
+        };
+        let rates = [line("in", |flow| flow.produced), line("accepted", |flow| flow.accepted)];
+        Some(html! {
+            div.charts {
+                (draw("Unsettled", "records", &[Line { name: "now", values }]))
+                (draw("Records per second", "records/s", &rates))
+            }
+        })
     }
 
     /// Returns the newest sample.

@@ -5,6 +5,7 @@ use tidelog_client::TopicName;
 
 use super::components::number::number;
 use super::request::Parameters;
+use crate::terminal::Counted;
 
 /// Returns the message for the URL parameter `done`. Any web page can link here with its own parameters, so the message
 /// takes only valid names and numbers from them.
@@ -18,12 +19,30 @@ pub(super) fn notice(path: &[String], parameters: &Parameters) -> Option<Markup>
         }
         ("created", "topics") => html! { "The topic is created." },
         ("deleted", "topics") => html! { "The topic " (named("topic")?) " is deleted." },
-        ("altered", "topics") => html! { "The config is changed." },
+        ("altered", "topics" | "queues") => html! { "The config is changed." },
         ("trimmed", "topics") => {
             let (partition, start) = (numeric("partition")?, number(numeric("start")?));
             html! { "The records are deleted: partition " (partition) " starts at offset " (start) "." }
         }
         ("moved", "groups") => html! { "The offsets are reset." },
+        ("created", "queues") => html! {
+            "The queue is created."
+            @if let count @ 1.. = numeric("count")? {
+                " It skips " (Counted(count, "existing record", "existing records"))
+                "; a seek to the start includes them."
+            }
+        },
+        ("deleted", "queues") => html! { "The queue " (named("queue")?) " is deleted. Its topics stay." },
+        ("resumed", "queues") => html! { "The queue is resumed." },
+        ("moved", "queues") => html! { "The queue is moved." },
+        ("submitted", "queues") => html! { "The task is submitted." },
+        ("cancelled", "queues") => html! { "The task is cancelled. If a member processes it, it is asked to stop." },
+        ("edited", "queues") => html! { "The edited dead letter is redriven as this task." },
+        (done @ ("redriven" | "dropped"), "queues") => html! {
+            (Counted(numeric("count")?, "dead letter is ", "dead letters are ")) (done) "."
+            @if let copied @ 1.. = numeric("copied")? { " Copies that consumer groups read too: " (number(copied)) "." }
+            @if let left @ 1.. = numeric("left")? { " Not " (done) ": " (number(left)) "." }
+        },
         _ => return None,
     })
 }

@@ -18,8 +18,10 @@ use tidelog_client::TopicDescription;
 pub(super) use self::download::download;
 use self::found::{Ended, Found, places_text};
 use self::reader::{Limits, Reader};
+pub(super) use self::row::{content, facts};
 use self::search::Search;
-pub(super) use self::write::{form as write_form, write};
+pub(super) use self::search::expression;
+pub(super) use self::write::{Typed, WRITE_TIMEOUT, form as write_form, from_fields, write};
 use super::components::form::{Field, Form, Refusal};
 use super::components::number::number;
 use super::components::table::{Column, numbers, stacked, text, times};
@@ -66,11 +68,7 @@ pub(super) async fn section(view: View<'_>, topic: &TopicDescription) -> Markup 
         (row, bytes)
     };
     let found = search.run(&reader, limits, render).await;
-    let refusal = found.as_ref().err().map(|error| Refusal {
-        form: "search",
-        fields: view.parameters.clone(),
-        error: error.clone(),
-    });
+    let refusal = Refusal::of("search", view.parameters, found.as_ref().err());
     html! {
         section id="records" {
             h2 { "Records" }

@@ -5,7 +5,9 @@ use std::net::IpAddr;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-/// The characters that are escaped in URLs.
+use super::components::form::FieldError;
+
+/// The characters that are escaped in addresses.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
 /// The fields of a form or the parameters of a URL, by name.
@@ -14,6 +16,26 @@ pub(crate) type Parameters = BTreeMap<String, String>;
 /// Returns a field without spaces around it; empty if it is missing.
 pub(crate) fn field<'a>(parameters: &'a Parameters, name: &str) -> &'a str {
     parameters.get(name).map(String::as_str).unwrap_or_default().trim()
+}
+
+/// Parses a field; `None` if it is empty.
+pub(crate) fn optional<T, E: ToString>(
+    fields: &Parameters,
+    name: &'static str,
+    parse: impl FnOnce(&str) -> Result<T, E>,
+) -> Result<Option<T>, FieldError> {
+    let text = Some(field(fields, name)).filter(|text| !text.is_empty());
+    text.map(parse).transpose().map_err(|error| FieldError::new(name, error))
+}
+
+/// Parses the field `configs`, which has `key=value` in each line.
+pub(crate) fn configs(fields: &Parameters) -> Result<Vec<(&str, &str)>, FieldError> {
+    let lines = field(fields, "configs").lines().filter(|line| !line.trim().is_empty());
+    let configs = lines.map(|line| match line.split_once('=') {
+        Some((key, value)) => Ok((key.trim(), value.trim())),
+        None => Err(FieldError::new("configs", format!("{line:?} has no =; write key=value"))),
+    });
+    configs.collect()
 }
 
 /// Parses fields such as `a=1&b=x+y%21`.

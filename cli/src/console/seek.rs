@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use tidelog_client::{Admin, Client, GroupMember, Offset};
 
-use super::components::form::{Field, FieldError, Form, Refusal};
+use super::components::form::{Field, FieldError, Form, Refusal, read_only};
 use super::components::number::known;
 use super::components::table::{Column, numbers, table, text};
 use super::request::{Parameters, encoded};
@@ -19,11 +19,7 @@ const COLUMNS: [Column; 6] =
 pub(super) async fn section(view: View<'_>, group: &str, members: &[GroupMember]) -> Markup {
     let (to, topics) = (view.parameter("to"), view.parameter("topics"));
     let previewed = if to.is_empty() { None } else { Some(preview(&view.client.admin(), group, to, topics).await) };
-    let refusal = previewed.as_ref().and_then(|previewed| previewed.as_ref().err()).map(|error| Refusal {
-        form: "preview",
-        fields: view.parameters.clone(),
-        error: error.clone(),
-    });
+    let refusal = Refusal::of("preview", view.parameters, previewed.as_ref().and_then(|it| it.as_ref().err()));
     let form = Form::new("preview", refusal.as_ref());
     let to_field = Field {
         label: "To",
@@ -84,10 +80,7 @@ fn shown(view: View<'_>, group: &str, members: &[GroupMember], before: &Offsets,
     html! {
         (table("Offsets after the reset", &COLUMNS, targets.iter().map(row), "The group has no committed offsets there."))
         @if !view.may_change {
-            p.hint {
-                "This console is read-only. Use " code { "tidelog group seek" } ", or set the broker's config "
-                code { "console_changes" } "."
-            }
+            (read_only("tidelog group seek"))
         } @else if !targets.is_empty() {
             form method="post" action={ "/groups/" (encoded(group)) "/offsets" } {
                 @for ((topic, partition), offset) in targets {

@@ -17,7 +17,8 @@ pub(super) use self::changes::{alter, create, delete, delete_records};
 use self::page::LOOKUPS_MAX;
 pub(super) use self::page::show;
 use self::replicas::Replicas;
-use super::components::number::{count, known, rate, size};
+use super::components::form::name_search;
+use super::components::number::{count, known, known_rate, size};
 use super::components::table::{Column, numbers, table, text};
 use super::components::time::span;
 use super::view::{Shown, View};
@@ -66,13 +67,7 @@ pub(super) async fn list(view: View<'_>) -> Shown {
     Ok(html! {
         @if !view.is_refresh {
             h1 { "Topics" }
-            form method="get" role="search" {
-                label {
-                    span { "Name" }
-                    input type="search" name="name" value=(view.parameter("name")) placeholder="part of a name";
-                }
-                button { "Find" }
-            }
+            (name_search(view.parameter("name")))
         }
         section data-live id="topics" {
             (table("Topics", &COLUMNS, rows, when_empty))
@@ -96,7 +91,7 @@ fn row(topic: &TopicDescription, replicas: &Replicas, records_a_second: Option<f
             a href={ "/topics/" (topic.name) } { (topic.name) }
             @if unled > 0 { " " span.problem { (unled) " without a leader" } }
         },
-        html! { @match records_a_second { Some(records) => (rate(records)), None => "–" } },
+        known_rate(records_a_second),
         html! { @match sum(|replica| replica.log_bytes) { Some(bytes) => (size(bytes)), None => "–" } },
         known(sum(replicas::records_in)),
         count(topic.partitions.len()),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use maud::Markup;
-use tidelog_client::{AdminError, Client};
+use tidelog_client::{AdminError, Client, ErrorCode, QueueError};
 use tidelog_server::transport::http::{Page, StatusCode};
 
 use super::components::form::Refusal;
@@ -39,6 +39,19 @@ impl From<AdminError> for Failure {
                 Self::NotFound(format!("There is no such topic: {error}."))
             }
             error => Self::Cluster(error.to_string()),
+        }
+    }
+}
+
+impl From<QueueError> for Failure {
+    fn from(error: QueueError) -> Self {
+        match (&error, error.code()) {
+            (QueueError::Unknown { name }, _) => Self::NotFound(format!("There is no queue {name}.")),
+            (QueueError::NoDeadLetters { name }, _) => Self::NotFound(format!("Queue {name} keeps no dead letters.")),
+            (_, Some(ErrorCode::OffsetOutOfRange | ErrorCode::UnknownTopicOrPartition)) => {
+                Self::NotFound("There is no such record.".to_owned())
+            }
+            _ => Self::Cluster(error.to_string()),
         }
     }
 }

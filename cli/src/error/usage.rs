@@ -33,4 +33,16 @@ pub(crate) enum UsageError {
     GroupStart,
     #[error("--from and --to: {0}")]
     Range(OffsetsError),
+    #[error("--to is before --from")]
+    ToBeforeFrom,
+    #[error("{key} is set by a flag and by --config; leave one out")]
+    ConfigTwice { key: &'static str },
+    #[error("there is nothing to alter; add a flag such as --attempts 10, or -c KEY=VALUE")]
+    NothingToAlter,
+    #[error("--filter, --count and --format follow the command, as in: tidelog queue dlq QUEUE redrive --filter EXPR")]
+    FlagsBeforeVerb,
+    #[error("the task has no value; add --value or --file, or write it to the standard input")]
+    NoValue,
+    #[error("the edit needs a new value; add --value or --file, or set EDITOR")]
+    NoEditor,
 }

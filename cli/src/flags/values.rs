@@ -1,11 +1,18 @@
-//! Parsers of durations, sizes and paths. A number without a unit is read in the flag's default unit.
+//! Parsers of durations, sizes, paths and other values. A number without a unit has the flag's original unit.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use chrono::{Days, Local};
 use clap::builder::{PathBufValueParser, TypedValueParser};
-use tidelog_proto::text::{DurationError, parse_duration, parse_size};
+use tidelog_proto::filter::{Filter, FilterError};
+use tidelog_proto::text::{DurationError, TimeError, parse_duration, parse_size, parse_time};
 use tidelog_server::config::expanded_path;
+
+use crate::ranges::timestamp::clock;
+
+/// The lowest rate in records per second: one in a day.
+const RECORD_RATE_MIN: f64 = 1.0 / 86_400.0;
 
 /// Parses a duration such as `500ms` or `1m30s`; `5` is 5 seconds.
 pub(crate) fn seconds(text: &str) -> Result<Duration, DurationError> {
@@ -43,6 +50,40 @@ pub(crate) fn broker(text: &str) -> Result<u32, String> {
     text.trim().parse().map_err(|_| "a broker id is a number, as in 4,2,3".to_owned())
 }
 
+/// Parses a header, `NAME:VALUE`.
+pub(crate) fn header(text: &str) -> Result<(String, String), String> {
+    let parts = text.split_once(':').filter(|(name, _)| !name.is_empty());
+    let (name, value) = parts.ok_or("a header is NAME:VALUE, such as source:web")?;
+    // Users often write a space after the colon, as in HTTP.
+    Ok((name.trim_end().to_owned(), value.trim_start().to_owned()))
+}
+
+/// Parses an expression whose times are local.
+pub(crate) fn filter(text: &str) -> Result<Filter, FilterError> {
+    Filter::parse(text, &clock())
+}
+
+/// Parses a time to milliseconds since 1970. It may start with `tomorrow`, and with the `@` of offsets.
+pub(crate) fn time_ms(text: &str) -> Result<i64, TimeError> {
+    let (text, tomorrow) = (text.strip_prefix('@').unwrap_or(text), Local::now().date_naive() + Days::new(1));
+    let text = match text.strip_prefix("tomorrow") {
+        // A date alone would be midnight UTC.
+        Some("") => format!("{tomorrow} 00:00"),
+        Some(time) => format!("{tomorrow}{time}"),
+        None => text.to_owned(),
+    };
+    parse_time(&text, &clock()).map(|time| time.ms)
+}
+
+/// Parses a rate such as `50`, `0.5` or `10/min` to records per second.
+pub(crate) fn record_rate(text: &str) -> Result<f64, String> {
+    let (count, period) = text.split_once('/').unwrap_or((text, "s"));
+    let period = parse_duration(period, None).or_else(|_| parse_duration(&format!("1{}", period.trim()), None));
+    let rate = count.trim().parse::<f64>().ok().zip(period.ok()).map(|(count, period)| count / period.as_secs_f64());
+    let rate = rate.filter(|rate| rate.is_finite() && *rate >= RECORD_RATE_MIN);
+    rate.ok_or_else(|| "a rate is a number of records per second, such as 50, 0.5 or 10/min, at least 1/day".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use std::env;
@@ -56,6 +97,24 @@ mod tests {
             assert_eq!(expanded(text.into()).unwrap(), expected);
         }
         assert!(expanded("$NOT_SET_ANYWHERE/x".into()).is_err());
+    }
+
+    #[test]
+    fn tomorrow_is_within_the_next_two_days() {
+        for text in ["tomorrow", "@tomorrow 06:30"] {
+            let now_ms = clock().now_ms;
+            assert!((0..48 * 3_600_000).contains(&(time_ms(text).unwrap() - now_ms)), "{text}");
+        }
+    }
+
+    #[test]
+    fn rates_are_positive_and_may_have_a_period() {
+        for (text, rate) in [("50", 50.0), ("0.5", 0.5), ("50/s", 50.0), ("30 / min", 0.5), ("1/4s", 0.25)] {
+            assert_eq!(record_rate(text), Ok(rate), "{text}");
+        }
+        for text in ["0", "-1", "inf", "NaN", "1e-300", "1,5", "5/", "5/0s", "1MB/s"] {
+            assert!(record_rate(text).is_err(), "{text}");
+        }
     }
 
     #[test]

@@ -38,11 +38,7 @@ impl OutputRecord {
                     }
                 }
             }
-            Self::Json => {
-                let mut object = place(record);
-                put_content(&mut object, record.key.as_deref(), record.value.as_deref(), &record.headers);
-                line(&object, to);
-            }
+            Self::Json => line(&record_object(record), to),
             Self::MetaJson => {
                 let mut object = place(record);
                 object["key_bytes"] = length(&record.key).into();
@@ -66,6 +62,13 @@ impl OutputRecord {
             }
         }
     }
+}
+
+/// Returns a record with its position as an object.
+pub(crate) fn record_object(record: &ConsumedRecord) -> Value {
+    let mut object = place(record);
+    put_content(&mut object, record.key.as_deref(), record.value.as_deref(), &record.headers);
+    object
 }
 
 fn place(record: &ConsumedRecord) -> Value {

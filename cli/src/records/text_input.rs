@@ -73,6 +73,16 @@ pub(crate) fn read_to_string(path: &Path) -> Result<String, CommandError> {
     Ok(text)
 }
 
+/// Reads the exact bytes of a file, or of the standard input for `-`.
+pub(crate) fn read_bytes(path: &Path) -> Result<bytes::Bytes, CommandError> {
+    let (io_error, mut bytes) = (CommandError::at(path), Vec::new());
+    open(path)?.take(WHOLE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(&io_error)?;
+    if bytes.len() as u64 > WHOLE_BYTES_MAX {
+        return Err(io_error(io::Error::other(format!("the input is longer than {WHOLE_BYTES_MAX} bytes"))));
+    }
+    Ok(bytes.into())
+}
+
 /// Decodes an input. Waits only for as many bytes as it needs to detect the encoding.
 pub(crate) fn decoded(source: Box<dyn Read + Send>) -> io::Result<TextReader> {
     let (signature, reader) = inspected(Box::new(BufReader::with_capacity(READ_BYTES, source)))?;

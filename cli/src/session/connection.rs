@@ -6,7 +6,7 @@ use std::fmt;
 use std::io::{self, IsTerminal as _};
 
 use clap::Args;
-use tidelog_client::{Admin, CallError, Client, ClientBuilder};
+use tidelog_client::{Admin, CallError, Client, ClientBuilder, Queue};
 
 use crate::commands::dev::DevState;
 use crate::error::CommandError;
@@ -183,6 +183,11 @@ impl Connection {
     /// Connects to the selected cluster, to describe and manage it.
     pub(crate) async fn admin(&self) -> Result<Admin, CommandError> {
         Ok(self.connect().await?.admin())
+    }
+
+    /// Connects to the selected cluster, and opens an existing queue.
+    pub(crate) async fn queue(&self, name: &str) -> Result<Queue, CommandError> {
+        Ok(self.connect().await?.queue(name).open().await?)
     }
 
     /// Connects to the selected cluster.

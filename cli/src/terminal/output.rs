@@ -45,6 +45,19 @@ impl Output {
         self.is_closed
     }
 
+    pub(crate) fn is_json(&self) -> bool {
+        self.format == OutputFormat::Json
+    }
+
+    /// Writes bytes unchanged.
+    ///
+    /// # Errors
+    /// The standard output cannot be written.
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
+        let written = self.writer.write_all(bytes);
+        self.note(written)
+    }
+
     /// Writes one result in the selected format.
     ///
     /// # Errors

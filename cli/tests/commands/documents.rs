@@ -1,4 +1,4 @@
-//! Runs every `tidelog` command in the README, in `docs/OPERATIONS.md` and in all help texts, in the order of the text.
+//! Runs every `tidelog` command in the README, in the manuals and in all help texts, in the order of the text.
 //! Only addresses, paths and process ids are replaced.
 
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
 
-use crate::broker::free_addresses;
+use crate::broker::{Broker, free_addresses};
 use crate::dev_cluster::DevCluster;
 use crate::process::Process;
 use crate::shell::{Run, run};
@@ -20,8 +20,8 @@ const ENDLESS: [&str; 5] =
 /// Arguments that make a command in `ENDLESS` end by itself.
 const ENDS: [&str; 6] = [":end", ":yesterday", " -n ", "--rounds", "--last", "--duration 2"];
 
-/// Setup for the examples in help texts: the prefix of an example, and the commands to run before it.
-const BEFORE: [(&str, &str); 19] = [
+/// Commands that prepare an example of a help text, by the start of the example.
+const BEFORE: [(&str, &str); 21] = [
     ("tidelog backup", "tidelog consume orders --group billing -o start -n 1"),
     ("tidelog topic create", "tidelog topic delete orders"),
     ("tidelog topic delete-records", "tidelog topic create orders -p 12 -r 3; seq 2000 | tidelog produce orders -p 0"),
@@ -41,8 +41,18 @@ const BEFORE: [(&str, &str); 19] = [
         "tidelog replay orders --from start --to end --rate",
         "rm orders.txt; tidelog topic delete orders; tidelog topic create orders -p 12; seq 9 | tidelog produce orders",
     ),
-    ("tidelog queue", "tidelog topic create orders; tidelog queue create emails --topic orders --start earliest"),
-    ("tidelog queue consume", "seq 99 | tidelog produce orders"),
+    ("tidelog queue create emails", "tidelog topic create orders"),
+    (
+        "tidelog queue consume",
+        "tidelog queue create emails --topic orders; seq 99 | tidelog produce orders -p 0; echo cat > send.sh; \
+         chmod +x send.sh",
+    ),
+    (
+        "tidelog queue dlq emails list",
+        "tidelog queue seek emails --to end; tidelog queue replay emails -p 0 --from 1 --to 2; \
+         tidelog queue consume emails -n 1 --exec 'exit 65'",
+    ),
+    ("tidelog queue dlq emails show", "tidelog consume emails.dlq -o start -n 1"),
     ("tidelog bench consume", "tidelog bench produce --topic filled --keep --duration 1 --warm-up 0 --rate 9"),
     ("tidelog completions", "mkdir -p ~/.local/share/bash-completion/completions"),
     ("tidelog config check", "tidelog config print-default > tidelog.toml"),
@@ -167,6 +177,17 @@ fn every_command_of_the_readme_works() {
     let mut user = User::new(cluster.home.path(), Vec::new());
     let commands = commands("README.md");
     assert!(commands.len() > 10, "{commands:?}");
+    commands.iter().for_each(|command| user.follow(command));
+    user.finish();
+}
+
+#[test]
+fn every_command_of_the_queue_manual_works() {
+    let broker = Broker::start();
+    let mut user = User::new(broker.dir.path(), Vec::new());
+    user.follow(&format!("tidelog context add manual {} && tidelog context use manual", broker.address));
+    let commands = commands("docs/QUEUES.md");
+    assert!(commands.len() > 3 && user.failures.is_empty(), "{commands:?} {:?}", user.failures);
     commands.iter().for_each(|command| user.follow(command));
     user.finish();
 }

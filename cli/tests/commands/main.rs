@@ -31,6 +31,7 @@ mod offset_checks;
 mod outages;
 mod process;
 mod promises;
+mod queues;
 mod records;
 mod release_data;
 mod replays;

@@ -13,7 +13,7 @@ use crate::sample_log::files;
 mod promised;
 
 /// Every command that writes JSON, in an order in which each has results. `DIR` is a directory.
-const COMMANDS: [(&str, &str); 49] = [
+const COMMANDS: [(&str, &str); 67] = [
     ("topic create", "t -p 2 -c retention_ms=none"),
     ("topic create", "u -p 1 -r 1"),
     ("produce", "t -p 0 -k k -H a:b -v one"),
@@ -30,7 +30,26 @@ const COMMANDS: [(&str, &str); 49] = [
     ("topic add-partitions", "t 3"),
     ("topic delete-records", "t/0 --before end"),
     ("topic delete", "again"),
+    ("queue create", "q --topic u"),
+    ("queue alter", "q --attempts 1"),
+    ("queue pause", "q"),
+    ("queue resume", "q"),
+    ("queue submit", "q -k k -v one"),
+    ("queue records", "q"),
+    ("queue consume", "q -n 1 --exec false"),
+    ("queue status", "q/0/0"),
+    // Waits for the dead letter.
+    ("consume", "q.dlq -o start -n 1"),
+    ("queue list", ""),
+    ("queue describe", "q"),
+    ("queue dlq", "q redrive --dry-run"),
+    ("queue dlq", "q drop --all"),
+    ("queue replay", "q --from start"),
+    ("queue seek", "q --to start"),
+    ("queue cancel", "q/0/0"),
     ("group list", ""),
+    ("queue delete", "q"),
+    ("topic delete", "q.dlq"),
     ("group describe", "g"),
     ("group seek", "g --to start --dry-run"),
     ("group seek", "g --to start"),
@@ -137,6 +156,7 @@ fn every_released_http_route_exists() {
     broker.done("topic create t");
     broker.done("produce t -v one");
     broker.done("consume t --group g -o start -n 1");
+    broker.done("queue create q --topic t");
     let routes = [
         "/",
         "/?section=health",
@@ -151,6 +171,10 @@ fn every_released_http_route_exists() {
         "/groups",
         "/groups/g",
         "/groups/g?to=start&topics=t",
+        "/queues",
+        "/queues/q",
+        "/queues/q/dlq",
+        "/queues/q/tasks/0/0",
         "/brokers",
         "/alerts",
         "/console.css",

@@ -3,6 +3,7 @@
 use clap::Args;
 use serde_json::json;
 
+use super::list::unless_queue;
 use crate::error::CommandError;
 use crate::session::Connection;
 use crate::terminal::{Confirmation, Output};
@@ -21,7 +22,8 @@ impl Delete {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let (group, cluster) = (&self.group, self.connection.cluster()?);
         self.confirmation.ask(&cluster, format_args!("group {group} with its committed offsets"))?;
-        self.connection.admin().await?.delete_group(group).await?;
+        let client = self.connection.connect().await?;
+        unless_queue(&client, group, "delete", client.admin().delete_group(group).await).await?;
         output.line(
             format_args!("group {group} is deleted from the cluster at {cluster}"),
             || json!({ "type": "deleted", "group": group, "cluster": cluster.addresses }),

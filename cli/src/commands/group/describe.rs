@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use tidelog_client::{Assignor, GroupDescription, GroupPartition, OffsetCheck};
 
 pub(crate) use super::behind::{Behind, look_up_all};
+use super::list::unless_queue;
 use crate::error::CommandError;
 use crate::session::Connection;
 use crate::terminal::{Counted, Output, Table, or_dash};
@@ -21,8 +22,9 @@ pub(crate) struct Describe {
 
 impl Describe {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
-        let admin = self.connection.admin().await?;
-        let group = admin.describe_group(&self.group).await?;
+        let client = self.connection.connect().await?;
+        let admin = client.admin();
+        let group = unless_queue(&client, &self.group, "describe", admin.describe_group(&self.group).await).await?;
         let (text, object) = heading(&self.group, &group);
         output.line(text + "\n", || object)?;
         members_table(&group).write(output)?;

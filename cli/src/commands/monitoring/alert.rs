@@ -31,6 +31,11 @@ impl AlertCommand {
     }
 }
 
+/// Returns whether the `group_id` in the alerts of a rule is the name of a queue.
+pub(crate) fn is_queue_rule(rule: &str) -> bool {
+    rule.starts_with("queue-")
+}
+
 /// Lists the alerts of all brokers, with a note for each broker whose list is incomplete.
 ///
 /// # Errors
@@ -39,12 +44,14 @@ pub(crate) async fn table(admin: &Admin) -> Result<Table<4>, AdminError> {
     let mut table = Table::new(&["BROKER", "ALERT", "SINCE", "WHAT IS WRONG"]);
     for (broker, status) in Brokers::ask(admin, ANSWER_TIMEOUT).await?.all() {
         let mut row = |rule: &str, since: Option<i64>, message: &str, group: Option<&String>| {
+            let is_queue = is_queue_rule(rule);
             let object = json!({
                 // A note is not an alert: it says why alerts may be missing.
                 "type": if since.is_some() { "alert" } else { "note" },
                 "broker": broker.id.get(),
                 "rule": rule,
-                "group": group,
+                "group": group.filter(|_| !is_queue),
+                "queue": group.filter(|_| is_queue),
                 "since_ms": since,
                 "message": message,
             });

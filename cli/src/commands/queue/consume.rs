@@ -1,152 +1,172 @@
 //! `tidelog queue consume`.
 
+mod exec;
+mod intake;
+mod process;
+
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::{NonEmptyStringValueParser, RangedU64ValueParser};
 use futures_util::FutureExt as _;
-use tidelog_client::{Job, QueueConsumer};
-use tokio::time::{Instant, sleep_until};
+use tidelog_client::Job;
 
-use super::exec;
+use self::exec::Exec;
+use self::intake::Intake;
+use self::process::ProcessGroups;
+use super::policy::config;
 use crate::error::CommandError;
+use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::records::format_parts::FormatParts;
 use crate::records::output::{RecordOutput, closed, output_record};
 use crate::records::output_format::OutputRecord;
 use crate::session::{Connection, Interrupt, running};
+use crate::terminal::{Output, OutputFormat, note};
 
 /// Records written between two flushes.
 const WRITTEN_TOGETHER: usize = 1_000;
 
+/// Consume records of a queue: write them to standard output, or run a command for each.
+///
+/// A record is accepted once it is written. With --exec, the command gets the value on standard input, and the
+/// environment variables TIDELOG_QUEUE, TIDELOG_TASK, TIDELOG_TOPIC, TIDELOG_PARTITION, TIDELOG_OFFSET, TIDELOG_KEY and
+/// TIDELOG_ATTEMPT. The lock is renewed while it runs. The last line of its standard error is the reason of a failure.
+///
+/// If a task is cancelled or its lock is lost, its command gets SIGTERM, and SIGKILL 5 seconds later. At SIGINT or
+/// SIGTERM, running commands finish; a second signal kills them.
 #[derive(Clone, Debug, Args)]
+#[command(after_help = "Exit codes of the command:
+  0           accept: the record is processed
+  65          reject: it becomes a dead letter at once
+  69          release: it is delivered again at once, which is not an attempt
+  126, 127    the shell cannot run the command: release, and stop consuming
+  75, others  retry: a failed attempt, delivered again after the backoff
+
+Examples:
+  tidelog queue consume emails -n 10 --output json
+  tidelog queue consume emails --exec './send.sh' -j 8 --rate 50
+  tidelog queue consume emails --exec 'wc -c' --result -n 5")]
 pub(crate) struct Consume {
     /// Name of the queue.
     queue: String,
-    /// Run this shell command for each record.
-    #[arg(long, value_name = "COMMAND")]
+    /// Run this shell command for each record. With --output json, the outcomes are printed, and the command's output
+    /// goes to standard error.
+    #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     exec: Option<String>,
-    /// Number of records that are processed at the same time.
-    #[arg(short, long, default_value_t = 1, value_name = "N", requires = "exec",
-        value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    jobs: u32,
-    /// Stop after N records.
+    /// Number of commands that run at the same time.
+    #[arg(short, long, default_value_t = 1, value_name = "N", requires = "exec", value_parser = record_count())]
+    jobs: usize,
+    /// Store the command's standard output as the result of the task. More than 64 KiB rejects the record.
+    #[arg(long, requires = "exec")]
+    result: bool,
+    /// Maximum number of records per second, such as 50 or 10/min.
+    #[arg(long, value_name = "N", value_parser = values::record_rate)]
+    rate: Option<f64>,
+    /// Number of records that this member holds at once, at least --jobs [default: --jobs with --exec, otherwise up to
+    /// 1000].
+    #[arg(long, value_name = "N", value_parser = record_count())]
+    prefetch: Option<usize>,
+    /// Stop after N deliveries.
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
-    /// Stop if no record arrives for this time, such as 5s.
-    #[arg(long, value_name = "TIME", value_parser = crate::flags::values::seconds)]
+    /// Stop after this time without work, such as 5s.
+    #[arg(long, value_name = "TIME", value_parser = values::seconds)]
     idle_timeout: Option<Duration>,
-    /// Format of a record, as in tidelog consume.
-    #[arg(short, long, conflicts_with = "exec")]
+    /// Format of a record, as in tidelog consume. With --exec, the format of the command's input.
+    #[arg(short, long)]
     format: Option<FormatParts>,
+    /// Name of this member in `tidelog queue describe` and `tidelog queue records --member`.
+    #[arg(long, value_name = "NAME", default_value = "tidelog")]
+    client_id: String,
     #[command(flatten)]
     connection: Connection,
 }
 
+fn record_count() -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(1..=10_000)
+}
+
 impl Consume {
     pub(crate) fn run(self, options: Options) -> Result<Outcome, CommandError> {
-        let format = output_record(self.format.as_ref(), false, options.output)?;
-        running::run_in_order(move |interrupt| async move { self.consume(format, interrupt).await })
+        let groups = ProcessGroups::default();
+        let started = groups.clone();
+        let ended = running::run_in_order(move |interrupt| async move {
+            self.consume(options.output, &started, interrupt).await.map(|()| Outcome::Done)
+        });
+        // After a second signal, commands would otherwise continue without their locks.
+        groups.kill_all();
+        ended
     }
 
-    async fn consume(&self, format: OutputRecord, mut interrupt: Interrupt) -> Result<Outcome, CommandError> {
-        let joined = async {
-            let client = self.connection.connect().await?;
-            let queue = client.queue(&self.queue).open().await?;
-            Ok::<_, CommandError>(queue.consumer().client_id("tidelog queue consume"))
+    async fn consume(
+        &self,
+        output: OutputFormat,
+        groups: &ProcessGroups,
+        mut interrupt: Interrupt,
+    ) -> Result<(), CommandError> {
+        let format = output_record(self.format.as_ref().filter(|_| self.exec.is_none()), false, output)?;
+        let queue = tokio::select! {
+            () = interrupt.asked() => return Ok(()),
+            queue = self.connection.queue(&self.queue) => queue?,
         };
-        let builder = tokio::select! {
-            () = interrupt.asked() => return Ok(Outcome::Done),
-            builder = joined => builder?,
-        };
-        let limits = Limits { left: self.count, idle_timeout: self.idle_timeout };
-        if let Some(command) = &self.exec {
-            let at_once = usize::try_from(self.jobs).unwrap_or(usize::MAX);
-            let mut consumer = builder.prefetch(at_once).build();
-            let ended = exec::run(&mut consumer, command, at_once, limits, &mut interrupt).await;
-            consumer.close().await;
-            return ended.map(|()| Outcome::Done);
+        if config(queue.listing(), "paused") == "true" {
+            note(format_args!("the queue is paused; to resume it, run: tidelog queue resume {}", self.queue));
         }
-        let prefetch = self.count.map_or(WRITTEN_TOGETHER, |count| usize::try_from(count).unwrap_or(usize::MAX));
-        let mut consumer = builder.prefetch(prefetch.min(WRITTEN_TOGETHER)).build();
-        let mut output = RecordOutput::new(format);
-        let ended = tokio::select! {
-            ended = write(&mut consumer, &mut output, limits, &mut interrupt) => ended,
-            () = closed() => Ok(()),
-        };
-        consumer.close().await;
-        ended.map(|()| Outcome::Done)
-    }
-}
-
-/// The limits at which a command ends by itself.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
-    /// The number of remaining records; `None` for no limit.
-    pub(super) left: Option<u64>,
-    pub(super) idle_timeout: Option<Duration>,
-}
-
-impl Limits {
-    /// Waits for the next record; `None` once the command must end.
-    pub(super) async fn next(
-        &mut self,
-        consumer: &mut QueueConsumer,
-        interrupt: &mut Interrupt,
-    ) -> Result<Option<Job>, CommandError> {
-        if self.left == Some(0) {
-            return Ok(None);
-        }
-        let idle_timeout = self.idle_timeout;
-        let idle = async {
-            match idle_timeout {
-                Some(idle_timeout) => sleep_until(Instant::now() + idle_timeout).await,
-                None => std::future::pending().await,
+        let consumer = queue.consumer().client_id(&self.client_id).prefetch(self.prefetch()).build();
+        let mut intake = Intake::new(consumer, interrupt, self.count, self.idle_timeout, self.rate);
+        let ended = if let Some(command) = &self.exec {
+            let exec = Exec {
+                queue: &self.queue,
+                command,
+                input: self.format.clone().map(OutputRecord::Format),
+                stores_result: self.result,
+                is_json: output == OutputFormat::Json,
+                groups,
+            };
+            exec.run(&mut intake, self.jobs, &mut Output::new(output)).await
+        } else {
+            tokio::select! {
+                ended = write(&mut intake, RecordOutput::new(format)) => ended,
+                () = closed() => Ok(()),
             }
         };
-        let job = tokio::select! {
-            biased;
-            () = interrupt.asked() => return Ok(None),
-            job = consumer.next() => job,
-            () = idle => return Ok(None),
+        intake.close().await;
+        ended
+    }
+
+    /// Returns the prefetch. The default withholds few records from other members.
+    fn prefetch(&self) -> usize {
+        let default = match (&self.exec, self.rate) {
+            (Some(_), _) => self.jobs,
+            // The records of a tenth of a second.
+            (None, Some(rate)) => (1..=WRITTEN_TOGETHER).take_while(|count| *count as f64 <= rate / 10.0).count(),
+            (None, None) => WRITTEN_TOGETHER,
         };
-        self.left = self.left.map(|left| left - 1);
-        job.transpose().map_err(CommandError::Queue)
+        let count = self.count.and_then(|count| usize::try_from(count).ok()).unwrap_or(usize::MAX);
+        self.prefetch.unwrap_or(default).max(self.jobs).min(count).max(1)
     }
 }
 
 /// Writes records, and accepts them once they are written.
-async fn write(
-    consumer: &mut QueueConsumer,
-    output: &mut RecordOutput,
-    mut limits: Limits,
-    interrupt: &mut Interrupt,
-) -> Result<(), CommandError> {
+async fn write(intake: &mut Intake, mut output: RecordOutput) -> Result<(), CommandError> {
     let mut written = Vec::new();
     loop {
-        let next = limits.next(consumer, interrupt);
-        tokio::pin!(next);
-        // Before a wait, everything that was read is written and accepted.
-        let job = match (&mut next).now_or_never() {
-            Some(job) if written.len() < WRITTEN_TOGETHER => job,
-            ready => {
-                output.flush()?;
-                if output.is_closed() {
-                    return Ok(());
-                }
-                written.drain(..).for_each(Job::accept_nowait);
-                match ready {
-                    Some(job) => job,
-                    None => next.await,
-                }
+        let ready = intake.next(false).now_or_never();
+        // Before a wait and at the end, everything that was read is written and accepted.
+        if !matches!(ready, Some(Ok(Some(_)))) || written.len() >= WRITTEN_TOGETHER {
+            output.flush()?;
+            if output.is_closed() {
+                return Ok(());
             }
+            written.drain(..).for_each(Job::accept_nowait);
+        }
+        let next = match ready {
+            Some(next) => next,
+            None => intake.next(true).await,
         };
-        let Some(job) = job? else { break };
+        let Some(job) = next? else { return Ok(()) };
         output.write(job.record())?;
         written.push(job);
     }
-    output.flush()?;
-    if !output.is_closed() {
-        written.into_iter().for_each(Job::accept_nowait);
-    }
-    Ok(())
 }

@@ -1,13 +1,16 @@
-//! `tidelog queue create` and `tidelog queue alter`.
+//! `tidelog queue create`.
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use serde_json::json;
-use tidelog_client::{QueueBuilder, QueueStart};
+use tidelog_client::{OpenedQueue, QueueStart};
+use tidelog_proto::text::parse_time;
 
-use crate::commands::topic::configs::key_value;
+use super::policy::{Policy, filter_of};
 use crate::error::CommandError;
+use crate::ranges::offsets::Place;
+use crate::ranges::timestamp::{LocalTimestamp, clock};
 use crate::session::Connection;
-use crate::terminal::Output;
+use crate::terminal::{Counted, Output, note, printable};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Create {
@@ -16,69 +19,87 @@ pub(crate) struct Create {
     /// Topic whose records the queue delivers.
     #[arg(short, long, value_name = "TOPIC")]
     topic: String,
-    /// First record that a new queue delivers.
-    #[arg(long, value_enum, default_value_t = Start::Latest, value_name = "START")]
-    start: Start,
+    /// First record of a new queue: earliest, latest (the next one that is produced) or @TIME, such as @-1h.
+    #[arg(long, default_value = "latest", value_parser = start, allow_hyphen_values = true)]
+    start: QueueStart,
+    /// Start at the committed offsets of a consumer group.
+    #[arg(long, value_name = "GROUP", conflicts_with = "start")]
+    from_group: Option<String>,
     /// Topic for records that keep failing, or none to drop them [default: QUEUE.dlq, which is created].
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<String>,
-    /// Config to set. Can be repeated.
-    #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value)]
-    config: Vec<(String, String)>,
+    #[command(flatten)]
+    policy: Policy,
     #[command(flatten)]
     connection: Connection,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Start {
-    /// The oldest record of the topic.
-    Earliest,
-    /// The first record after the creation of the queue.
-    Latest,
 }
 
 impl Create {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
+        self.policy.check()?;
         let client = self.connection.connect().await?;
-        let start = match self.start {
-            Start::Earliest => QueueStart::Earliest,
-            Start::Latest => QueueStart::Latest,
-        };
-        let mut queue = client.queue(&self.queue).topic(&self.topic).start(start);
+        // Fails with the usual remedy if the topic does not exist.
+        client.admin().describe_topic(&self.topic).await?;
+        let start = self.from_group.clone().map_or_else(|| self.start.clone(), QueueStart::Group);
+        let mut queue = client.queue(&self.queue).topic(&self.topic).start(start.clone());
         if let Some(topic) = &self.dead_letter_topic {
             queue = queue.dead_letter_topic(Some(topic.as_str()).filter(|topic| *topic != "none"));
         }
-        let (queue, created) = with_configs(queue, &self.config).put().await?;
-        let verb = if created { "delivers" } else { "exists and delivers" };
-        let text = format!("queue {} {verb} the records of topic {}", queue.name(), queue.topic());
-        output
-            .line(text, || json!({"type": "queue", "queue": queue.name(), "topic": queue.topic(), "created": created}))
+        let opened = self.policy.apply(queue).put().await?;
+        let kept = opened.queue.listing().dead_letter_topic.as_deref().unwrap_or("none");
+        if self.dead_letter_topic.as_ref().is_some_and(|topic| topic != kept) {
+            note(format_args!("the dead-letter topic of an existing queue cannot change; it is still {kept}"));
+        }
+        output.line(report(&opened, &start), || {
+            json!({
+                "type": "queue",
+                "queue": self.queue,
+                "topic": self.topic,
+                "dead_letter_topic": opened.queue.listing().dead_letter_topic,
+                "filter": filter_of(opened.queue.listing()),
+                "created": opened.created,
+                "skipped": opened.skipped,
+            })
+        })
     }
 }
 
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Alter {
-    /// Name of the queue.
-    queue: String,
-    /// Config to set; without a value, it is reset to the default. Can be repeated.
-    #[arg(short, long, required = true, value_name = "KEY=VALUE", value_parser = key_value)]
-    config: Vec<(String, String)>,
-    #[command(flatten)]
-    connection: Connection,
-}
-
-impl Alter {
-    pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
-        let client = self.connection.connect().await?;
-        with_configs(client.queue(&self.queue), &self.config).open().await?;
-        let text = format!("queue {} is altered", self.queue);
-        output.line(text, || json!({"type": "queue", "queue": self.queue, "altered": true}))
+/// Parses the start of a new queue.
+pub(crate) fn start(text: &str) -> Result<QueueStart, String> {
+    let allowed = || format!("{text:?} is not a start; allowed are earliest, latest and @TIME, such as @-1h");
+    match text.parse() {
+        Ok(Place::Start) => Ok(QueueStart::Earliest),
+        Ok(Place::End) => Ok(QueueStart::Latest),
+        Ok(Place::Time(time)) => Ok(QueueStart::Timestamp(time.ms)),
+        Ok(_) => Err(allowed()),
+        Err(error) if text.starts_with('@') => Err(error.to_string()),
+        Err(_) => parse_time(text, &clock()).map(|time| QueueStart::Timestamp(time.ms)).map_err(|_| allowed()),
     }
 }
 
-fn with_configs(queue: QueueBuilder, configs: &[(String, String)]) -> QueueBuilder {
-    configs.iter().fold(queue, |queue, (key, value)| match value.as_str() {
-        "" => queue.default_config(key),
-        value => queue.config(key, value),
-    })
+fn report(opened: &OpenedQueue, start: &QueueStart) -> String {
+    let (name, topic) = (opened.queue.name(), opened.queue.topic());
+    let start = match start {
+        QueueStart::Earliest => "the oldest record".to_owned(),
+        QueueStart::Latest => "the next record".to_owned(),
+        QueueStart::Timestamp(ms) => LocalTimestamp(*ms).to_string(),
+        QueueStart::Group(group) => format!("the committed offsets of group {group}"),
+        QueueStart::Offsets(offsets) => format!("the offsets {offsets:?}"),
+    };
+    let mut text = if opened.created {
+        format!("queue {name} is created on topic {topic}, and starts at {start}")
+    } else {
+        format!("queue {name} exists on topic {topic}; it has the given configs and keeps its position")
+    };
+    if let Some(filter) = filter_of(opened.queue.listing()) {
+        text += &format!("\nfilter: {}", printable(filter));
+    }
+    if opened.skipped > 0 {
+        let skipped = Counted(opened.skipped, "existing record", "existing records");
+        text += &format!(
+            "\nit skips {skipped}, which --start earliest includes; to include them now, run: \
+             tidelog queue seek {name} --to start"
+        );
+    }
+    text
 }

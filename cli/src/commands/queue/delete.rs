@@ -5,22 +5,31 @@ use serde_json::json;
 
 use crate::error::CommandError;
 use crate::session::Connection;
-use crate::terminal::Output;
+use crate::terminal::{Confirmation, Output};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Delete {
     /// Name of the queue.
     queue: String,
     #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
     connection: Connection,
 }
 
 impl Delete {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
-        let client = self.connection.connect().await?;
-        let queue = client.queue(&self.queue).open().await?;
+        let (name, cluster) = (&self.queue, self.connection.cluster()?);
+        let queue = self.connection.queue(name).await?;
+        self.confirmation.ask(&cluster, format_args!("queue {name} with its delivery state"))?;
+        let kept = match &queue.listing().dead_letter_topic {
+            Some(dead_letters) => format!("the topics {} and {dead_letters} stay", queue.topic()),
+            None => format!("the topic {} stays", queue.topic()),
+        };
         queue.delete().await?;
-        let text = format!("queue {} is deleted; its topic is unchanged", self.queue);
-        output.line(text, || json!({"type": "queue", "queue": self.queue, "deleted": true}))
+        output.line(
+            format_args!("queue {name} is deleted from the cluster at {cluster}; {kept}"),
+            || json!({ "type": "deleted", "queue": name, "cluster": cluster.addresses }),
+        )
     }
 }

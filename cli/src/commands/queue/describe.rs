@@ -2,11 +2,16 @@
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{QueueError, QueueListing};
+use tidelog_client::{QueueError, QueueListing, QueueMember, QueuePartition};
+use tokio::time::Instant;
 
+use super::list;
+use super::policy::{config, config_text};
+use super::summary::{LOOKUP_TIMEOUT, Queues, Summary, ready};
 use crate::error::CommandError;
+use crate::ranges::timestamp::Timestamp;
 use crate::session::Connection;
-use crate::terminal::{Output, Table};
+use crate::terminal::{Counted, Output, Table, listed, or_dash, printable, rounded_duration};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Describe {
@@ -19,70 +24,130 @@ pub(crate) struct Describe {
 impl Describe {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let client = self.connection.connect().await?;
-        let queue = client.queue(&self.queue).open().await?;
-        let described = queue.describe().await?;
-        let listed = client.queues().await.map_err(QueueError::Call)?;
-        if let Some(listing) = listed.into_iter().find(|listing| listing.name == self.queue) {
-            head(&listing, output)?;
+        let queues = Queues::list(&client).await?;
+        let listing = queues.get(&self.queue).ok_or_else(|| QueueError::Unknown { name: self.queue.clone() })?;
+        let described = client.listed_queue(listing.clone())?.describe().await?;
+        let (partitions, members) = (partitions_table(&described.partitions), members_table(&described.members));
+        let dead_letters = queues.dead_letters(listing, Instant::now() + LOOKUP_TIMEOUT).await;
+        let summary = Summary { listing: listing.clone(), described: Some(described), dead_letters };
+        output.line(heading(&summary).join("\n") + "\n", || list::object(&summary))?;
+        partitions.write(output)?;
+        output.heading("")?;
+        if !members.is_empty() {
+            members.write(output)?;
+            output.heading("")?;
         }
-        let columns = &["PARTITION", "NEW", "AVAILABLE", "IN PROGRESS", "BACKOFF", "DEAD LETTERS"];
-        let mut table = Table::new(columns);
-        for partition in &described.partitions {
-            let object = json!({
-                "type": "queue_partition",
-                "partition": partition.partition,
-                "undelivered": partition.undelivered,
-                "available": partition.available,
-                "acquired": partition.acquired,
-                "backoff": partition.backoff,
-                "dead": partition.dead,
-                "dead_letters": partition.dead_letters,
-            });
-            let counts = [
-                u64::from(partition.partition),
-                partition.undelivered,
-                partition.available,
-                partition.acquired,
-                partition.backoff,
-                partition.dead + partition.dead_letters,
-            ];
-            table.row(counts.map(|count| count.to_string()), object);
-        }
-        table.write(output)?;
-        let mut table = Table::new(&["MEMBER", "APPLICATION", "IN PROGRESS"]);
-        for member in described.members {
-            let object = json!({
-                "type": "queue_member",
-                "member_id": member.member_id,
-                "client_id": member.client_id,
-                "acquired": member.acquired,
-            });
-            table.row([member.member_id, member.client_id, member.acquired.to_string()], object);
-        }
-        table.write(output)
+        configs_table(listing).write(output)
     }
 }
 
-/// Writes the topics and the configs.
-fn head(queue: &QueueListing, output: &mut Output) -> Result<(), CommandError> {
-    let dead_letters = queue.dead_letter_topic.as_deref().unwrap_or("dropped");
-    let text = format!("queue {} of topic {}, dead letters: {dead_letters}", queue.name, queue.topic);
-    output.line(text, || {
-        let configs: serde_json::Map<_, _> =
-            queue.configs.iter().map(|(key, (value, _))| (key.clone(), json!(value))).collect();
-        json!({
-            "type": "queue",
-            "queue": queue.name,
-            "topic": queue.topic,
-            "dead_letter_topic": queue.dead_letter_topic,
-            "configs": configs,
-        })
-    })?;
-    let mut table = Table::new(&["CONFIG", "VALUE", "SOURCE"]);
+/// Describes the queue as a whole, and the reasons why records wait.
+fn heading(queue: &Summary) -> Vec<String> {
+    let QueueListing { name, topic, dead_letter_topic, .. } = &queue.listing;
+    let sum = |count: fn(&QueuePartition) -> u64| queue.sum(count).unwrap_or_default();
+    let members = Counted(queue.member_count().unwrap_or_default(), "member", "members");
+    let mut lines = vec![format!("queue {name} on topic {topic}: {}, {members}", queue.state())];
+    let totals = [
+        (sum(|it| it.accepted), "accepted"),
+        (sum(|it| it.dead_letters), "dead"),
+        (sum(|it| it.expired), "expired"),
+        (sum(|it| it.cancelled), "cancelled"),
+        (sum(|it| it.duplicates), "deduplicated"),
+        (sum(|it| it.missed), "deleted before their delivery"),
+        (sum(|it| it.compacted), "compacted"),
+    ];
+    let totals = listed(totals.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")));
+    if !totals.is_empty() {
+        lines.push(format!("records so far: {totals}"));
+    }
+    lines.push(match (dead_letter_topic, queue.dead_letters) {
+        (None, _) => "dead letters: dropped".to_owned(),
+        (Some(topic), Some(count @ 1..)) => {
+            format!("dead letters: {count} in topic {topic}; to list them, run: tidelog queue dlq {name}")
+        }
+        (Some(topic), count) => format!("dead letters: {} in topic {topic}", or_dash(count)),
+    });
+    let partitions = || queue.described.iter().flat_map(|described| &described.partitions);
+    if let Some(due_ms) = partitions().filter_map(|partition| partition.next_due_ms).min() {
+        lines.push(format!("the next delayed record is due at {}", Timestamp(due_ms)));
+    }
+    if let (unread @ 1.., "true") = (sum(|it| it.unread), config(&queue.listing, "priority")) {
+        lines.push(format!("the priority of {} has no effect yet", Counted(unread, "unread record", "unread records")));
+    }
+    lines.extend(
+        partitions()
+            .filter(|partition| partition.is_full)
+            .map(|full| format!("partition {} is full: new records wait until others are settled", full.partition)),
+    );
+    lines
+}
+
+fn partitions_table(partitions: &[QueuePartition]) -> Table<8> {
+    let mut table =
+        Table::new(&["PARTITION", "READY", "ACQUIRED", "DELAYED", "BACKOFF", "BLOCKED", "ACCEPTED", "OLDEST"]);
+    for partition in partitions {
+        let object = json!({
+            "type": "partition",
+            "partition": partition.partition,
+            "ready": ready(partition),
+            "undelivered": partition.undelivered,
+            "unread": partition.unread,
+            "acquired": partition.acquired,
+            "delayed": partition.delayed,
+            "backoff": partition.backoff,
+            "blocked": partition.blocked,
+            "dead": partition.dead,
+            "dead_letters": partition.dead_letters,
+            "accepted": partition.accepted,
+            "expired": partition.expired,
+            "cancelled": partition.cancelled,
+            "duplicates": partition.duplicates,
+            "missed": partition.missed,
+            "compacted": partition.compacted,
+            "first_unsettled_offset": partition.first_unsettled_offset,
+            "end_offset": partition.end_offset,
+            "oldest_age_ms": partition.oldest_age_ms,
+            "next_due_ms": partition.next_due_ms,
+            "state_bytes": partition.state_bytes,
+            "is_full": partition.is_full,
+        });
+        let cells = [
+            partition.partition.to_string(),
+            ready(partition).to_string(),
+            partition.acquired.to_string(),
+            partition.delayed.to_string(),
+            partition.backoff.to_string(),
+            partition.blocked.to_string(),
+            partition.accepted.to_string(),
+            or_dash(partition.oldest_age_ms.map(rounded_duration)),
+        ];
+        table.row(cells, object);
+    }
+    table
+}
+
+fn members_table(members: &[QueueMember]) -> Table<4> {
+    let mut table = Table::new(&["MEMBER", "CLIENT", "ACQUIRED", "HELD FOR"]);
+    for QueueMember { member_id, client_id, acquired, held_ms } in members {
+        let object = json!({
+            "type": "member",
+            "member_id": member_id,
+            "client_id": client_id,
+            "acquired": acquired,
+            "held_ms": held_ms,
+        });
+        let held = or_dash((*acquired > 0).then(|| rounded_duration(*held_ms)));
+        table.row([printable(member_id), printable(client_id), acquired.to_string(), held], object);
+    }
+    table
+}
+
+fn configs_table(queue: &QueueListing) -> Table<3> {
+    let mut table = Table::new(&["CONFIG", "SOURCE", "VALUE"]);
     for (key, (value, is_default)) in &queue.configs {
         let source = if *is_default { "default" } else { "queue" };
-        let object = json!({"type": "config", "key": key, "value": value, "source": source});
-        table.row([key.clone(), value.clone(), source.to_owned()], object);
+        let object = json!({ "type": "config", "key": key, "value": value, "source": source });
+        table.row([key.clone(), source.to_owned(), printable(&config_text(key, value))], object);
     }
-    table.write(output)
+    table
 }

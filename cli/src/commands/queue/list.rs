@@ -1,15 +1,18 @@
 //! `tidelog queue list`.
 
 use clap::Args;
-use serde_json::json;
-use tidelog_client::QueueError;
+use serde_json::{Value, json};
 
+use super::summary::{LOOKUP_TIMEOUT, Queues, Summary, ready, waiting};
 use crate::error::CommandError;
 use crate::session::Connection;
-use crate::terminal::{Output, Table};
+use crate::terminal::{Output, Table, note, or_dash, rounded_duration};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct List {
+    /// Also list the queues QUEUE.dlq, which hold the dead letters of the others.
+    #[arg(long)]
+    all: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -17,17 +20,48 @@ pub(crate) struct List {
 impl List {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let client = self.connection.connect().await?;
-        let mut table = Table::new(&["QUEUE", "TOPIC", "DEAD LETTERS"]);
-        for queue in client.queues().await.map_err(QueueError::Call)? {
-            let object = json!({
-                "type": "queue",
-                "queue": queue.name,
-                "topic": queue.topic,
-                "dead_letter_topic": queue.dead_letter_topic,
-            });
-            let dead_letters = queue.dead_letter_topic.unwrap_or_else(|| "dropped".to_owned());
-            table.row([queue.name, queue.topic, dead_letters], object);
+        let queues = Queues::list(&client).await?;
+        let listed = if self.all { queues.listings.iter().collect() } else { queues.sources() };
+        let summaries = queues.summaries(&listed, LOOKUP_TIMEOUT).await;
+        let mut table =
+            Table::new(&["QUEUE", "TOPIC", "STATE", "MEMBERS", "READY", "ACQUIRED", "WAITING", "DEAD", "OLDEST"]);
+        for queue in &summaries {
+            let cells = [
+                queue.listing.name.clone(),
+                queue.listing.topic.clone(),
+                queue.state().to_owned(),
+                or_dash(queue.member_count()),
+                or_dash(queue.sum(ready)),
+                or_dash(queue.sum(|partition| partition.acquired)),
+                or_dash(queue.sum(waiting)),
+                or_dash(queue.dead_letters),
+                or_dash(queue.oldest_age_ms().map(rounded_duration)),
+            ];
+            table.row(cells, object(queue));
+        }
+        if summaries.iter().any(|queue| queue.described.is_none()) {
+            note("some counts are unknown; to find missing brokers, run: tidelog cluster health");
         }
         table.write(output)
     }
+}
+
+/// Returns a queue with its counts as an object.
+pub(super) fn object(queue: &Summary) -> Value {
+    json!({
+        "type": "queue",
+        "queue": queue.listing.name,
+        "topic": queue.listing.topic,
+        "dead_letter_topic": queue.listing.dead_letter_topic,
+        "state": queue.state(),
+        "member_count": queue.member_count(),
+        "ready": queue.sum(ready),
+        "acquired": queue.sum(|partition| partition.acquired),
+        "delayed": queue.sum(|partition| partition.delayed),
+        "backoff": queue.sum(|partition| partition.backoff),
+        "blocked": queue.sum(|partition| partition.blocked),
+        "accepted": queue.sum(|partition| partition.accepted),
+        "dead_letter_count": queue.dead_letters,
+        "oldest_age_ms": queue.oldest_age_ms(),
+    })
 }

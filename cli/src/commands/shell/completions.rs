@@ -1,4 +1,4 @@
-//! `tidelog completions`: shell completion of commands, flags, and the names of topics and groups.
+//! `tidelog completions`: shell completion of commands, flags, and the names of topics, groups and queues.
 
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -48,35 +48,46 @@ pub(crate) fn answer_shell(program: fn() -> Command) {
     CompleteEnv::with_factory(|| with_names(program())).var(VARIABLE).complete();
 }
 
-/// Adds completion of names from the cluster to every argument that takes a topic or a group.
+/// The kind of name that an argument takes.
+#[derive(Clone, Copy, Debug)]
+enum Named {
+    Topic,
+    Group,
+    Queue,
+}
+
+/// Adds completion of names from the cluster to every argument that takes a topic, a group or a queue.
 fn with_names(command: Command) -> Command {
     let complete = |argument: Arg| {
-        let is_topic = match argument.get_id().as_str() {
-            "topic" | "topics" => true,
-            "group" | "to_group" => false,
+        let named = match argument.get_id().as_str() {
+            "topic" | "topics" | "dead_letter_topic" => Named::Topic,
+            "group" | "to_group" | "from_group" => Named::Group,
+            "queue" => Named::Queue,
             _ => return argument,
         };
-        argument.add(ArgValueCompleter::new(move |typed: &OsStr| candidates(is_topic, typed)))
+        argument.add(ArgValueCompleter::new(move |typed: &OsStr| candidates(named, typed)))
     };
     command.mut_args(complete).mut_subcommands(with_names)
 }
 
-fn candidates(is_topic: bool, typed: &OsStr) -> Vec<CompletionCandidate> {
+fn candidates(named: Named, typed: &OsStr) -> Vec<CompletionCandidate> {
     let typed = typed.to_string_lossy();
-    let names = names(is_topic).unwrap_or_default();
+    let names = names(named).unwrap_or_default();
     names.into_iter().filter(|name| name.starts_with(&*typed)).map(CompletionCandidate::new).collect()
 }
 
-/// Lists the names of topics or groups in the current cluster; `None` if it does not answer in time.
-fn names(is_topic: bool) -> Option<Vec<String>> {
+/// Lists the names of one kind in the current cluster; `None` if it does not answer in time.
+fn names(named: Named) -> Option<Vec<String>> {
     let addresses = Cluster::in_use().ok()?.addresses;
     let runtime = Builder::new_current_thread().enable_all().build().ok()?;
     let asked = async {
-        let admin = Client::builder(addresses).retries_max(0).connect().await.ok()?.admin();
-        if is_topic {
-            return Some(admin.list_topics(false).await.ok()?.iter().map(|topic| topic.name.to_string()).collect());
-        }
-        Some(admin.list_groups().await.ok()?.into_iter().map(|group| group.group_id).collect())
+        let client = Client::builder(addresses).retries_max(0).connect().await.ok()?;
+        let admin = client.admin();
+        Some(match named {
+            Named::Topic => admin.list_topics(false).await.ok()?.iter().map(|topic| topic.name.to_string()).collect(),
+            Named::Group => admin.list_groups().await.ok()?.into_iter().map(|group| group.group_id).collect(),
+            Named::Queue => client.queues().await.ok()?.into_iter().map(|queue| queue.name).collect(),
+        })
     };
     runtime.block_on(async { timeout(NAMES_TIMEOUT, asked).await.ok()? })
 }

@@ -1,9 +1,10 @@
 //! Forms. A rejected form keeps its input and shows the error at the field.
 
 use maud::{Markup, html};
-use tidelog_client::TopicDescription;
+use tidelog_client::{QueueError, TopicDescription};
 
-use crate::console::request::Parameters;
+use crate::console::request::{Parameters, field};
+use crate::error::CommandError;
 
 /// The error of a rejected form.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,12 +25,25 @@ impl FieldError {
     }
 }
 
+impl From<QueueError> for FieldError {
+    fn from(error: QueueError) -> Self {
+        Self::form(CommandError::from(error))
+    }
+}
+
 /// A rejected form: its input and the error.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(crate) form: &'static str,
     pub(crate) fields: Parameters,
     pub(crate) error: FieldError,
+}
+
+impl Refusal {
+    /// Returns the refusal of a search or a preview, if it has failed.
+    pub(crate) fn of(form: &'static str, fields: &Parameters, error: Option<&FieldError>) -> Option<Self> {
+        error.map(|error| Self { form, fields: fields.clone(), error: error.clone() })
+    }
 }
 
 /// A form, with its input if it was rejected.
@@ -85,6 +99,24 @@ impl<'a> Form<'a> {
                 }
             }
         }
+    }
+
+    /// Shows a section that changes the config with one of these keys.
+    pub(crate) fn config_section<'k>(&self, keys: impl Iterator<Item = &'k str>, action: &str) -> Markup {
+        let keys: Vec<(&str, &str)> = keys.map(|key| (key, key)).collect();
+        let value =
+            Field { label: "Value", name: "value", placeholder: "empty: reset to the default", ..Field::default() };
+        let fields = html! {
+            (self.select(Field { label: "Config", name: "key", ..Field::default() }, &keys))
+            (self.input(value))
+        };
+        self.section("change-configs", "Change a config", action, &fields, &html! { button { "Change" } })
+    }
+
+    /// Asks for the name of a topic or a queue, because a deletion cannot be undone.
+    pub(crate) fn confirmation(&self, name: &str) -> Markup {
+        let label = format!("Type {name} to confirm");
+        self.input(Field { label: &label, name: "confirmation", is_required: true, ..Field::default() })
     }
 
     /// Shows an error that no single field causes.
@@ -155,6 +187,35 @@ impl<'a> Form<'a> {
                     p.problem id=(self.error_id(field.name)) role="alert" { (error) }
                 }
             }
+        }
+    }
+}
+
+/// Checks the field of [`Form::confirmation`]. `kind` is "topic" or "queue".
+pub(crate) fn check_confirmation(kind: &str, name: &str, fields: &Parameters) -> Result<(), FieldError> {
+    let message = || format!("type the name of the {kind}, {name}, to confirm the deletion");
+    if field(fields, "confirmation") == name { Ok(()) } else { Err(FieldError::new("confirmation", message())) }
+}
+
+/// Shows the search of a list by name.
+pub(crate) fn name_search(value: &str) -> Markup {
+    html! {
+        form method="get" role="search" {
+            label {
+                span { "Name" }
+                input type="search" name="name" value=(value) placeholder="part of a name";
+            }
+            button { "Find" }
+        }
+    }
+}
+
+/// Shows the command that replaces a form in a read-only console.
+pub(crate) fn read_only(command: &str) -> Markup {
+    html! {
+        p.hint {
+            "This console is read-only. Use " code { (command) } ", or set the broker's config "
+            code { "console_changes" } "."
         }
     }
 }

@@ -4,8 +4,14 @@ use maud::{DOCTYPE, Markup, html};
 
 use crate::console::request::encoded;
 
-const TABS: [(&str, &str); 5] =
-    [("", "Overview"), ("topics", "Topics"), ("groups", "Groups"), ("brokers", "Brokers"), ("alerts", "Alerts")];
+const TABS: [(&str, &str); 6] = [
+    ("", "Overview"),
+    ("topics", "Topics"),
+    ("groups", "Groups"),
+    ("queues", "Queues"),
+    ("brokers", "Brokers"),
+    ("alerts", "Alerts"),
+];
 
 #[derive(Debug)]
 pub(crate) struct Layout<'a> {

@@ -35,6 +35,11 @@ pub(crate) fn rate(value: f64) -> Markup {
     html! { data value=(text) { (text.trim_end_matches('0').trim_end_matches('.')) } }
 }
 
+/// Shows a rate, or a dash if it is unknown.
+pub(crate) fn known_rate(value: Option<f64>) -> Markup {
+    value.map_or_else(|| html! { "–" }, rate)
+}
+
 /// Shows a number of bytes with a unit.
 pub(crate) fn size(bytes: u64) -> Markup {
     html! { data value=(bytes) { (ByteCount(bytes)) } }

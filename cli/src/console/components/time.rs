@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 
 use crate::ranges::timestamp::{Timestamp, now_ms};
+use crate::terminal::rounded_duration;
 
 /// Shows a time with milliseconds.
 pub(crate) fn moment(ms: i64) -> Markup {
@@ -35,8 +36,10 @@ fn shown(ms: i64, part: std::ops::Range<usize>) -> Markup {
 /// Shows how long ago a time was, with the time as a tooltip.
 pub(crate) fn since(ms: i64) -> Markup {
     let utc = Timestamp(ms).to_string();
-    let passed_ms = now_ms().saturating_sub(ms).max(0);
-    html! { data value=(passed_ms) { time.since datetime=(utc) title=(utc) { (duration(passed_ms)) } } }
+    let passed_ms = now_ms().saturating_sub(ms).max(0).unsigned_abs();
+    html! {
+        data value=(passed_ms) { time.since datetime=(utc) title=(utc) { (rounded_duration(passed_ms)) } }
+    }
 }
 
 /// Shows the time zone of the page's times.
@@ -46,17 +49,7 @@ pub(crate) fn zone() -> Markup {
 
 /// Shows a duration.
 pub(crate) fn span(ms: u64) -> Markup {
-    html! { data value=(ms) { (duration(i64::try_from(ms).unwrap_or(i64::MAX))) } }
-}
-
-/// Formats a duration in the largest unit that yields a number of at least 2.
-fn duration(ms: i64) -> String {
-    match ms / 1000 {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ ..7200 => format!("{} min", seconds / 60),
-        seconds @ ..172_800 => format!("{} h", seconds / 3600),
-        seconds => format!("{} days", seconds / 86_400),
-    }
+    html! { data value=(ms) { (rounded_duration(ms)) } }
 }
 
 #[cfg(test)]
@@ -76,7 +69,7 @@ mod tests {
 
     #[test]
     fn durations_use_the_largest_unit_of_which_there_are_two() {
-        let shown = [0, 119_999, 120_000, 7_200_000, 200_000_000].map(duration);
+        let shown = [0, 119_999, 120_000, 7_200_000, 200_000_000].map(rounded_duration);
         assert_eq!(shown, ["0 s", "119 s", "2 min", "2 h", "2 days"]);
     }
 }

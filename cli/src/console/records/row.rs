@@ -1,4 +1,4 @@
-//! Renders a record as a table row.
+//! Renders a record as a table row, or as a list of its parts.
 
 use maud::{Markup, html};
 use serde_json::Value;
@@ -6,7 +6,7 @@ use tidelog_client::ConsumedRecord;
 
 use super::json_text::indented;
 use crate::console::components::number::number;
-use crate::console::components::time::moment;
+use crate::console::components::time::{moment, zone};
 
 /// The characters of a value that are shown before it is expanded.
 const SHORT_CHARACTERS: usize = 240;
@@ -19,13 +19,6 @@ const HEADERS_SHOWN: (usize, usize) = (20, 200);
 
 /// Returns the cells of a record, with a link to write it again if `may_write`.
 pub(super) fn row(record: &ConsumedRecord, shape: &str, may_write: bool) -> Vec<Markup> {
-    let (headers_max, characters_max) = HEADERS_SHOWN;
-    let headers = record.headers.into_iter().take(headers_max).map(|header| {
-        let value = header.value.map_or(&b"null"[..], |value| &value[..value.len().min(4 * characters_max)]);
-        let text = format!("{}: {}", header.key, String::from_utf8_lossy(value));
-        text.chars().take(characters_max).collect()
-    });
-    let headers: Vec<String> = headers.collect();
     let (topic, partition, offset) = (&record.topic, record.partition, record.offset);
     vec![
         moment(record.timestamp_ms),
@@ -33,7 +26,7 @@ pub(super) fn row(record: &ConsumedRecord, shape: &str, may_write: bool) -> Vec<
         number(offset.get()),
         html! { div.key { (content(record.key.as_deref(), shape)) } },
         content(record.value.as_deref(), shape),
-        html! { @for header in &headers { div { (header) } } },
+        headers(record, |_| true),
         html! {
             a.copy href={ "/topics/" (topic) "/records/" (partition) "/" (offset) } title="The record as JSON" {
                 "Copy"
@@ -43,9 +36,33 @@ pub(super) fn row(record: &ConsumedRecord, shape: &str, may_write: bool) -> Vec<
     ]
 }
 
+/// Shows the parts of a record, with the headers that `is_shown` selects by name.
+pub(crate) fn facts(record: &ConsumedRecord, is_shown: fn(&str) -> bool) -> Markup {
+    let headers = headers(record, is_shown);
+    html! {
+        dl.facts {
+            dt { "Time" } dd { (moment(record.timestamp_ms)) " " (zone()) }
+            dt { "Key" } dd { (content(record.key.as_deref(), "")) }
+            dt { "Value" } dd { (content(record.value.as_deref(), "")) }
+            @if !headers.0.is_empty() { dt { "Headers" } dd { (headers) } }
+        }
+    }
+}
+
+fn headers(record: &ConsumedRecord, is_shown: fn(&str) -> bool) -> Markup {
+    let (headers_max, characters_max) = HEADERS_SHOWN;
+    let headers = record.headers.into_iter().filter(|header| is_shown(header.key)).take(headers_max).map(|header| {
+        let value = header.value.map_or(&b"null"[..], |value| &value[..value.len().min(4 * characters_max)]);
+        let text = format!("{}: {}", header.key, String::from_utf8_lossy(value));
+        text.chars().take(characters_max).collect()
+    });
+    let headers: Vec<String> = headers.collect();
+    html! { @for header in &headers { div { (header) } } }
+}
+
 /// Shows the start of a key or value, which expands to the whole. JSON is indented. Bytes that are not UTF-8 are shown
 /// in hexadecimal, unless `shape` selects a format.
-fn content(bytes: Option<&[u8]>, shape: &str) -> Markup {
+pub(crate) fn content(bytes: Option<&[u8]>, shape: &str) -> Markup {
     let Some(bytes) = bytes else { return html! { span.hint { "null" } } };
     if bytes.is_empty() {
         return html! { span.hint { "empty" } };

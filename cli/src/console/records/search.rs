@@ -46,18 +46,7 @@ impl<'a> Search<'a> {
 
     /// Returns the filter. A plain text becomes a filter that searches keys and values for it.
     pub(super) fn filter(&self) -> String {
-        let is_plain = !self.text.contains(['=', '<', '>', '~', '&', '|', '!', '(', '"', '[']);
-        if self.text.is_empty() || !is_plain || self.text.parse::<Filter>().is_ok() {
-            return self.text.to_owned();
-        }
-        let escape = |character: char| match character {
-            _ if !character.is_ascii_punctuation() => character.to_string(),
-            // A backslash is escaped twice: once for the pattern, and once for the string literal around it.
-            '\\' => "\\\\\\\\".to_owned(),
-            _ => format!("\\{character}"),
-        };
-        let pattern: String = self.text.chars().map(escape).collect();
-        format!("value ~ \"{pattern}\" || key ~ \"{pattern}\"")
+        expression(self.text)
     }
 
     /// Runs the search.
@@ -109,6 +98,22 @@ impl<'a> Search<'a> {
     pub(super) fn query(&self) -> String {
         self.address(&[("next", self.next), ("before", self.before)])
     }
+}
+
+/// Returns the expression of a search. A plain text matches the keys and values that contain it.
+pub(crate) fn expression(text: &str) -> String {
+    let is_plain = !text.contains(['=', '<', '>', '~', '&', '|', '!', '(', '"', '[']);
+    if text.is_empty() || !is_plain || text.parse::<Filter>().is_ok() {
+        return text.to_owned();
+    }
+    let escape = |character: char| match character {
+        _ if !character.is_ascii_punctuation() => character.to_string(),
+        // The pattern and the quoted text each need an escape.
+        '\\' => "\\\\\\\\".to_owned(),
+        _ => format!("\\{character}"),
+    };
+    let pattern: String = text.chars().map(escape).collect();
+    format!("value ~ \"{pattern}\" || key ~ \"{pattern}\"")
 }
 
 #[cfg(test)]

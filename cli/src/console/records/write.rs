@@ -14,7 +14,7 @@ use crate::ranges::offsets::Place;
 use crate::records::copy::same_content;
 
 /// The time limit for writing a record, while the browser waits.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time limit for reading a single record.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
@@ -25,7 +25,7 @@ const KINDS: [(&str, &str); 3] =
 
 /// The text of a record in the form.
 #[derive(Default)]
-struct Typed {
+pub(crate) struct Typed {
     key: String,
     value: String,
     headers: String,
@@ -62,28 +62,43 @@ pub(super) async fn record(
     Ok(found)
 }
 
-/// Returns a record as text for the form; `None` if the form's text fields cannot represent it exactly.
-fn typed(record: &ConsumedRecord) -> Option<Typed> {
-    let text = |bytes: &[u8]| std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\r')).map(str::to_owned);
-    let mut headers = String::new();
-    for header in &record.headers {
-        let value = text(header.value?)?;
-        let is_plain = !header.key.contains([':', '\n']) && !value.contains('\n');
-        if !is_plain || header.key.trim() != header.key || value.trim() != value {
-            return None;
+impl Typed {
+    /// Returns a record as text, with the headers that `is_kept` selects; `None` if the form would change it.
+    pub(crate) fn of(record: &ConsumedRecord, is_kept: fn(&str) -> bool) -> Option<Self> {
+        let text = |bytes: &[u8]| {
+            std::str::from_utf8(bytes).ok().filter(|text| !text.contains(['\r', '\0'])).map(str::to_owned)
+        };
+        let mut headers = String::new();
+        for header in record.headers.iter().filter(|header| is_kept(header.key)) {
+            let value = text(header.value?)?;
+            let is_plain = !header.key.contains([':', '\n']) && !value.contains('\n');
+            if !is_plain || header.key.trim() != header.key || value.trim() != value {
+                return None;
+            }
+            headers += &format!("{}: {value}\n", header.key);
         }
-        headers += &format!("{}: {value}\n", header.key);
+        let key = match &record.key {
+            None => String::new(),
+            Some(key) => text(key).filter(|key| !key.is_empty() && !key.contains('\n'))?,
+        };
+        let kind = match record.value.as_deref() {
+            None => "null",
+            Some([]) => "empty",
+            Some(_) => "",
+        };
+        Some(Self { key, value: text(record.value.as_deref().unwrap_or_default())?, headers, kind })
     }
-    let key = match &record.key {
-        None => String::new(),
-        Some(key) => text(key).filter(|key| !key.is_empty() && !key.contains('\n'))?,
-    };
-    let kind = match record.value.as_deref() {
-        None => "null",
-        Some([]) => "empty",
-        Some(_) => "",
-    };
-    Some(Typed { key, value: text(record.value.as_deref().unwrap_or_default())?, headers, kind })
+
+    /// Shows the fields of the record. `beside_key` is a further field.
+    pub(crate) fn fields(&self, form: Form<'_>, beside_key: &Markup) -> Markup {
+        html! {
+            (form.input(text_field("Key", "key", &self.key, "none")))
+            (beside_key)
+            (form.select(text_field("Value is", "kind", self.kind, ""), &KINDS))
+            (form.area(text_field("Value", "value", &self.value, ""), 4))
+            (form.area(text_field("Headers", "headers", &self.headers, "region: eu"), 2))
+        }
+    }
 }
 
 const fn text_field<'a>(label: &'a str, name: &'static str, value: &'a str, placeholder: &'a str) -> Field<'a> {
@@ -95,7 +110,7 @@ pub(crate) async fn form(view: View<'_>, topic: &TopicDescription) -> Markup {
     let again = view.parameter("again");
     let again = if again.is_empty() { None } else { Some((again, read(view.client, topic, again).await)) };
     let record = match &again {
-        Some((_, Ok(record))) => typed(record),
+        Some((_, Ok(record))) => Typed::of(record, |_| true),
         _ => Some(Typed::default()),
     };
     let partition = form.partition(topic, "", Some("by key"));
@@ -106,13 +121,7 @@ pub(crate) async fn form(view: View<'_>, topic: &TopicDescription) -> Markup {
                 form.fields method="post" action={ "/topics/" (topic.name) "/records" } {
                     @if let Some((_, Err(error))) = &again { p.problem.whole { (error.message) } }
                     @match (record, &again) {
-                        (Some(record), _) => {
-                            (form.input(text_field("Key", "key", &record.key, "none")))
-                            (partition)
-                            (form.select(text_field("Value is", "kind", record.kind, ""), &KINDS))
-                            (form.area(text_field("Value", "value", &record.value, ""), 4))
-                            (form.area(text_field("Headers", "headers", &record.headers, "region: eu"), 2))
-                        }
+                        (Some(record), _) => (record.fields(form, &partition)),
                         (None, Some((place, _))) => {
                             input type="hidden" name="again" value=(place);
                             p.whole {
@@ -158,7 +167,8 @@ pub(crate) async fn write(client: &Client, topic: &str, fields: &Parameters) -> 
     Ok(format!("/topics/{topic}?from={offset}&partition={}&done=written#records", written.partition))
 }
 
-fn from_fields(topic: &str, fields: &Parameters) -> Result<Record, FieldError> {
+/// Returns the record in the fields of [`Typed::fields`].
+pub(crate) fn from_fields(topic: &str, fields: &Parameters) -> Result<Record, FieldError> {
     // Browsers send line breaks as CR LF.
     let field = |name: &str| fields.get(name).map(|text| text.replace("\r\n", "\n")).unwrap_or_default();
     let mut record = Record::to(topic);

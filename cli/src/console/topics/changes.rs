@@ -3,8 +3,8 @@
 use maud::{Markup, html};
 use tidelog_client::{Client, ConfigChange, NewTopic, Offset, TopicDescription};
 
-use crate::console::components::form::{Field, FieldError, Form};
-use crate::console::request::{Parameters, field};
+use crate::console::components::form::{Field, FieldError, Form, check_confirmation};
+use crate::console::request::{Parameters, configs, field};
 use crate::console::view::View;
 use crate::error::CommandError;
 
@@ -45,27 +45,16 @@ pub(crate) async fn create(client: &Client, fields: &Parameters) -> Result<Strin
     if let Some(replicas) = whole(fields, "replicas")? {
         topic = topic.replication_factor(replicas);
     }
-    for line in field(fields, "configs").lines().filter(|line| !line.trim().is_empty()) {
-        let config = line.split_once('=');
-        let (key, value) =
-            config.ok_or_else(|| FieldError::new("configs", format!("{line:?} has no =; write key=value")))?;
-        topic = topic.config(key.trim(), value.trim());
+    for (key, value) in configs(fields)? {
+        topic = topic.config(key, value);
     }
     client.admin().create_topic(topic).await.map_err(refused("name"))?;
     Ok(format!("/topics/{name}?done=created"))
 }
 
 pub(super) fn alter_form(view: View<'_>, topic: &TopicDescription) -> Markup {
-    let form = Form::new("configs", view.refusal);
-    let changeable = topic.configs.iter().filter(|config| !config.read_only);
-    let keys: Vec<(&str, &str)> = changeable.map(|config| (config.key.as_str(), config.key.as_str())).collect();
-    let value = Field { label: "Value", name: "value", placeholder: "empty: reset to the default", ..Field::default() };
-    let fields = html! {
-        (form.select(Field { label: "Config", name: "key", ..Field::default() }, &keys))
-        (form.input(value))
-    };
-    let action = format!("/topics/{}/configs", topic.name);
-    form.section("change-configs", "Change a config", &action, &fields, &html! { button { "Change" } })
+    let keys = topic.configs.iter().filter(|config| !config.read_only).map(|config| config.key.as_str());
+    Form::new("configs", view.refusal).config_section(keys, &format!("/topics/{}/configs", topic.name))
 }
 
 /// Changes a config and returns the URL of the topic's page.
@@ -88,7 +77,11 @@ pub(super) fn delete_records_form(view: View<'_>, topic: &TopicDescription) -> M
         is_required: true,
         ..Field::default()
     };
-    let fields = html! { (form.partition(topic, "", None)) (form.input(before)) (confirmation(form, topic)) };
+    let fields = html! {
+        (form.partition(topic, "", None))
+        (form.input(before))
+        (form.confirmation(topic.name.as_str()))
+    };
     let button = html! { button.danger { "Delete these records permanently" } };
     form.section("delete-records", "Delete records", &format!("/topics/{}/start", topic.name), &fields, &button)
 }
@@ -105,7 +98,7 @@ pub(crate) async fn delete_records(client: &Client, topic: &str, fields: &Parame
             Some(offset.ok_or_else(|| FieldError::new("before", wanted()))?)
         }
     };
-    check_confirmation(topic, fields)?;
+    check_confirmation("topic", topic, fields)?;
     let admin = client.admin();
     let start = match before {
         Some(before) => admin.delete_records(topic, partition, before).await,
@@ -119,23 +112,12 @@ pub(super) fn delete_form(view: View<'_>, topic: &TopicDescription) -> Markup {
     let form = Form::new("deletion", view.refusal);
     let button = html! { button.danger { "Delete the topic and its records permanently" } };
     let action = format!("/topics/{}/deletion", topic.name);
-    form.section("delete-topic", "Delete the topic", &action, &confirmation(form, topic), &button)
+    form.section("delete-topic", "Delete the topic", &action, &form.confirmation(topic.name.as_str()), &button)
 }
 
 /// Deletes a topic and returns the URL of the list.
 pub(crate) async fn delete(client: &Client, topic: &str, fields: &Parameters) -> Result<String, FieldError> {
-    check_confirmation(topic, fields)?;
+    check_confirmation("topic", topic, fields)?;
     client.admin().delete_topic(topic).await.map_err(refused(""))?;
     Ok(format!("/topics?done=deleted&topic={topic}"))
-}
-
-/// Asks for the name of the topic, because a deletion cannot be undone.
-fn confirmation(form: Form<'_>, topic: &TopicDescription) -> Markup {
-    let label = format!("Type {} to confirm", topic.name);
-    form.input(Field { label: &label, name: "confirmation", is_required: true, ..Field::default() })
-}
-
-fn check_confirmation(topic: &str, fields: &Parameters) -> Result<(), FieldError> {
-    let message = || format!("type the name of the topic, {topic}, to confirm the deletion");
-    if field(fields, "confirmation") == topic { Ok(()) } else { Err(FieldError::new("confirmation", message())) }
 }

@@ -1,0 +1,192 @@
+//! Runs a command for each record of a queue, and settles the record by the exit code.
+
+use std::io;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::Stdio;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use serde_json::json;
+use tidelog_client::{Interruption, Job, SettleError, TaskId};
+use tidelog_proto::queue::RESULT_BYTES_MAX;
+use tokio::process::Command;
+
+use super::intake::Intake;
+use super::process::{Exit, ProcessGroups};
+use crate::commands::queue::task::task_id;
+use crate::error::{CommandError, QueueCommandError};
+use crate::records::output_format::OutputRecord;
+use crate::terminal::{Output, note, printable};
+
+/// `EX_DATAERR` of sysexits.h: the record cannot be processed.
+const REJECTED: i32 = 65;
+
+/// `EX_UNAVAILABLE` of sysexits.h: this member cannot process the record now.
+const RELEASED: i32 = 69;
+
+/// The exit codes of a shell that cannot execute or find a command.
+const NOT_RUN: [i32; 2] = [126, 127];
+
+/// The most bytes of a key in `TIDELOG_KEY`. The system refuses to start a command with a huge variable.
+const KEY_BYTES_MAX: usize = 32 * 1024;
+
+/// The command of `--exec`.
+pub(super) struct Exec<'a> {
+    pub(super) queue: &'a str,
+    pub(super) command: &'a str,
+    /// The format of the standard input; `None` for the value alone.
+    pub(super) input: Option<OutputRecord>,
+    pub(super) stores_result: bool,
+    pub(super) is_json: bool,
+    pub(super) groups: &'a ProcessGroups,
+}
+
+/// The effect of a command on its record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Accepted,
+    Failed,
+    Rejected,
+    Released,
+    /// The command cannot run. Retries would turn the whole queue into dead letters.
+    NotRun,
+    Cancelled,
+    Revoked,
+}
+
+/// A processed record.
+struct Report {
+    task: TaskId,
+    attempt: u32,
+    verdict: Verdict,
+    reason: String,
+    settled: Result<(), SettleError>,
+}
+
+impl Exec<'_> {
+    /// Runs the command for each record, at most `at_once` at the same time. Returns after all commands have ended.
+    pub(super) async fn run(
+        &self,
+        intake: &mut Intake,
+        at_once: usize,
+        output: &mut Output,
+    ) -> Result<(), CommandError> {
+        let mut running = FuturesUnordered::new();
+        let (mut is_ending, mut failure) = (false, None);
+        while !is_ending || !running.is_empty() {
+            let (is_idle, has_room) = (running.is_empty(), running.len() < at_once);
+            let step = tokio::select! {
+                biased;
+                Some(report) = running.next() => write(report, output),
+                next = intake.next(is_idle), if has_room && !is_ending => next.map(|job| match job {
+                    Some(job) => running.push(self.process(job)),
+                    None => is_ending = true,
+                }),
+            };
+            failure = failure.or(step.err());
+            is_ending |= failure.is_some() || output.is_closed();
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    async fn process(&self, job: Job) -> Report {
+        let (task, attempt) = (task_id(self.queue, job.record()), job.attempt());
+        let mut formatted = Vec::new();
+        self.input.iter().for_each(|format| format.write(job.record(), &mut formatted));
+        let input = if self.input.is_some() { &formatted } else { job.value() };
+        let ended = self.groups.run(self.command(&task, &job), input, job.interrupted()).await;
+        let (verdict, reason) = match (&ended, job.interruption()) {
+            (Ok(Some(exit)), _) => judge(exit),
+            (Ok(None), Some(Interruption::Cancelled)) => (Verdict::Cancelled, "the command was stopped".to_owned()),
+            (Ok(None), _) => (Verdict::Revoked, "the lock is lost, so the command was stopped".to_owned()),
+            (Err(error), _) => (Verdict::NotRun, error.to_string()),
+        };
+        let settled = match (verdict, ended) {
+            (Verdict::Accepted, Ok(Some(exit))) if self.stores_result => job.accept_with(exit.stdout).await,
+            (Verdict::Accepted, _) => job.accept().await,
+            (Verdict::Failed, _) => job.retry(&reason).await,
+            (Verdict::Rejected, _) => job.reject(&reason).await,
+            (Verdict::Released | Verdict::NotRun | Verdict::Cancelled, _) => job.release().await,
+            (Verdict::Revoked, _) => Ok(()),
+        };
+        Report { task, attempt, verdict, reason, settled }
+    }
+
+    fn command(&self, task: &TaskId, job: &Job) -> Command {
+        let record = job.record();
+        let key = record.key.as_deref().unwrap_or_default();
+        let mut command = Command::new("sh");
+        command
+            .args(["-c", self.command])
+            .env("TIDELOG_QUEUE", self.queue)
+            .env("TIDELOG_TASK", task.to_string())
+            .env("TIDELOG_TOPIC", record.topic.as_str())
+            .env("TIDELOG_PARTITION", record.partition.to_string())
+            .env("TIDELOG_OFFSET", record.offset.to_string())
+            // Environment variables cannot hold NUL bytes.
+            .env("TIDELOG_KEY", String::from_utf8_lossy(&key[..key.len().min(KEY_BYTES_MAX)]).replace('\0', ""))
+            .env("TIDELOG_ATTEMPT", job.attempt().to_string());
+        if self.stores_result {
+            command.stdout(Stdio::piped());
+        } else if self.is_json {
+            command.stdout(io::stderr());
+        }
+        command
+    }
+}
+
+/// Returns the verdict on a command that has ended by itself, and its reason.
+fn judge(exit: &Exit) -> (Verdict, String) {
+    let verdict = match exit.status.code() {
+        // A retry would repeat the work with the same outcome.
+        Some(0) if exit.stdout.len() > RESULT_BYTES_MAX => {
+            return (
+                Verdict::Rejected,
+                format!("the command succeeded, but its result exceeds {RESULT_BYTES_MAX} bytes"),
+            );
+        }
+        Some(0) => Verdict::Accepted,
+        Some(REJECTED) => Verdict::Rejected,
+        Some(RELEASED) => Verdict::Released,
+        Some(code) if NOT_RUN.contains(&code) => Verdict::NotRun,
+        _ => Verdict::Failed,
+    };
+    let end = match exit.status.code() {
+        Some(code) => format!("exit code {code}"),
+        None => format!("signal {}", exit.status.signal().unwrap_or_default()),
+    };
+    (verdict, exit.last_error.iter().fold(end, |end, line| format!("{end}: {line}")))
+}
+
+/// Writes the outcome of a record: as JSON each one, as text only failures. Fails if no further command should run.
+fn write(Report { task, attempt, verdict, reason, settled }: Report, output: &mut Output) -> Result<(), CommandError> {
+    let outcome = match verdict {
+        Verdict::Accepted => "accepted",
+        Verdict::Failed => "failed",
+        Verdict::Rejected => "rejected",
+        Verdict::Released | Verdict::NotRun => "released",
+        Verdict::Cancelled => "cancelled",
+        Verdict::Revoked => "revoked",
+    };
+    if output.is_json() {
+        let object = json!({
+            "type": "outcome",
+            "task": task.to_string(),
+            "attempt": attempt,
+            "outcome": outcome,
+            "reason": (verdict != Verdict::Accepted).then_some(&reason),
+            "error": settled.err().map(|error| error.to_string()),
+        });
+        output.line("", || object)?;
+        output.flush()?;
+    } else if let Err(error) = settled {
+        note(format_args!("task {task}, attempt {attempt}: the outcome ({outcome}) is not stored: {error}"));
+    } else if ![Verdict::Accepted, Verdict::NotRun].contains(&verdict) {
+        note(format_args!("task {task}, attempt {attempt}: {outcome} ({})", printable(&reason)));
+    }
+    if verdict == Verdict::NotRun {
+        Err(QueueCommandError::NotRun { reason: printable(&reason) }.into())
+    } else {
+        Ok(())
+    }
+}

@@ -1,0 +1,76 @@
+//! Takes records from a queue, within the limits of the command line.
+
+use std::time::Duration;
+
+use tidelog_client::{Job, QueueConsumer};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::error::CommandError;
+use crate::session::Interrupt;
+
+/// The delay that a rate makes up for. Timers are too coarse for high rates, but an idle time must not cause a burst.
+const CATCH_UP_MAX: Duration = Duration::from_millis(10);
+
+/// A member of a queue, with the conditions that end it.
+pub(super) struct Intake {
+    consumer: QueueConsumer,
+    interrupt: Interrupt,
+    /// The number of remaining records; `None` for no limit.
+    left: Option<u64>,
+    idle_timeout: Option<Duration>,
+    /// The time between two records; zero without a rate.
+    interval: Duration,
+    /// The earliest time of the next record.
+    due: Instant,
+}
+
+impl Intake {
+    pub(super) fn new(
+        consumer: QueueConsumer,
+        interrupt: Interrupt,
+        count: Option<u64>,
+        idle_timeout: Option<Duration>,
+        rate: Option<f64>,
+    ) -> Self {
+        let interval = rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(rate.recip()));
+        Self { consumer, interrupt, left: count, idle_timeout, interval, due: Instant::now() }
+    }
+
+    /// Waits for the next record; `None` once the command must end. The idle timeout applies only if `is_idle`.
+    /// Dropping the future loses no record.
+    pub(super) async fn next(&mut self, is_idle: bool) -> Result<Option<Job>, CommandError> {
+        if self.left == Some(0) {
+            return Ok(None);
+        }
+        let idle_timeout = self.idle_timeout.filter(|_| is_idle);
+        let next = async {
+            if self.due > Instant::now() {
+                sleep_until(self.due).await;
+            }
+            loop {
+                let job = tokio::select! {
+                    biased;
+                    job = self.consumer.next() => job,
+                    () = sleep(idle_timeout.unwrap_or_default()), if idle_timeout.is_some() => None,
+                };
+                // Dropping a prefetched job that was cancelled or revoked releases it.
+                if !matches!(&job, Some(Ok(job)) if job.interruption().is_some()) {
+                    return job;
+                }
+            }
+        };
+        let job = tokio::select! {
+            biased;
+            () = self.interrupt.asked() => None,
+            job = next => job,
+        };
+        self.left = self.left.map(|left| left - 1);
+        self.due += self.due.elapsed().saturating_sub(CATCH_UP_MAX) + self.interval;
+        Ok(job.transpose()?)
+    }
+
+    /// Sends the remaining outcomes, releases prefetched records and leaves the queue.
+    pub(super) async fn close(self) {
+        self.consumer.close().await;
+    }
+}

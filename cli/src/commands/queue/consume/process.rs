@@ -1,0 +1,112 @@
+//! Runs one command in its own process group, so that a signal reaches all of its processes and Ctrl-C reaches none.
+
+use std::io::{self, Write as _};
+use std::process::{ExitStatus, Stdio};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::maybe_done;
+use rustix::process::{Pid, Signal, kill_process_group};
+use tidelog_proto::queue::RESULT_BYTES_MAX;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::Command;
+use tokio::time::timeout;
+
+/// The time between SIGTERM and SIGKILL.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the output is read after the command has ended. A background process may keep the pipes open.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The size of a read, and of the end of the standard error that is kept.
+const READ_BYTES: usize = 4096;
+
+/// The process groups of the running commands. Shared with the thread that handles signals.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ProcessGroups(Arc<Mutex<Vec<Pid>>>);
+
+/// A command that has ended by itself.
+#[derive(Debug)]
+pub(super) struct Exit {
+    pub(super) status: ExitStatus,
+    /// The standard output if it was piped, cut after one byte more than a result may have.
+    pub(super) stdout: Vec<u8>,
+    /// The last line of the standard error that is not blank.
+    pub(super) last_error: Option<String>,
+}
+
+impl ProcessGroups {
+    /// Runs a command with an input, and forwards its standard error. Returns `None` if `stop` completed first, after
+    /// the command has ended.
+    pub(super) async fn run(&self, mut command: Command, input: &[u8], stop: impl Future) -> io::Result<Option<Exit>> {
+        let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).process_group(0).spawn()?;
+        let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+        let group = group.ok_or_else(|| io::Error::other("the process has no ID"))?;
+        self.groups().push(group);
+        let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+        let (mut result, mut errors) = (Vec::new(), Vec::new());
+        let status = {
+            let pipes = maybe_done(async {
+                // Writing fails if the command ignores its input, which it may.
+                let feed = async { stdin?.write_all(input).await.ok() };
+                let keep = |bytes: &[u8]| result.extend(bytes.iter().take(RESULT_BYTES_MAX + 1 - result.len()));
+                let forward = |bytes: &[u8]| {
+                    drop(io::stderr().write_all(bytes));
+                    errors.extend_from_slice(bytes);
+                    errors.drain(..errors.len().saturating_sub(READ_BYTES));
+                };
+                tokio::join!(feed, read(stdout, keep), read(stderr, forward));
+            });
+            tokio::pin!(pipes);
+            let status = tokio::select! {
+                biased;
+                status = child.wait() => Some(status),
+                _ = stop => None,
+                never = async { pipes.as_mut().await; std::future::pending().await } => never,
+            };
+            if status.is_some() {
+                _ = timeout(DRAIN_TIMEOUT, pipes).await;
+            } else {
+                signal(group, Signal::TERM);
+                // The shell may end before its children, which hold the pipes.
+                drop(
+                    timeout(STOP_TIMEOUT, async {
+                        pipes.await;
+                        child.wait().await
+                    })
+                    .await,
+                );
+                signal(group, Signal::KILL);
+                drop(child.wait().await);
+            }
+            status
+        };
+        self.groups().retain(|other| *other != group);
+        let errors = String::from_utf8_lossy(&errors);
+        let last_error = errors.rsplit(['\n', '\r']).map(str::trim).find(|line| !line.is_empty()).map(str::to_owned);
+        Ok(status.transpose()?.map(|status| Exit { status, stdout: result, last_error }))
+    }
+
+    /// Kills the commands that still run.
+    pub(super) fn kill_all(&self) {
+        self.groups().iter().for_each(|group| signal(*group, Signal::KILL));
+    }
+
+    fn groups(&self) -> MutexGuard<'_, Vec<Pid>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn signal(group: Pid, signal: Signal) {
+    // Fails if all processes of the group have ended.
+    _ = kill_process_group(group, signal);
+}
+
+/// Reads a pipe to its end.
+async fn read(pipe: Option<impl AsyncRead + Unpin>, mut take: impl FnMut(&[u8])) {
+    let Some(mut pipe) = pipe else { return };
+    let mut buffer = vec![0; READ_BYTES];
+    while let Ok(length @ 1..) = pipe.read(&mut buffer).await {
+        take(&buffer[..length]);
+    }
+}

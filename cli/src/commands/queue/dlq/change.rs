@@ -1,0 +1,135 @@
+//! `tidelog queue dlq QUEUE redrive` and `drop`.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use serde_json::json;
+use tidelog_client::{ChangeSummary, DeadLetters, Filter, Pace, Queue, RecordSelection};
+
+use super::letter_id::LetterId;
+use super::show;
+use crate::commands::queue::listing::Listing;
+use crate::commands::queue::replay::{Pacing, change_each};
+use crate::error::{CommandError, QueueCommandError};
+use crate::flags::values;
+use crate::session::Cluster;
+use crate::terminal::{Confirmation, Counted, Output, note};
+
+#[derive(Clone, Debug, Args)]
+pub(super) struct Selected {
+    /// Dead letters, as listed: TOPIC/PARTITION@OFFSET.
+    #[arg(value_name = "RECORD", conflicts_with = "filter")]
+    records: Vec<LetterId>,
+    /// Select dead letters by an expression, as in tidelog consume.
+    #[arg(long, value_name = "EXPR", value_parser = values::filter)]
+    filter: Option<Filter>,
+    #[command(flatten)]
+    pacing: Pacing,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(group = clap::ArgGroup::new("selection").args(["records", "filter", "all"]).required(true))]
+#[command(override_usage = "tidelog queue dlq <QUEUE> drop [OPTIONS] <RECORD...|--filter EXPR|--all>")]
+pub(super) struct Discard {
+    /// Drop all dead letters.
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    selected: Selected,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+impl Selected {
+    pub(super) async fn redrive(
+        &self,
+        queue: &Queue,
+        letters: &DeadLetters,
+        output: &mut Output,
+    ) -> Result<(), CommandError> {
+        let (selections, pace) = (self.select(queue, letters, output).await?, self.pacing.pace());
+        let redrive = |pace| change_each(&selections, pace, |selection, pace| letters.redrive(selection, pace));
+        let planned = redrive(Pace { dry_run: true, ..pace }).await?;
+        if planned.copied > 0 {
+            note(format_args!(
+                "{} deleted; a redrive produces copies to topic {}, which its consumer groups read too",
+                Counted(planned.copied, "original record is", "original records are"),
+                queue.topic()
+            ));
+        }
+        let summary = if pace.dry_run { planned } else { redrive(pace).await? };
+        self.report("redriven", queue, &summary, output)?;
+        match summary.selected.saturating_sub(summary.changed) {
+            count @ 1.. if !pace.dry_run => {
+                Err(QueueCommandError::NotRedriven { queue: queue.name().to_owned(), count }.into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the selections, and lists them in a dry run. Fails if a named dead letter does not exist.
+    async fn select(
+        &self,
+        queue: &Queue,
+        letters: &DeadLetters,
+        output: &mut Output,
+    ) -> Result<Vec<RecordSelection>, CommandError> {
+        let mut selections = Vec::new();
+        for record in self.records.iter().collect::<BTreeSet<_>>() {
+            record.find(queue, letters).await?;
+            selections.push(record.selection(queue, letters));
+        }
+        if selections.is_empty() {
+            let filter = self.filter.as_ref().map(|filter| filter.as_str().to_owned());
+            selections.push(RecordSelection { filter, ..RecordSelection::default() });
+        }
+        if let Pace { dry_run: true, limit, .. } = self.pacing.pace() {
+            show::list(&Listing { count: limit, format: None }, letters, &selections, output).await?;
+        }
+        Ok(selections)
+    }
+
+    fn report(
+        &self,
+        done: &str,
+        queue: &Queue,
+        summary: &ChangeSummary,
+        output: &mut Output,
+    ) -> Result<(), CommandError> {
+        let dry_run = self.pacing.pace().dry_run;
+        let text = if dry_run {
+            let selected = Counted(summary.selected, "dead letter", "dead letters");
+            format!("{selected} would be {done}; nothing was changed: this was a dry run")
+        } else {
+            format!("queue {}: {} {done}", queue.name(), Counted(summary.changed, "dead letter", "dead letters"))
+        };
+        output.line(text, || {
+            json!({
+                "type": done,
+                "queue": queue.name(),
+                "selected": summary.selected,
+                "changed": summary.changed,
+                "copied": summary.copied,
+                "dry_run": dry_run,
+            })
+        })
+    }
+}
+
+impl Discard {
+    pub(super) async fn run(
+        &self,
+        cluster: &Cluster,
+        queue: &Queue,
+        letters: &DeadLetters,
+        output: &mut Output,
+    ) -> Result<(), CommandError> {
+        let (selections, pace) = (self.selected.select(queue, letters, output).await?, self.selected.pacing.pace());
+        if !pace.dry_run {
+            let which = if self.all { "the backlog" } else { "a selection" };
+            self.confirmation.ask(cluster, format_args!("{which} of dead letters of queue {}", queue.name()))?;
+        }
+        let summary = change_each(&selections, pace, |selection, pace| letters.discard(selection, pace)).await?;
+        self.selected.report("dropped", queue, &summary, output)
+    }
+}

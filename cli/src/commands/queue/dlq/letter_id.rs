@@ -1,0 +1,56 @@
+//! The name of a dead letter on the command line.
+
+use std::fmt;
+use std::str::FromStr;
+
+use tidelog_client::{DeadLetter, DeadLetters, Offset, Queue, RecordSelection, TopicName};
+use tidelog_proto::queue::DLQ_SOURCE;
+
+use crate::error::{CommandError, QueueCommandError};
+
+/// The position of a dead letter or of its original record, `TOPIC/PARTITION@OFFSET`, or the ID of its task.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LetterId {
+    /// A valid name of a topic or a queue, so a filter can contain it without escapes.
+    name: String,
+    partition: u32,
+    offset: u64,
+}
+
+impl LetterId {
+    /// Selects the dead letter. A record that has died again after a replay has several.
+    pub(super) fn selection(&self, queue: &Queue, letters: &DeadLetters) -> RecordSelection {
+        let Self { name, partition, offset } = self;
+        if name == letters.queue().topic() {
+            return RecordSelection::record(*partition, *offset);
+        }
+        let topic = if name == queue.name() { queue.topic() } else { name };
+        let filter = format!("header[\"{DLQ_SOURCE}\"] == \"{topic}/{partition}@{offset}\"");
+        RecordSelection { filter: Some(filter), ..RecordSelection::default() }
+    }
+
+    /// Reads the oldest dead letter with this name.
+    pub(super) async fn find(&self, queue: &Queue, letters: &DeadLetters) -> Result<DeadLetter, CommandError> {
+        let missing = || QueueCommandError::NoDeadLetter { queue: queue.name().to_owned(), record: self.to_string() };
+        Ok(letters.list(self.selection(queue, letters), 1).await?.pop().ok_or_else(missing)?)
+    }
+}
+
+impl FromStr for LetterId {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parsed = text.trim().split_once('/').and_then(|(name, rest)| {
+            let (partition, offset) = rest.split_once(['@', '/'])?;
+            let offset = offset.parse().ok().filter(|offset| *offset < Offset::MAX.get())?;
+            Some(Self { name: TopicName::new(name).ok()?.to_string(), partition: partition.parse().ok()?, offset })
+        });
+        parsed.ok_or("a dead letter is TOPIC/PARTITION@OFFSET, such as orders/3@1842, or the ID of its task")
+    }
+}
+
+impl fmt::Display for LetterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}@{}", self.name, self.partition, self.offset)
+    }
+}

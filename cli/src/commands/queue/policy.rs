@@ -1,0 +1,212 @@
+//! The flags that set configs of a queue, and `tidelog queue alter`, `pause` and `resume`.
+
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+use tidelog_client::{QueueBuilder, QueueListing};
+use tidelog_proto::text::annotated_ms;
+
+use crate::commands::topic::configs::key_value;
+use crate::error::{CommandError, UsageError};
+use crate::flags::values;
+use crate::session::Connection;
+use crate::terminal::{Output, printable};
+
+/// The value that removes a limit or a filter.
+const NONE: &str = "none";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+pub(super) struct Policy {
+    /// Number of failures after which a record becomes a dead letter, or none. A new queue has 5.
+    #[arg(long, value_name = "N")]
+    attempts: Option<String>,
+    /// Delay after a failure, which doubles from FIRST to MAX. A single time does not grow. Jitter shortens each delay
+    /// by up to half. A new queue has 1s..10m.
+    #[arg(long, value_name = "FIRST..MAX", value_parser = backoff)]
+    backoff: Option<(Duration, Duration)>,
+    /// Time until a record is delivered again, unless its member renews the lock. A new queue has 30s.
+    #[arg(long, value_name = "TIME", value_parser = values::seconds)]
+    lock: Option<Duration>,
+    /// With key, the records of a key are delivered in order, one at a time.
+    #[arg(long, value_parser = ["none", "key"])]
+    order: Option<String>,
+    /// Deliver records with a higher priority first.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    priority: Option<bool>,
+    /// Age at which an unprocessed record expires, such as 1h, or none.
+    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    ttl: Option<String>,
+    /// Maximum number of deliveries per second to all members together, such as 50 or 10/min, or none.
+    #[arg(long, value_name = "N", value_parser = rate)]
+    rate: Option<String>,
+    /// Deliver only the records that match an expression, as in tidelog consume, or none.
+    #[arg(long, value_name = "EXPR", value_parser = filter)]
+    filter: Option<String>,
+    /// Deliver only the records whose key matches a pattern: words with dots between them, * for one word and # for any
+    /// number. Can be repeated: one match is enough.
+    #[arg(long, value_name = "PATTERN")]
+    binding: Vec<String>,
+    /// Deliver only the records that match none of the current filters of the topic's other queues.
+    #[arg(long)]
+    unroutable: bool,
+    /// Config to set; `tidelog queue describe` lists them. An empty value resets it to the default. Can be repeated.
+    #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value)]
+    config: Vec<(String, String)>,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Alter {
+    /// Name of the queue.
+    queue: String,
+    #[command(flatten)]
+    policy: Policy,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Pause {
+    /// Name of the queue.
+    queue: String,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Policy {
+    /// Checks that no config is set both by its flag and by `--config`.
+    pub(super) fn check(&self) -> Result<(), UsageError> {
+        let is_routed = self.filter.is_some() || self.unroutable || !self.binding.is_empty();
+        let mut keys = self.flag_configs().map(|(key, _)| key).chain(is_routed.then_some("filter"));
+        let repeated = keys.find(|key| self.config.iter().any(|(other, _)| other.replace('.', "_") == *key));
+        repeated.map_or(Ok(()), |key| Err(UsageError::ConfigTwice { key }))
+    }
+
+    pub(super) fn apply(&self, queue: QueueBuilder) -> QueueBuilder {
+        let queue = self.flag_configs().fold(queue, |queue, (key, value)| queue.config(key, value));
+        let queue = self.config.iter().fold(queue, |queue, (key, value)| with_config(queue, key, value));
+        let queue = self.binding.iter().fold(queue, QueueBuilder::binding);
+        let queue = if self.unroutable { queue.unroutable() } else { queue };
+        self.filter.iter().fold(queue, QueueBuilder::filter)
+    }
+
+    fn flag_configs(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let ms = |time: Duration| time.as_millis().to_string();
+        let configs = [
+            ("attempts_max", self.attempts.clone()),
+            ("backoff_ms", self.backoff.map(|(first, _)| ms(first))),
+            ("backoff_max_ms", self.backoff.map(|(_, max)| ms(max))),
+            ("lock_ms", self.lock.map(ms)),
+            ("order", self.order.clone()),
+            ("priority", self.priority.map(|is_on| is_on.to_string())),
+            ("ttl_ms", self.ttl.clone()),
+            ("rate", self.rate.clone()),
+        ];
+        configs.into_iter().filter_map(|(key, value)| Some((key, value?)))
+    }
+}
+
+impl Alter {
+    pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
+        if self.policy == Policy::default() {
+            return Err(UsageError::NothingToAlter.into());
+        }
+        self.policy.check()?;
+        let client = self.connection.connect().await?;
+        let before = client.queue(&self.queue).open().await?;
+        let after = self.policy.apply(client.queue(&self.queue)).open().await?;
+        let (mut lines, mut changed) = (Vec::new(), json!({}));
+        for (key, (value, _)) in &after.listing().configs {
+            let old = config(before.listing(), key);
+            if old != value {
+                let [old, new] = [old, value].map(|value| printable(&config_text(key, value)));
+                lines.push(format!("queue {}: {key} changed from {old} to {new}", self.queue));
+                changed[key] = json!(value);
+            }
+        }
+        if lines.is_empty() {
+            lines.push(format!("queue {} already has these configs", self.queue));
+        }
+        output.line(lines.join("\n"), || json!({ "type": "altered", "queue": self.queue, "configs": changed }))
+    }
+}
+
+impl Pause {
+    pub(super) async fn run(&self, is_paused: bool, output: &mut Output) -> Result<(), CommandError> {
+        let (name, queue) = (&self.queue, self.connection.queue(&self.queue).await?);
+        let text = if is_paused {
+            queue.pause().await?;
+            format!("queue {name} is paused; to resume it, run: tidelog queue resume {name}")
+        } else {
+            queue.resume().await?;
+            format!("queue {name} is resumed")
+        };
+        output.line(text, || json!({ "type": "queue", "queue": name, "paused": is_paused }))
+    }
+}
+
+/// Sets a config, or resets it if the value is empty.
+pub(crate) fn with_config(queue: QueueBuilder, key: &str, value: &str) -> QueueBuilder {
+    if value.is_empty() { queue.default_config(key) } else { queue.config(key, value) }
+}
+
+/// Returns the value of a config; empty if the broker does not know the key.
+pub(crate) fn config<'a>(queue: &'a QueueListing, key: &str) -> &'a str {
+    queue.config(key).unwrap_or_default()
+}
+
+/// Returns the filter of a queue, if it has one.
+pub(crate) fn filter_of(queue: &QueueListing) -> Option<&str> {
+    Some(config(queue, "filter")).filter(|filter| !["", NONE].contains(filter))
+}
+
+/// Returns a value for people: milliseconds are followed by the duration.
+pub(crate) fn config_text(key: &str, value: &str) -> String {
+    value.parse().ok().filter(|_| key.ends_with("_ms")).map_or_else(|| value.to_owned(), annotated_ms)
+}
+
+fn backoff(text: &str) -> Result<(Duration, Duration), String> {
+    let (first, max) = text.split_once("..").unwrap_or((text, text));
+    // `1s...5m` would otherwise end at half a minute.
+    if max.starts_with('.') && max != text {
+        return Err("a range has two dots, such as 1s..10m".to_owned());
+    }
+    let time = |text| values::seconds(text).map_err(|error| format!("{error}; a range is such as 1s..10m"));
+    let (first, max) = (time(first)?, time(max)?);
+    if first <= max { Ok((first, max)) } else { Err("the first delay is longer than the maximum".to_owned()) }
+}
+
+fn ttl(text: &str) -> Result<String, String> {
+    or_none(text, values::seconds(text).map(|time| time.as_millis()))
+}
+
+fn rate(text: &str) -> Result<String, String> {
+    or_none(text, values::record_rate(text))
+}
+
+fn filter(text: &str) -> Result<String, String> {
+    or_none(text, values::filter(text).map(|filter| filter.as_str().to_owned()))
+}
+
+fn or_none(text: &str, parsed: Result<impl ToString, impl ToString>) -> Result<String, String> {
+    match parsed {
+        _ if text == NONE => Ok(NONE.to_owned()),
+        Ok(value) => Ok(value.to_string()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backoff_is_a_range_or_one_time() {
+        for (text, first_ms, max_ms) in [("1s..10m", 1000, 600_000), ("0.5..1.5", 500, 1500), ("5s", 5000, 5000)] {
+            assert_eq!(backoff(text), Ok((Duration::from_millis(first_ms), Duration::from_millis(max_ms))));
+        }
+        for text in ["10m..1s", "1s..", "..1s", "1s...5m", "1s-5m", ""] {
+            assert!(backoff(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! `tidelog queue replay`, and the pace of changes to many records.
+
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+use tidelog_client::{ChangeSummary, Pace, QueueError, RecordSelection, RecordState};
+use tokio::time::{Instant, sleep};
+
+use super::listing::Listing;
+use super::records::{self, Scope};
+use crate::error::{CommandError, UsageError};
+use crate::flags::values;
+use crate::ranges::offsets::{OffsetRange, Place};
+use crate::session::Connection;
+use crate::terminal::{Counted, Output};
+
+/// The states that a replay selects without `--state`.
+const SETTLED: [RecordState; 5] =
+    [RecordState::Done, RecordState::Dead, RecordState::Cancelled, RecordState::Dropped, RecordState::Forgotten];
+
+/// The unsettled states whose wait a replay ends.
+const WAITING: [RecordState; 2] = [RecordState::Delayed, RecordState::Backoff];
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Replay {
+    /// Name of the queue.
+    queue: String,
+    /// First record: start, an offset N, +N (after the start), -N (before the end) or @TIME.
+    #[arg(long, value_name = "OFFSET", allow_hyphen_values = true)]
+    from: Place,
+    /// End of the range, exclusive, in the same forms.
+    #[arg(long, value_name = "OFFSET", default_value = "end", allow_hyphen_values = true)]
+    to: Place,
+    /// States to select. Records that are delayed or in backoff are delivered at once [default: all settled records].
+    #[arg(long, value_name = "STATE,...", value_delimiter = ',',
+        value_parser = records::state(&[&SETTLED[..], &WAITING[..]].concat()))]
+    state: Vec<RecordState>,
+    #[command(flatten)]
+    scope: Scope,
+    #[command(flatten)]
+    pacing: Pacing,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// The flags that limit a change of many records.
+#[derive(Clone, Copy, Debug, Args)]
+pub(super) struct Pacing {
+    /// Maximum number of records per second, such as 50 or 10/min.
+    #[arg(long, value_name = "N", value_parser = values::record_rate)]
+    rate: Option<f64>,
+    /// Stop after N records.
+    #[arg(short = 'n', long, value_name = "N")]
+    count: Option<u64>,
+    /// List the selected records, but do not change them.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl Pacing {
+    pub(super) const fn pace(self) -> Pace {
+        Pace { rate: self.rate, dry_run: self.dry_run, limit: self.count }
+    }
+}
+
+impl Replay {
+    pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
+        if self.from.is_behind(self.to) {
+            return Err(UsageError::ToBeforeFrom.into());
+        }
+        let client = self.connection.connect().await?;
+        let queue = client.queue(&self.queue).open().await?;
+        let (range, pace) = (OffsetRange { from: self.from, to: Some(self.to) }, self.pacing.pace());
+        let states = if self.state.is_empty() { &SETTLED[..] } else { &self.state };
+        let selections = self.scope.selections(&client.admin(), &queue, range, states).await?;
+        if pace.dry_run {
+            records::write(&Listing { count: pace.limit, format: None }, &queue, &selections, output).await?;
+        }
+        let ChangeSummary { selected, changed, .. } =
+            change_each(&selections, pace, |selection, pace| queue.replay(selection, pace)).await?;
+        let records = Counted(selected, "record", "records");
+        let text = match pace.dry_run {
+            true => format!("{records} would be delivered again; nothing was changed: this was a dry run"),
+            false if changed == selected => format!("queue {} delivers {records} again", self.queue),
+            false => format!("queue {} delivers {changed} of {records} again; the rest has changed since", self.queue),
+        };
+        output.line(text, || {
+            json!({
+                "type": "replayed",
+                "queue": self.queue,
+                "selected": selected,
+                "changed": changed,
+                "dry_run": pace.dry_run,
+            })
+        })
+    }
+}
+
+/// Applies a change to one selection after the other. The rate and the limit hold for all of them together.
+pub(crate) async fn change_each<F: Future<Output = Result<ChangeSummary, QueueError>>>(
+    selections: &[RecordSelection],
+    pace: Pace,
+    change: impl Fn(RecordSelection, Pace) -> F,
+) -> Result<ChangeSummary, QueueError> {
+    let (started, mut total) = (Instant::now(), ChangeSummary { selected: 0, changed: 0, copied: 0 });
+    for selection in selections {
+        let limit = pace.limit.map(|limit| limit.saturating_sub(total.selected));
+        if limit == Some(0) {
+            break;
+        }
+        if let Some(rate) = pace.rate.filter(|_| !pace.dry_run) {
+            let due = Duration::try_from_secs_f64(total.selected as f64 / rate).unwrap_or_default();
+            sleep(due.saturating_sub(started.elapsed())).await;
+        }
+        let part = change(selection.clone(), Pace { limit, ..pace }).await?;
+        total.selected += part.selected;
+        total.changed += part.changed;
+        total.copied += part.copied;
+    }
+    Ok(total)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_rate_and_the_limit_hold_across_partitions() {
+        let (started, pace) = (Instant::now(), Pace { rate: Some(2.0), dry_run: false, limit: Some(5) });
+        let change = |_, pace: Pace| async move {
+            let selected = pace.limit.unwrap().min(2);
+            Ok(ChangeSummary { selected, changed: selected, copied: 0 })
+        };
+        let total = change_each(&vec![RecordSelection::default(); 9], pace, change).await.unwrap();
+        assert_eq!((total.changed, started.elapsed().as_secs()), (5, 2));
+    }
+}

@@ -1,0 +1,168 @@
+//! `tidelog queue status` and `cancel`, and the status of a task as text and JSON.
+
+use std::io::{self, IsTerminal as _};
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::{Value, json};
+use tidelog_client::{ConsumedRecord, RecordState, RecordStatus, Task, TaskId, TaskStatus};
+
+use crate::error::{CommandError, QueueCommandError};
+use crate::flags::values;
+use crate::ranges::timestamp::Timestamp;
+use crate::session::Connection;
+use crate::terminal::{Counted, Output, Quoted, note, printable, put_bytes, rounded_duration};
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Status {
+    /// ID of the task: QUEUE/PARTITION/OFFSET.
+    task: TaskId,
+    #[command(flatten)]
+    waiting: Waiting,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Cancel {
+    /// IDs of the tasks: QUEUE/PARTITION/OFFSET. The command fails if one has already ended in another way.
+    #[arg(required = true, value_name = "TASK")]
+    tasks: Vec<TaskId>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// The flags that wait for the result of a task.
+#[derive(Clone, Copy, Debug, Args)]
+pub(super) struct Waiting {
+    /// Wait until the task has ended, and print only its result. The command fails unless the task is done.
+    #[arg(long)]
+    pub(super) wait: bool,
+    /// Stop waiting after this time, such as 30s. The task is not cancelled.
+    #[arg(long, value_name = "TIME", requires = "wait", value_parser = values::seconds)]
+    timeout: Option<Duration>,
+}
+
+impl Status {
+    pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
+        let task = self.connection.queue(&self.task.queue).await?.task(&self.task)?;
+        if self.waiting.wait {
+            return self.waiting.write_result(&task, output).await;
+        }
+        let found = task.status().await?;
+        let mut text = sentence(&self.task, &found.status);
+        if let Some(result) = &found.result {
+            text += &format!("\nresult: {}", Quoted(Some(result)));
+        }
+        output.line(text, || object(&self.task, &found))
+    }
+}
+
+impl Cancel {
+    pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
+        let client = self.connection.connect().await?;
+        let mut ended = 0;
+        for id in &self.tasks {
+            let task = client.queue(&id.queue).open().await?.task(id)?;
+            let changed = task.cancel().await?;
+            let found = task.status().await?;
+            let state = found.status.state;
+            ended += u64::from(state.is_final() && state != RecordState::Cancelled);
+            let text = match state {
+                RecordState::Acquired => format!("task {id} is being cancelled: its member is asked to stop"),
+                _ => sentence(id, &found.status),
+            };
+            let mut object = object(id, &found);
+            object["changed"] = changed.into();
+            output.line(text, || object)?;
+        }
+        if ended == 0 { Ok(()) } else { Err(QueueCommandError::NotCancelled { count: ended }.into()) }
+    }
+}
+
+impl Waiting {
+    /// Waits for the end of a task, and writes the exact bytes of its result.
+    pub(super) async fn write_result(self, task: &Task, output: &mut Output) -> Result<(), CommandError> {
+        let id = task.id();
+        if io::stderr().is_terminal() {
+            note(format_args!("waiting for task {id}"));
+        }
+        let found = task.wait(self.timeout.unwrap_or(Duration::MAX)).await?;
+        if output.is_json() {
+            output.line("", || object(id, &found))?;
+        } else if let Some(result) = &found.result {
+            output.bytes(result)?;
+            if io::stdout().is_terminal() && !result.ends_with(b"\n") {
+                output.heading("")?;
+            }
+        }
+        let status = sentence(id, &found.status);
+        match found.status.state {
+            RecordState::Done => Ok(()),
+            state if state.is_final() => Err(QueueCommandError::TaskFailed { status }.into()),
+            _ => Err(QueueCommandError::TaskTimedOut { id: id.clone(), status }.into()),
+        }
+    }
+}
+
+/// Returns the ID that a record has in a queue.
+pub(super) fn task_id(queue: &str, record: &ConsumedRecord) -> TaskId {
+    TaskId { queue: queue.to_owned(), partition: record.partition.get(), offset: record.offset.get() }
+}
+
+/// Explains a state: the member, the due time, the blocked records and the last failure.
+pub(super) fn details(status: &RecordStatus) -> Vec<String> {
+    let held = rounded_duration(status.held_ms.unwrap_or_default());
+    let parts = [
+        status.member_id.as_ref().map(|member| format!("held by {member} for {held}")),
+        status.due_ms.map(|ms| format!("due at {}", Timestamp(ms))),
+        (status.blocks > 0).then(|| format!("blocks {}", Counted(status.blocks, "record", "records"))),
+        status.cause.as_ref().map(|cause| match status.reason.as_deref() {
+            None | Some("") => cause.clone(),
+            Some(reason) => format!("{cause}: {reason}"),
+        }),
+    ];
+    parts.iter().flatten().map(|part| printable(part)).collect()
+}
+
+/// Adds the ID and the status of a task to an object.
+pub(super) fn put_status(object: &mut Value, id: &TaskId, status: &RecordStatus) {
+    object["task"] = json!(id.to_string());
+    object["state"] = json!(status.state.name());
+    object["attempts"] = json!(status.attempts);
+    object["member_id"] = json!(status.member_id);
+    object["held_ms"] = json!(status.held_ms);
+    object["due_ms"] = json!(status.due_ms);
+    object["cause"] = json!(status.cause);
+    object["reason"] = json!(status.reason);
+    object["blocks"] = json!(status.blocks);
+}
+
+/// Returns the ID of a task as an object.
+pub(super) fn id_object(id: &TaskId) -> Value {
+    json!({ "type": "task", "task": id.to_string(), "queue": id.queue, "partition": id.partition, "offset": id.offset })
+}
+
+fn object(id: &TaskId, found: &TaskStatus) -> Value {
+    let mut object = id_object(id);
+    put_status(&mut object, id, &found.status);
+    put_bytes(&mut object, "result", found.result.as_deref());
+    object
+}
+
+fn sentence(id: &TaskId, status: &RecordStatus) -> String {
+    let state = match status.state {
+        RecordState::Available => "available: it waits for a member",
+        RecordState::Blocked => "blocked: it waits for an earlier record of its key",
+        RecordState::Backoff => "in backoff",
+        RecordState::Skipped => "skipped: the queue's filter excludes it, or it is for another queue",
+        RecordState::Forgotten => "forgotten: it was settled long ago, or is before the start of the queue or a seek",
+        state => state.name(),
+    };
+    let mut parts = vec![format!("task {id} is {state}")];
+    if status.attempts > 0 {
+        parts.push(Counted(status.attempts.into(), "failed attempt", "failed attempts").to_string());
+    }
+    parts.extend(details(status));
+    parts.join("; ")
+}

@@ -1,0 +1,65 @@
+//! Errors of `tidelog queue`.
+
+use tidelog_client::{CallError, ErrorCode, QueueError, TaskId};
+
+use crate::terminal::{Counted, next_step};
+
+/// The gRPC status with which a broker without queues answers their calls.
+pub(crate) const UNIMPLEMENTED: i32 = 12;
+
+/// A queue command could not do its work, although the brokers answered.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum QueueCommandError {
+    #[error("queue {queue} has no dead letter {record}; to list them, run: tidelog queue dlq {queue}")]
+    NoDeadLetter { queue: String, record: String },
+    #[error(
+        "{} not redriven; one that has neither a value nor an original record needs: tidelog queue dlq {queue} edit",
+        Counted(*.count, "dead letter was", "dead letters were")
+    )]
+    NotRedriven { queue: String, count: u64 },
+    #[error("{name} is a queue, not a consumer group; run: tidelog queue {verb} {name}")]
+    NotAGroup { name: String, verb: &'static str },
+    #[error("the editor {editor:?} failed; the dead letter is unchanged")]
+    Editor { editor: String },
+    #[error("the value is unchanged or empty, so the dead letter is not redriven")]
+    NotEdited,
+    /// `status` describes the final state.
+    #[error("{status}")]
+    TaskFailed { status: String },
+    #[error("timed out: {status}; to keep waiting, run: tidelog queue status {id} --wait")]
+    TaskTimedOut { id: TaskId, status: String },
+    #[error("{} already ended and cannot be cancelled", Counted(*.count, "task has", "tasks have"))]
+    NotCancelled { count: u64 },
+    #[error("cannot run the command of --exec ({reason}); its record is released")]
+    NotRun { reason: String },
+}
+
+/// Returns an error of the client with its remedy.
+pub(super) fn queue_message(error: &QueueError) -> String {
+    let step = match (error, error.code()) {
+        (QueueError::Unknown { name }, _) => {
+            return format!(
+                "there is no queue {name}; to create it, run: tidelog queue create {name} --topic TOPIC; to list all \
+                 queues, run: tidelog queue list"
+            );
+        }
+        (QueueError::Call(CallError::Status { address, grpc_status: UNIMPLEMENTED, .. }), _) => {
+            return format!("broker {address} has no queues; upgrade all brokers, then run: tidelog cluster upgrade");
+        }
+        (QueueError::Admin(_), code) => code.and_then(next_step),
+        // The broker names the remedy for a missing queue.
+        (_, Some(ErrorCode::GroupIdNotFound)) => None,
+        (_, Some(ErrorCode::OffsetOutOfRange | ErrorCode::UnknownTopicOrPartition)) => {
+            Some("to list the tasks of a queue, run: tidelog queue records QUEUE")
+        }
+        // The usual remedies of these codes are about topics, groups and brokers.
+        (_, Some(ErrorCode::InvalidConfig | ErrorCode::UnsupportedVersion | ErrorCode::UnknownTopicId)) => None,
+        (_, code) => code.and_then(next_step),
+    };
+    let message = match error {
+        // Every broker would refuse the call, so its address does not help.
+        QueueError::Call(CallError::Refused { error: cause, .. }) if !error.is_retriable() => cause.to_string(),
+        error => error.to_string(),
+    };
+    step.iter().fold(message, |message, step| format!("{message}; {step}"))
+}

@@ -1,0 +1,85 @@
+//! Tasks, and the commands that process them.
+
+use rustix::process::Signal;
+
+use crate::broker::Broker;
+use crate::process::poll;
+
+#[test]
+fn the_exit_code_of_a_command_settles_its_record() {
+    let broker = Broker::with_queue("", "--backoff 1h");
+    for (script, outcome, state, attempts) in [
+        ("echo not JSON", "accepted", "done", 0),
+        ("echo first >&2; echo busy >&2; exit 75", "failed", "backoff", 1),
+        ("kill -9 $$", "failed", "backoff", 1),
+        ("exit 65", "rejected", "dead", 1),
+        ("exit 69", "released", "available", 0),
+    ] {
+        let id = broker.done(&format!("queue submit emails -v '{script}'"));
+        let run = broker.run("queue consume emails --exec sh -n 1 --output json");
+        assert!(run.code == 0 && run.objects()[0]["outcome"] == outcome, "{script}: {run:?}");
+        let task = broker.task(&id);
+        assert!(task["state"] == state && task["attempts"] == attempts, "{script}: {task}");
+    }
+    assert_eq!(broker.column("queue records emails --state backoff", "record", "reason")[0], "exit code 75: busy");
+    broker.refuses("queue status emails/0/3 --wait", "task emails/0/3 is dead");
+
+    // A mistyped command must not use up the attempts of all records.
+    broker.refuses("queue consume emails --exec ./missing.sh", "cannot run the command of --exec");
+    assert_eq!(broker.task("emails/0/4")["attempts"], 0);
+}
+
+#[test]
+fn the_output_of_a_command_is_the_result_of_its_task() {
+    let broker = Broker::with_queue("", "--priority");
+    let mut worker =
+        broker.spawn("queue consume emails --result -j 2 --exec 'printf $TIDELOG_TASK:$TIDELOG_KEY:; cat'");
+    assert_eq!(broker.done("queue submit emails -k u7 -v hello --wait"), "emails/0/0:u7:hello");
+    assert_eq!(broker.task("emails/0/0")["result"], "emails/0/0:u7:hello");
+    // The input and the output are larger than a pipe.
+    broker.run_with_input("queue submit emails --wait", vec![b'x'; 300_000]).is_refused("its result exceeds 65536");
+    let first = broker.done("queue submit emails -v first --message-id m --wait");
+    assert_eq!(broker.done("queue submit emails -v second --message-id m --wait"), first);
+
+    broker.refuses("queue submit emails -v a --delay 1h --ttl 1s --priority 7 --wait --timeout 50ms", "timed out");
+    let format = "%h{tidelog-deliver-at},%h{tidelog-expires-at},%h{tidelog-priority}";
+    let headers = broker.done(&format!("queue records emails --state delayed -f {format}"));
+    let headers: Vec<i64> = headers.split(',').map(|number| number.parse().unwrap()).collect();
+    assert_eq!((headers[1] - headers[0], headers[2]), (1000, 7));
+    assert_eq!(broker.column("queue cancel emails/0/4", "task", "state"), ["cancelled"]);
+    assert_eq!(broker.run("queue cancel emails/0/0").code, 1);
+    worker.signal(Signal::TERM);
+    assert_eq!(worker.wait(), 0);
+}
+
+#[test]
+fn a_cancellation_stops_a_command_and_a_signal_lets_it_finish() {
+    let broker = Broker::with_queue("", "");
+    let mut worker = broker.spawn("queue consume emails --exec sh --client-id mailer");
+    let mut lines = worker.lines();
+    let id = broker.done("queue submit emails -v 'echo started; sleep 100; echo survived'");
+    assert_eq!(lines.next().unwrap(), "started");
+    assert_eq!(broker.column("queue records emails --member mailer", "record", "task"), [id.trim()]);
+    assert!(broker.json("queue records emails --member other", "record").is_empty());
+    broker.done(&format!("queue cancel {id}"));
+    broker.refuses(&format!("queue status {id} --wait --timeout 30"), "is cancelled");
+
+    let script = format!("echo next; timeout 60 sh -c \"until [ -e {} ]; do sleep 0.02; done\"", broker.path("go"));
+    let id = broker.done(&format!("queue submit emails -v '{script}'"));
+    assert_eq!(lines.next().unwrap(), "next");
+    worker.signal(Signal::INT);
+    assert_eq!(broker.task(&id)["state"], "acquired");
+    broker.file("go", "");
+    assert_eq!((worker.wait(), lines.next()), (0, None));
+    assert_eq!(broker.task(&id)["state"], "done");
+
+    let mut worker = broker.spawn("queue consume emails --exec sh");
+    let mut lines = worker.lines();
+    broker.done("queue submit emails -v 'echo started; sleep 100; echo survived'");
+    assert_eq!(lines.next().unwrap(), "started");
+    poll("a second signal ends the worker", || {
+        worker.signal(Signal::INT);
+        worker.0.try_wait().unwrap()
+    });
+    assert_eq!(lines.next(), None);
+}
