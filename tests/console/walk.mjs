@@ -4,10 +4,12 @@
 //   node tests/console/walk.mjs HTTP_ADDRESS SCREENSHOT_DIR [CHROMIUM]
 //
 // `tidelog dev` has started the cluster with three brokers. It has a topic `orders`, whose records have a header
-// `region`; a group `billing`, which has read them and has no members; and a topic `access` under constant load. Needs
-// Node 22, or 20 with --experimental-websocket.
+// `region`; a group `billing`, which has read them and has no members; a queue `emails` with three dead letters; and a
+// topic `access` under constant load, with a queue `audit` that has no members.
+// Needs Node 22, or 20 with --experimental-websocket.
 import { spawn } from "node:child_process";
-import { mkdtempSync, mkdirSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, mkdirSync, writeFileSync } from "node:fs";
+import { rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 
@@ -64,15 +66,15 @@ try {
     if (exceptionDetails) throw new Error(`${expression}: ${exceptionDetails.exception?.description}`);
     return result.value;
   };
-  // Waits until an expression is true on the page.
+  // Waits until the page has loaded and an expression is true on it.
   const expect = async (what, expression) => {
     for (let tries = 0; tries < 150; tries++) {
-      if (await run(expression).catch(() => false)) return;
+      if (await run(`document.readyState === "complete" && Boolean(${expression})`).catch(() => false)) return;
       await pause(100);
     }
     throw new Error(`timed out waiting for: ${what}: ${await run("document.body.innerText")}`);
   };
-  const says = (text) => expect(`the page says ${text}`, `document.readyState === "complete" && document.body.innerText.includes(${JSON.stringify(text)})`);
+  const says = (text) => expect(`the page says ${text}`, `document.body.innerText.includes(${JSON.stringify(text)})`);
   const shoot = async (name) => writeFileSync(join(screenshots, `${name}.png`), Buffer.from((await call("Page.captureScreenshot")).data, "base64"));
   const show = (width, height, scheme) => Promise.all([
     call("Emulation.setDeviceMetricsOverride", { width, height, deviceScaleFactor: 1, mobile: width < 600 }),
@@ -102,7 +104,7 @@ try {
   const look = async (path, name, width, scheme) => {
     await show(width, 844, scheme);
     await call("Page.navigate", { url: `http://${address}${path}` });
-    await expect(`${path} has loaded`, `document.readyState === "complete" && location.pathname === ${JSON.stringify(path)} && document.querySelector("h1")`);
+    await expect(`${path} has loaded`, `location.pathname === ${JSON.stringify(path)} && document.querySelector("h1")`);
     await shoot(`${name}-${width}-${scheme}`);
     if (await run("document.documentElement.scrollWidth > innerWidth")) problems.push(`${path} is wider than ${width} px`);
     for (const element of await run(faint)) problems.push(`the contrast is too low at ${path}, ${scheme}: ${element}`);
@@ -207,6 +209,47 @@ try {
   await says("The offsets are reset.");
   await expect("the group is at the start", `!location.search && /Lag in records\\s+[34]/.test(document.body.innerText)`);
 
+  await show(1280, 900, "light");
+  await follow("Queues");
+  await says("Create a queue");
+  await says("growing");
+  await submit("#create form", { name: "short-lived", topic: "orders" });
+  await says("The queue is created. It skips");
+  await press("Pause");
+  await says("The queue is paused");
+  await submit("#seek form", { to: "start" });
+  await says("Unsettled after");
+  await shoot("queue-seek");
+  await press("Seek to these offsets");
+  await says("The queue is moved.");
+  await submit("#delete-queue form", { confirmation: "short-lived" });
+  await says("The queue short-lived is deleted.");
+  await follow("emails");
+  await says("429 too many requests");
+  await submit("#submit form", { value: "submitted here", delay: "1h" });
+  await says("The task is submitted.");
+  await shoot("task");
+  await press("Cancel the task");
+  await says("The task is cancelled.");
+  await follow("emails");
+  await says("Failing keys");
+  await follow("Dead letters");
+  await says("<img src=x>");
+  await run(`document.querySelector("#records form").elements.filter.value = "ann@"`);
+  await press("Redrive: dry run");
+  await says("1 dead letter would be redriven");
+  await shoot("dry-run");
+  await press("Redrive 1 dead letter");
+  await says("1 dead letter is redriven.");
+  await run(`document.querySelector("#records tbody a").click()`);
+  await says("Last failures");
+  await run(`document.querySelector("#edit details").open = true`);
+  await shoot("dead-letter");
+  await submit("#edit form", { value: "edited here" });
+  await says("The edited dead letter is redriven");
+  await says("region: eu");
+
+  await show(1280, 900, "dark");
   await follow("Brokers");
   await says("voter");
   await shoot("brokers-dark");
@@ -226,6 +269,7 @@ try {
   await shoot("alerts-dark");
 
   const pages = [["/", "overview"], ["/topics", "topics"], ["/topics/orders", "topic"], ["/groups", "groups"], ["/groups/billing", "group"],
+    ["/queues", "queues"], ["/queues/emails", "queue"], ["/queues/emails/dlq", "dead-letters"], ["/queues/emails/tasks/0/0", "task"],
     ["/brokers", "brokers"], ["/alerts", "alerts"]];
   for (const [path, name] of pages) {
     for (const scheme of ["light", "dark"]) await look(path, name, 1280, scheme);
@@ -239,7 +283,8 @@ try {
 } finally {
   browser.kill();
   await new Promise((resolve) => browser.once("exit", resolve));
-  rmSync(profile, { recursive: true, force: true, maxRetries: 20, retryDelay: 200 });
+  // Child processes of the browser may still write files. Unlike `rmSync`, `rm` also removes these when it retries.
+  await rm(profile, { recursive: true, force: true, maxRetries: 20, retryDelay: 200 });
 }
 problems.forEach((problem) => console.error(problem));
 console.log(problems.length ? "the console has problems" : `the console has no problems; screenshots are in ${screenshots}`);
