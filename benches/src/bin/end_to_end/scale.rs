@@ -59,7 +59,7 @@ impl Scale {
             peer_works: 5,
             queue_records: 1_000_000,
             queue_seconds: 3,
-            idle_seconds: 9,
+            idle_seconds: 30,
         }
     }
 
