@@ -8,7 +8,7 @@ mod throughput;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, future, stream};
 use maud::{Markup, html};
 use tidelog_client::{Admin, ConfigEntry, OffsetSpec, TopicDescription};
 use tokio::time::timeout;
@@ -56,7 +56,7 @@ pub(super) async fn list(view: View<'_>) -> Shown {
     let lookups: Vec<_> = named.iter().take(TOPICS_MAX).map(|topic| admin.describe_topic(topic)).collect();
     // A topic that was deleted meanwhile is left out.
     let described: Vec<TopicDescription> =
-        stream::iter(lookups).buffered(LOOKUPS_MAX).filter_map(async |topic| topic.ok()).collect().await;
+        stream::iter(lookups).buffered(LOOKUPS_MAX).filter_map(|topic| future::ready(topic.ok())).collect().await;
     let (replicas, rates) = tokio::join!(Replicas::of_leaders(&admin, &described), rates(&admin, &described));
     let rows = described.iter().map(|topic| row(topic, &replicas, rates.get(topic.name.as_str()).copied()));
     let when_empty = if topics.is_empty() {

@@ -1,6 +1,6 @@
 //! The page of a topic: records, partitions, groups and configs.
 
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, future, stream};
 use maud::{Markup, html};
 use tidelog_client::{Admin, ConfigEntry, ConfigSource, PartitionDescription, TopicDescription};
 
@@ -113,7 +113,7 @@ async fn groups_of(admin: &Admin, topic: &TopicDescription) -> Markup {
         described.partitions.iter().any(|partition| partition.topic_id == topic.id).then(|| groups::row(group))
     });
     let reads: Vec<_> = reads.collect();
-    let rows: Vec<Vec<Markup>> = stream::iter(reads).buffered(LOOKUPS_MAX).filter_map(async |row| row).collect().await;
+    let rows: Vec<Vec<Markup>> = stream::iter(reads).buffered(LOOKUPS_MAX).filter_map(future::ready).collect().await;
     html! {
         (table("Groups that read the topic", &groups::COLUMNS, rows, "There are none."))
         @if groups.len() > GROUPS_MAX { p.hint { "Only the first " (GROUPS_MAX) " groups were checked." } }
