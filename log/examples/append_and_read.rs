@@ -4,7 +4,7 @@
 //! cargo run -p tidelog-log --example append_and_read -- DIRECTORY [FILE...]
 //! ```
 //!
-//! Without a file, the lines are those of `README.md`. Every run appends to the same log.
+//! If no file is given, the example appends the lines of `README.md`. Every run appends to the same log.
 
 #![forbid(unsafe_code)]
 

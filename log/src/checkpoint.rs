@@ -23,7 +23,8 @@ const PAYLOAD_BYTES: usize = 16 + 4 + 7 * 8 + 1;
 pub struct Checkpoint {
     /// The partition that the log belongs to.
     pub identity: LogIdentity,
-    /// Every entry below this index is durable. A truncation below this index must lower it first.
+    /// Every entry below this index is durable. Before the writer truncates entries below it, the writer must store a
+    /// checkpoint with a lower value.
     pub durable_end: RaftIndex,
     /// First offset that is kept. It never decreases, and a new value is durable before any record below it is deleted.
     pub log_start_offset: Offset,
@@ -123,7 +124,7 @@ impl Checkpoint {
         let flags = *payload.last().filter(|_| payload.len() == PAYLOAD_BYTES)?;
         let mut topic_id = [0; 16];
         payload.copy_to_slice(&mut topic_id);
-        // The fields in their stored order.
+        // The fields are read in the order in which they are stored.
         let checkpoint = Self {
             identity: LogIdentity {
                 topic_id: TopicId::new(topic_id),

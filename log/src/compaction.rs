@@ -100,8 +100,8 @@ impl LogWriter {
     }
 }
 
-/// Limits the rounds that are due only to the age of records: a large log waits longer between such rounds, so that
-/// they rewrite at most this many bytes per second on average.
+/// Limits the cost of compaction rounds that are triggered by the age of records rather than by the dirty ratio. A
+/// large log waits longer between such rounds, so that they rewrite at most this many bytes per second on average.
 const LATE_BYTES_PER_SECOND: u64 = 8 * 1024 * 1024;
 
 /// Returns whether uncompacted records are so old that a round is due, however few they are.
@@ -139,8 +139,8 @@ impl CompactionPlan {
         Ok(Compaction { outputs, compacted_to: covered_to, stats, turn: self.turn.clone() })
     }
 
-    /// Records the last offset of every key in the dirty segments until the table is full. Returns the end of the
-    /// offsets that the table covers.
+    /// Records the last offset of every key in the dirty segments until the table is full. Returns the offset up to
+    /// which keys were recorded, exclusive.
     fn read_keys(&self, table: &mut KeyTable) -> Result<Offset, CompactionError> {
         let mut covered_to = self.compacted_to;
         for segment in &self.segments {
@@ -156,7 +156,8 @@ impl CompactionPlan {
                 };
                 let unreadable =
                     |error| CompactionError::Batch { position_bytes, base_offset: meta.base_offset, error };
-                // The record count is trusted only after it was checked against the size of the batch.
+                // `records` checks the record count against the size of the batch. It must come first, so that a false
+                // count cannot make `make_room` allocate a huge table.
                 let records = batch.records(self.decode_limits).map_err(unreadable)?;
                 if !table.make_room(batch.header().record_count()) {
                     return Ok(covered_to);

@@ -3,14 +3,14 @@
 /// Bytes in a mebibyte.
 const MIB: u64 = 1024 * 1024;
 
-/// Largest `segment_bytes`. Positions in the index are `u32`; the remaining range leaves room for one frame past the
-/// roll limit.
+/// Largest `segment_bytes`. The index stores file positions as `u32`, and this limit leaves enough of that range for a
+/// frame that ends beyond `segment_bytes`.
 pub const SEGMENT_BYTES_MAX: u64 = 2048 * MIB;
 
 /// Smallest `segment_bytes`: the segment header and one small frame.
 pub const SEGMENT_BYTES_MIN: u64 = 512;
 
-/// Smallest step in which disk space is allocated ahead.
+/// Minimum number of bytes that are preallocated for a segment file at a time.
 pub(crate) const ALLOCATION_BYTES_MIN: u64 = 64 * 1024;
 
 /// Configuration of one partition's log.
@@ -23,7 +23,8 @@ pub struct LogConfig {
     pub segment_ms: u64,
     /// Log bytes between two index entries.
     pub index_interval_bytes: u32,
-    /// Most bytes of disk space allocated ahead in one step. Steps start at 64 KiB and double.
+    /// Maximum number of bytes that are preallocated for a segment file at a time. The amount starts at 64 KiB and
+    /// doubles up to this limit.
     pub allocation_bytes_max: u64,
     /// Segments whose last entry is older than this may be deleted. `None`: no limit.
     pub retention_ms: Option<u64>,
@@ -85,7 +86,7 @@ impl CleanupPolicy {
 }
 
 impl LogConfig {
-    /// Checks every bound.
+    /// Checks that the configured values are within their limits.
     ///
     /// # Errors
     /// The first key that is out of bounds, with its value and limits.

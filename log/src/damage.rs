@@ -1,4 +1,4 @@
-//! Damage on disk: the position and the fault.
+//! Describes corruption in a segment file: where it is and what is wrong.
 
 use std::path::PathBuf;
 
@@ -20,7 +20,7 @@ pub struct Damage {
     pub index: RaftIndex,
     /// The first lost offset.
     pub offset: Offset,
-    /// The fault.
+    /// What is wrong at that position.
     pub fault: Fault,
 }
 
@@ -58,7 +58,7 @@ pub enum Fault {
     /// A whole segment, or the end of one, is missing before this segment.
     #[error("the entries before raft index {found} are missing")]
     MissingBefore {
-        /// The first index of this file.
+        /// The first Raft index in this segment.
         found: RaftIndex,
     },
     /// The length of the file differs from the length recorded when it was sealed.

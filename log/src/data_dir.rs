@@ -60,7 +60,7 @@ impl DataDir {
 /// A data directory that cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// Another process uses it.
+    /// Another process has locked the directory.
     #[error("{path}: the data directory is used by another process")]
     InUse {
         /// The directory.

@@ -28,7 +28,7 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
     /// Returns the wall clock time in milliseconds since the Unix epoch. It may jump in both directions.
     fn now_ms(&self) -> i64;
 
-    /// Returns the time since an arbitrary start. It never falls.
+    /// Returns the time since an arbitrary start. It never decreases.
     fn monotonic(&self) -> Duration;
 
     /// Returns 64 random bits.
@@ -48,7 +48,7 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
     /// See [`OpenMode`]; I/O errors.
     fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn StorageFile>>;
 
-    /// Renames a file and atomically replaces a file with the name `to` in the same directory. Durable after
+    /// Renames a file within its directory. If `to` exists, it is replaced atomically. The rename is durable after
     /// [`Environment::sync_dir`].
     ///
     /// # Errors
@@ -102,14 +102,14 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
     /// I/O errors.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Returns the capacity of the file system of `path` for files in bytes: used and available space.
+    /// Returns the capacity in bytes of the file system that holds `path`: the used space plus the available space.
     ///
     /// # Errors
     /// I/O errors.
     fn total_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Opens the file system of `dir` for [`Filesystem::sync_all`], which reports only failures of writes after this
-    /// call.
+    /// Opens the file system that holds `dir`, for use with [`Filesystem::sync_all`]. Write failures from before this
+    /// call are not reported by `sync_all`.
     ///
     /// # Errors
     /// I/O errors.
@@ -163,7 +163,7 @@ pub enum OpenMode {
     CreateEmpty,
 }
 
-/// An open file with positioned access only.
+/// An open file. It has no cursor: every read and write names its position.
 pub trait StorageFile: fmt::Debug + Send + Sync {
     /// Returns the length in bytes, including allocated space.
     ///
@@ -183,7 +183,7 @@ pub trait StorageFile: fmt::Debug + Send + Sync {
     /// After an error any part of `bytes` may have been written.
     fn write_all_at(&self, bytes: &[u8], position_bytes: u64) -> io::Result<()>;
 
-    /// Allocates blocks for `range` and extends the file to its end. Unwritten parts read as zeros.
+    /// Allocates blocks for `range` and extends the file to the end of the range. Unwritten parts read as zeros.
     ///
     /// # Errors
     /// `StorageFull` if there is no space. The length is then unchanged.
@@ -228,10 +228,10 @@ pub trait Mapping: fmt::Debug + Send + Sync {
     /// Returns the length of the mapping.
     fn len_bytes(&self) -> u64;
 
-    /// Returns a slice that owns the mapping. The real environment does not copy.
+    /// Returns the bytes in `range` as a slice that keeps the mapping alive. The real environment does not copy them.
     ///
-    /// The range must be published: its bytes are written, are below the end of the file, and do not change while a
-    /// slice of them exists.
+    /// The bytes in the range must already be written, must lie within the file, and must not change while a slice of
+    /// them exists.
     ///
     /// # Errors
     /// `UnexpectedEof` if the range exceeds the mapping or the file. The simulated environment panics if it exceeds the
@@ -258,8 +258,8 @@ pub trait Filesystem: fmt::Debug + Send + Sync {
     /// that the data is durable.
     fn reports_failed_writes(&self) -> bool;
 
-    /// Returns the current number of dirty bytes, or a recent one. It may include other file systems. `None` if it is
-    /// unknown.
+    /// Returns the number of dirty bytes in the page cache, or `None` if it is unknown. The number may be slightly out
+    /// of date, and may include other file systems.
     fn dirty_bytes(&self) -> Option<u64>;
 
     /// Makes every file of the file system durable (`syncfs`).

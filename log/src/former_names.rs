@@ -1,4 +1,4 @@
-//! Deprecated names of the first release, for programs that use them.
+//! Deprecated aliases for names from the first release, kept so that existing programs still compile.
 
 use tidelog_proto::ids::Offset;
 

@@ -73,7 +73,7 @@ pub(crate) const OFFSET_INDEX_ENDING: &str = "index";
 pub(crate) const TIME_INDEX_ENDING: &str = "timeindex";
 /// Extensions of all files of a segment.
 pub(crate) const SEGMENT_ENDINGS: [&str; 3] = [LOG_ENDING, OFFSET_INDEX_ENDING, TIME_INDEX_ENDING];
-/// Extension of a file that is renamed when it is complete. Removed when a log is opened.
+/// Extension of a file that is still being written and will be renamed when complete. Opening a log removes such files.
 pub(crate) const TEMPORARY_ENDING: &str = "tmp";
 /// Extension of a compacted segment before its manifest is written.
 pub(crate) const COMPACTED_ENDING: &str = "compacted";
@@ -88,7 +88,7 @@ impl SegmentName {
         bytes.put_u64_le(self.base_index.get());
     }
 
-    /// Removes an encoded name from the start of `bytes`, which must be long enough.
+    /// Decodes a segment name from the start of `bytes` and advances past it. `bytes` must hold at least 16 bytes.
     pub(crate) fn take_from(bytes: &mut impl Buf) -> Self {
         Self { base_offset: Offset::new(bytes.get_u64_le()), base_index: RaftIndex::new(bytes.get_u64_le()) }
     }

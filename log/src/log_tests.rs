@@ -181,8 +181,8 @@ fn reading_an_intact_frame_of_a_newer_version_is_not_damage() {
     assert!(matches!(&error, ReadError::Damaged(damage) if damage.fault.is_of_later_release()), "{error}");
 }
 
-/// Regression test: such a batch was accepted and acknowledged. Recovery then took it for a torn write and truncated
-/// the log there.
+/// Regression test: a batch with a wrong checksum was accepted and acknowledged. Recovery then took it for a torn write
+/// and truncated the log there.
 #[test]
 fn batch_with_a_wrong_checksum_is_rejected() {
     let machine = SimulatedEnvironment::new(7);

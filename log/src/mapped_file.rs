@@ -1,7 +1,7 @@
 //! Memory-mapped files: the only file of this project with `unsafe` code.
 //!
-//! The mapping is a raw pointer, not a slice, because most of it is not written or not published yet. Slices are
-//! created only over published ranges that a reader requests.
+//! The mapping is a raw pointer, not a slice, because the writer may still change much of the file. Slices are created
+//! only over published ranges, whose bytes are written and no longer change.
 #![allow(unsafe_code, reason = "memory maps, `mincore` and file leases need it; all of it is in this file")]
 
 use std::fs::File;
@@ -28,10 +28,11 @@ const PAGES_ASKED: usize = 256;
 #[derive(Debug)]
 pub(crate) struct MappedFile {
     map: MmapRaw,
-    /// The part of the mapping that is known to be below the end of the file. It never falls, since no file is
+    /// How many bytes of the mapping are known to lie within the file. The value never decreases, since no file is
     /// truncated while a reader has it mapped.
     file_bytes: AtomicU64,
-    /// The file, kept only if the mapping was longer than it. Used to check how far the file has grown since.
+    /// The mapped file, used to check how far it has grown. `None` if the file already covered the whole mapping when
+    /// it was mapped.
     growing: Option<Arc<File>>,
 }
 
@@ -131,10 +132,12 @@ pub(crate) fn write_out(file: &File, range: &Range<u64>) -> io::Result<()> {
     }
 }
 
-/// Takes an exclusive lease on a file. Returns `false` if any process has the file open or mapped.
+/// Takes an exclusive lease on a file. Returns `false` if the file is also open or mapped elsewhere, in this or another
+/// process.
 ///
 /// While the lease is held, opening the file blocks until the file is closed or the kernel breaks the lease, after 45 s
-/// by default. The kernel grants a write lease only for a file without other users. On overlayfs it overlooks mappings.
+/// by default. The kernel grants a write lease only for a file without other users. On overlayfs, however, it does not
+/// count mappings as users.
 ///
 /// # Errors
 /// I/O errors, also if the file system does not support leases.
@@ -154,14 +157,14 @@ pub(crate) fn is_alone(file: &File) -> io::Result<bool> {
     Ok(control(file, libc::F_GETLEASE, 0)? == libc::F_WRLCK)
 }
 
-/// Runs one of the three `fcntl` commands above, whose argument is a number or unused.
+/// Runs `fcntl` with `F_SETSIG`, `F_SETLEASE` or `F_GETLEASE`. None of these commands takes a pointer.
 fn control(file: &File, command: libc::c_int, argument: libc::c_int) -> io::Result<libc::c_int> {
     // SAFETY: the descriptor is open while `file` is borrowed, and none of these commands accesses memory.
     let answer = unsafe { libc::fcntl(file.as_raw_fd(), command, argument) };
     if answer == -1 { Err(io::Error::last_os_error()) } else { Ok(answer) }
 }
 
-/// A published range; the owner of the bytes that [`Mapping::bytes`] returns.
+/// A range of the mapping that no longer changes. It backs the `Bytes` that [`Mapping::bytes`] returns.
 struct PublishedSlice {
     /// Shared by all slices: the pages stay mapped while any slice exists.
     mapping: Arc<MappedFile>,

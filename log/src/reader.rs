@@ -43,18 +43,18 @@ pub struct ReadBatches {
 pub struct TimestampOffset {
     /// Offset of the record.
     pub offset: Offset,
-    /// Its timestamp, in milliseconds since the epoch.
+    /// The record's timestamp, in milliseconds since the epoch.
     pub timestamp: i64,
 }
 
 /// A segment, as used by retention and compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// Its base offset and base index.
+    /// The segment's base offset and base index.
     pub name: SegmentName,
-    /// Its totals; `None` for the active segment.
+    /// The segment's totals; `None` for the active segment.
     pub summary: Option<SegmentSummary>,
-    /// Length of its header and frames.
+    /// Length of the segment's header and frames.
     pub log_bytes: u64,
 }
 
@@ -162,8 +162,8 @@ impl LogReader {
     /// that the first batch may be larger.
     ///
     /// # Errors
-    /// [`ReadError::OffsetOutOfRange`] if `from` is below the log start or above the log end; damage and I/O errors,
-    /// unless intact batches precede them.
+    /// [`ReadError::OffsetOutOfRange`] if `from` is below the log start or above the log end. Damage or an I/O error
+    /// fails the read only if no batch was read before it.
     pub fn read(&self, from: Offset, limit: Offset, max_bytes: u64) -> Result<ReadBatches, ReadError> {
         self.read_on(&mut ReadPlace::at(from), limit, max_bytes)
     }
@@ -229,8 +229,8 @@ impl LogReader {
     /// one.
     ///
     /// # Errors
-    /// [`ReadError::IndexOutOfRange`] if `from` is below [`LogReader::raft_start`] or `to` above the end; damage and
-    /// I/O errors, unless intact entries precede them.
+    /// [`ReadError::IndexOutOfRange`] if `from` is below [`LogReader::raft_start`] or `to` above the end. Damage or an
+    /// I/O error fails the read only if no entry was read before it.
     pub fn read_entries(&self, from: RaftIndex, to: RaftIndex, max_bytes: u64) -> Result<Vec<Frame>, ReadError> {
         self.with_view(|view, stable| {
             if from < view.raft_start || to > view.end.index {
@@ -324,8 +324,8 @@ impl LogReader {
         read: impl Fn(&LogView, CommittedEnd) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         loop {
-            // Load the committed end first. Committed entries never change, so it is valid for any view that is loaded
-            // later.
+            // Load the committed end before the view. Committed entries are never truncated, so an older committed end
+            // is still valid for a newer view.
             let stable = **self.shared.stable.load();
             let view = self.shared.view.load_full();
             let outcome = read(&view, stable);

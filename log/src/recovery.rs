@@ -105,8 +105,8 @@ impl Log {
 struct Opening {
     context: Arc<SegmentContext>,
     report: OpenReport,
-    /// The files of the directory before recovery. Leftovers of interrupted steps are deleted only when the log is sure
-    /// to open.
+    /// The names of the files that were in the directory before recovery. Files left behind by interrupted operations
+    /// are deleted only after the log has passed all checks.
     files: Vec<String>,
 }
 
@@ -170,8 +170,9 @@ impl Opening {
         Ok(names)
     }
 
-    /// Removes the leftovers of interrupted steps: temporary files, and indexes without a segment. `names` includes
-    /// segments created during recovery, which may have reused the names of such indexes.
+    /// Removes files left behind by interrupted operations: temporary files, and index files whose segment is not in
+    /// `names`. `names` includes the segments created during recovery, because their index files may have the same
+    /// names as leftovers and must be kept.
     fn remove_left_over(&self, names: &[SegmentName]) -> Result<(), OpenError> {
         let is_left_over = |file: &&String| {
             file.ends_with(&format!(".{TEMPORARY_ENDING}"))

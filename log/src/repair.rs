@@ -42,7 +42,7 @@ pub struct Repair {
 #[derive(Debug)]
 pub struct RepairedSegment {
     output: Output,
-    /// Held until the segment is installed.
+    /// Keeps compactions, imports and other repairs from starting until the segment is installed.
     _turn: CompactionTurn,
 }
 
@@ -74,7 +74,7 @@ impl LogWriter {
     /// Replaces the damaged segment by the rebuilt one. Does nothing if the segment has been deleted meanwhile.
     ///
     /// # Errors
-    /// A full disk, with the damaged segment still in place; a failed write, which poisons the log.
+    /// If the disk is full, the damaged segment stays in place. Any other failed write poisons the log.
     pub fn install_repair(&mut self, repaired: &RepairedSegment) -> Result<(), WriteError> {
         self.usable()?;
         let damaged = &repaired.output.sources[0];
@@ -96,7 +96,8 @@ impl Repair {
     /// Adds the next entry.
     ///
     /// # Errors
-    /// The frame is damaged, belongs to another partition, or is not the next one, with nothing added; a failed write.
+    /// Fails without adding anything if the frame is damaged, belongs to another partition, or is out of order. Also
+    /// fails if the frame cannot be written.
     pub fn add(&mut self, frame: &Frame) -> Result<(), RepairError> {
         let is_sound = frame.is_sealed_with(self.writing.context.seed) && frame.verify().is_ok();
         let meta = FrameMeta::of_frame(frame);
@@ -140,7 +141,7 @@ pub enum RepairError {
     /// An entry is damaged or differs from the expected entry.
     #[error("entry {index} is damaged or differs from the expected entry")]
     OtherEntry {
-        /// Its index.
+        /// The entry's Raft index.
         index: RaftIndex,
     },
     /// A file could not be written.

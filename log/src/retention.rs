@@ -21,8 +21,8 @@ pub struct NewStart {
     pub raft_start: RaftIndex,
 }
 
-/// Selects the oldest segments to delete: those whose last entry is older than `retention_ms`, and those without which
-/// the log still has `retention_bytes`. Returns `None` if there are none.
+/// Selects the oldest segments to delete: those whose last entry is older than `retention_ms`, and those that can be
+/// deleted without shrinking the log below `retention_bytes`. Returns `None` if there are none.
 ///
 /// Deletes whole sealed segments below `committed_end`, oldest first. The age is by append time, so that newly written
 /// records with old timestamps are kept.
@@ -94,7 +94,7 @@ impl LogReader {
     }
 }
 
-/// Returns the age of a time; 0 for one in the future.
+/// Returns the milliseconds from `time_ms` to `now_ms`, or 0 if `time_ms` is in the future.
 fn age_ms(now_ms: i64, time_ms: i64) -> u64 {
     u64::try_from(now_ms.saturating_sub(time_ms)).unwrap_or(0)
 }

@@ -1,4 +1,4 @@
-//! One segment for readers: its mapping and its indexes, opened on demand.
+//! The readers' side of a segment: its memory mapping and its indexes, both opened on demand.
 
 pub(crate) mod builder;
 pub(crate) mod continuity;
@@ -110,7 +110,7 @@ impl SegmentIndexes {
         self.times.push(time_entry)
     }
 
-    /// Creates new index files with the first `len` entries of these, or fewer if an entry is damaged.
+    /// Copies the first `len` entries of both indexes to new index files. Stops early at a damaged entry.
     pub(crate) fn copy(&self, context: &SegmentContext, name: SegmentName, len: usize) -> io::Result<Self> {
         let copy = Self::create(context, name)?;
         let entries = |number| io::Result::Ok(self.offsets.get(number)?.zip(self.times.get(number)?));
@@ -152,9 +152,11 @@ pub(crate) struct Segment {
     /// The open file of the active segment. A sealed segment is read through its mapping, and keeps its file open only
     /// if it must stay readable after another file is renamed over it.
     file: OnceLock<Arc<dyn StorageFile>>,
-    /// Created by the first read, and replaced when the active segment has outgrown it.
+    /// The memory mapping of the segment file. The first read creates it, and it is replaced when the active segment
+    /// outgrows it.
     mapping: RwLock<Option<Arc<dyn Mapping>>>,
-    /// The lock is held while the files are checked and rebuilt, so that this happens once.
+    /// The segment's indexes. The lock is held while the index files are checked and rebuilt, so that concurrent
+    /// readers do not repeat that work.
     indexes: Mutex<LoadedIndexes>,
     /// Minimum length of the mapping. An active segment is mapped at its full size, so that it needs no remapping as it
     /// grows.
@@ -220,17 +222,18 @@ impl Segment {
         self.name.base_index
     }
 
-    /// Returns published bytes that never change, without a copy.
+    /// Returns a range of the segment without copying it. The range must be committed, so that its bytes never change.
     pub(crate) fn slice(&self, range: Range<u64>) -> io::Result<Bytes> {
         self.mapping(range.end)?.bytes(range)
     }
 
-    /// Returns whether these published bytes can be read without waiting for the disk.
+    /// Returns whether a range of the segment can be read without waiting for the disk.
     pub(crate) fn is_in_memory(&self, range: Range<u64>) -> bool {
         self.mapping(range.end).is_ok_and(|mapping| mapping.is_in_memory(range))
     }
 
-    /// Copies published bytes that a truncation may still change. The caller must check for a truncation afterwards.
+    /// Copies a range of the segment that may be uncommitted. A concurrent truncation can change such bytes, so the
+    /// caller must check afterwards that none happened.
     pub(crate) fn copy(&self, range: Range<u64>) -> io::Result<Bytes> {
         let len = usize::try_from(range.end - range.start).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let mut bytes = vec![0; len];
@@ -247,7 +250,7 @@ impl Segment {
         self.indexes().map(drop)
     }
 
-    /// Returns the indexes. Those of a sealed segment are checked on first use, and rebuilt from the log if they are
+    /// Returns the indexes. A sealed segment's indexes are checked on first use, and rebuilt from the log if they are
     /// missing or invalid.
     pub(crate) fn indexes(&self) -> Result<Arc<SegmentIndexes>, scan::ScanError> {
         let io_error = |error| scan::ScanError::io(self.log_path(), error);
@@ -258,7 +261,7 @@ impl Segment {
         if loaded.is_retired {
             return Err(io_error(io::ErrorKind::NotFound.into()));
         }
-        // An active segment always has its indexes.
+        // Only a sealed segment gets here, because the indexes of the active segment are always loaded.
         let summary = self.summary.ok_or_else(|| io_error(io::ErrorKind::NotFound.into()))?;
         let found = SegmentIndexes::open(&self.context, self.name, &summary, OpenMode::Read).map_err(io_error)?;
         let indexes = match found {

@@ -21,7 +21,7 @@ const CRC_BYTES: usize = 4;
 /// Largest payload.
 pub const PAYLOAD_BYTES_MAX: usize = 48 * 1024 * 1024;
 
-/// The content of a small file.
+/// Identifies what a small metadata file contains. The number is stored in the file's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SmallFileKind {
     /// The durable end and the start of a log.
@@ -32,7 +32,7 @@ pub enum SmallFileKind {
     GroupState = 3,
     /// The broker that a data directory belongs to.
     DirectoryIdentity = 4,
-    /// How often a broker has started with this data directory.
+    /// How many times a broker has started with this data directory.
     BootCounter = 5,
     /// The addresses of the cluster's brokers.
     AddressBook = 6,
@@ -61,7 +61,7 @@ pub fn write(environment: &dyn Environment, path: &Path, kind: SmallFileKind, pa
 /// Reads the file at `path`. Returns `None` if it does not exist.
 ///
 /// # Errors
-/// An I/O error, or a file that [`write()`] did not write.
+/// An I/O error, or a file that is not in the format that [`write()`] produces for this kind.
 pub fn read(
     environment: &dyn Environment,
     path: &Path,
@@ -157,7 +157,7 @@ pub enum SmallFileFault {
         /// Version of the format.
         version: u16,
     },
-    /// A field is out of bounds or belongs to another partition.
+    /// A field of the payload is out of bounds, or the file belongs to another partition.
     #[error("a field is out of bounds or belongs to another partition")]
     Content,
 }

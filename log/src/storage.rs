@@ -1,4 +1,5 @@
-//! Group commit: two tasks per data directory write many logs, sync them together, and run the completions.
+//! Group commit: two tasks per data directory write many logs, sync them together, and run each request's completion
+//! callback.
 //!
 //! ```text
 //! LogHandle --> Queues --a log's turn--> GroupCommit --a group of syncs--> SyncJob
@@ -136,7 +137,8 @@ impl Storage {
         &self.metrics
     }
 
-    /// Adds a log. Its reader stays with the caller.
+    /// Hands a log's writer over to the storage threads, and returns a handle for submitting requests. The caller keeps
+    /// the log's reader.
     ///
     /// # Errors
     /// Returns the writer if the storage thread has stopped.
@@ -155,7 +157,7 @@ impl Storage {
         self.shared.announce(self.shared.lock());
     }
 
-    /// Stops new requests, completes the accepted ones, closes all logs, and waits for all of it.
+    /// Rejects new requests, completes the accepted ones, and closes all logs. Blocks until that is done.
     ///
     /// # Errors
     /// The logs that could not be closed.

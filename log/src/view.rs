@@ -68,7 +68,7 @@ pub(crate) struct CommittedEnd {
     /// First index that may be uncommitted.
     pub(crate) index: RaftIndex,
     pub(crate) segment_base_index: RaftIndex,
-    /// End of the committed bytes in this segment.
+    /// Position at which the committed bytes end, in the segment that starts at `segment_base_index`.
     pub(crate) position_bytes: u64,
 }
 
@@ -85,11 +85,11 @@ impl CommittedEnd {
 #[derive(Debug)]
 pub(crate) struct SharedLog {
     pub(crate) context: Arc<SegmentContext>,
-    /// Written by the writer only.
+    /// The current snapshot of the log. Only the writer replaces it.
     pub(crate) view: ArcSwap<LogView>,
     /// The committed end, which never decreases. Written by `LogReader::advance_committed`.
     pub(crate) stable: ArcSwap<CommittedEnd>,
-    /// Held while the committed end rises or a suffix is truncated, so that committed entries are never truncated.
+    /// Keeps a truncation from running while the committed end advances, so that committed entries are never truncated.
     pub(crate) moving: Mutex<()>,
     /// Receives damage that readers find. Set once.
     pub(crate) listener: OnceLock<DamageListener>,

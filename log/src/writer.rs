@@ -49,7 +49,7 @@ pub struct LogWriter {
     /// The segments, the same as in the view that readers see.
     pub(crate) segments: Vec<Arc<Segment>>,
     active: ActiveSegment,
-    /// Equal to the checkpoint on disk.
+    /// A copy of the checkpoint that is on disk.
     pub(crate) checkpoint: Checkpoint,
     /// Every entry below this index is durable.
     durable_end: RaftIndex,
@@ -67,13 +67,13 @@ pub(crate) struct ActiveSegment {
     pub(crate) file: Arc<dyn StorageFile>,
     pub(crate) indexes: Arc<SegmentIndexes>,
     pub(crate) tail: SegmentTail,
-    /// Length of the file. Its blocks are allocated.
+    /// Length of the file, including the space preallocated after the last frame.
     pub(crate) allocated_bytes: u64,
     /// A sync or write-out has been started for all bytes below this position.
     written_out_bytes: u64,
 }
 
-/// A sync that runs outside the writer, so that the writer can continue.
+/// A prepared sync. It can run on another thread while the writer continues to append.
 #[derive(Debug)]
 pub struct PendingSync {
     file: Arc<dyn StorageFile>,
@@ -171,7 +171,8 @@ impl LogWriter {
         self.durable_end
     }
 
-    /// Returns the append time of the last entry, the minimum for the next one. `None` if it is unknown.
+    /// Returns the append time of the last entry, or `None` if it is unknown. The next entry must not have an earlier
+    /// time.
     #[must_use]
     pub fn last_append_time_ms(&self) -> Option<i64> {
         let last = self.active.tail.chain.last_append_time_ms;
@@ -259,8 +260,8 @@ impl LogWriter {
         })
     }
 
-    /// Like [`LogWriter::poison_on_error`], but a full disk does not poison the log. For steps that have no effect if
-    /// the disk is full.
+    /// Like [`LogWriter::poison_on_error`], but a full disk does not poison the log. Use it only for operations that
+    /// change nothing when they fail on a full disk.
     pub(crate) fn poison_unless_full<T>(&mut self, outcome: io::Result<T>) -> Result<T, WriteError> {
         match outcome {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
@@ -294,7 +295,8 @@ impl LogWriter {
         self.shared.view.store(Arc::new(view));
     }
 
-    /// Publishes a new end with the same list of segments.
+    /// Makes newly appended entries visible to readers, by publishing a view with the new log end and the same
+    /// segments.
     fn publish_end(&self) {
         let old = self.shared.view.load();
         let view = LogView { end: self.active.end(), segments: Arc::clone(&old.segments), ..**old };
@@ -314,8 +316,8 @@ impl ActiveSegment {
         Self { file, indexes, tail, allocated_bytes, written_out_bytes }
     }
 
-    /// Creates the files of an empty segment. `previous` is the end of the segment before it. That segment must not be
-    /// written once the new `.log` file exists.
+    /// Creates the files of an empty segment. `previous` is the end of the segment before it. The previous segment must
+    /// not be written once the new `.log` file exists.
     fn create(context: &SegmentContext, name: SegmentName, previous: FrameChain) -> io::Result<Self> {
         let indexes = Arc::new(SegmentIndexes::create(context, name)?);
         let file = create_file(context, name)?;
@@ -323,7 +325,7 @@ impl ActiveSegment {
         Ok(Self::new(file, indexes, tail, SEGMENT_HEADER_BYTES as u64))
     }
 
-    /// Returns the same segment for readers.
+    /// Creates the `Segment` through which readers access this active segment.
     pub(crate) fn for_readers(
         &self,
         context: &Arc<SegmentContext>,

@@ -56,7 +56,7 @@ fn codec_cases() -> Result<Vec<Case>, Box<dyn Error>> {
         ("shapes-none", shapes(BatchBuilder::new(Compression::None))?),
         ("shapes-gzip", shapes(BatchBuilder::new(Compression::Gzip))?),
         ("shapes-lz4", shapes(BatchBuilder::new(Compression::Lz4))?),
-        // More than one LZ4 block.
+        // The records in `long` are large enough to span more than one LZ4 block.
         ("long-gzip", build(BatchBuilder::new(Compression::Gzip), &long)?),
         ("long-lz4", build(BatchBuilder::new(Compression::Lz4), &long)?),
         ("one-empty-record", build(BatchBuilder::new(Compression::None), &[NewRecord::default()])?),

@@ -2,7 +2,7 @@
 
 /// The same request may succeed later or at another broker.
 const RETRIABLE: bool = true;
-/// The same request fails again.
+/// Marks an error that is not retriable: the same request would fail again.
 const FINAL: bool = false;
 
 // Numbers of the gRPC status of a call that ends with the error.
@@ -11,7 +11,8 @@ const DEADLINE_EXCEEDED: i32 = 4;
 const NOT_FOUND: i32 = 5;
 const ALREADY_EXISTS: i32 = 6;
 const RESOURCE_EXHAUSTED: i32 = 8;
-/// Also used if another broker can answer the request, because generic clients retry UNAVAILABLE at the same broker.
+/// This status is also used when the request must go to another broker. UNAVAILABLE would be wrong there, because
+/// generic gRPC clients retry it at the same broker.
 const FAILED_PRECONDITION: i32 = 9;
 const ABORTED: i32 = 10;
 const OUT_OF_RANGE: i32 = 11;
@@ -64,7 +65,7 @@ macro_rules! error_codes {
                 }
             }
 
-            /// Returns the gRPC status number for an error of a whole call.
+            /// Returns the number of the gRPC status with which a call ends if it fails with this code.
             pub(crate) const fn grpc_status(self) -> i32 {
                 match self {
                     $(Self::$name => $status,)*
@@ -252,11 +253,12 @@ error_codes! {
 /// Whether a produced batch or record is stored despite an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stored {
-    /// It is not stored, and may be sent again as a new one.
+    /// The batch or record is not stored, so sending it again creates no duplicate.
     No,
-    /// It is stored.
+    /// The batch or record is stored.
     Yes,
-    /// It may be stored, now or soon. If it is sent again without a producer id, it may be stored twice.
+    /// The batch or record may already be stored, or may still be stored later. If it is sent again without a producer
+    /// id, it may be stored twice.
     Unknown,
 }
 
@@ -278,7 +280,7 @@ impl ErrorCode {
         }
     }
 
-    /// Checks whether a produced batch with this error may be stored, now or soon.
+    /// Returns whether this error leaves it unknown if a produced batch is stored.
     #[must_use]
     pub const fn leaves_open(self) -> bool {
         matches!(self.stored(), Stored::Unknown)

@@ -17,8 +17,8 @@
 //! - a field alone: the record has the field
 //! - `&&`, `||`, `!`, parentheses: as in most languages
 //!
-//! If a header occurs several times, one match is enough. Missing fields, and texts that are not a number, match no
-//! comparison except `!=`.
+//! If a header occurs several times, one match is enough. A missing field matches no comparison except `!=`. The same
+//! holds for a non-numeric field that is compared with a number.
 
 mod error;
 mod json_part;
@@ -67,7 +67,7 @@ enum Expression {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Field {
     Key,
-    /// The whole value, or the part at this path.
+    /// The part of the record's JSON value at this path, or the whole value if the path is empty.
     Value(Vec<String>),
     Timestamp,
     Header(String),
@@ -92,7 +92,7 @@ enum Literal {
     QuotedNumber(String, Number),
 }
 
-/// Integers are kept exact, so that 64-bit ids can be compared.
+/// A number in a comparison. Integers are not converted to floats, so that 64-bit ids compare exactly.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Number {
     Integer(i128),
@@ -145,8 +145,8 @@ impl Filter {
         Ok(Self { text: written, expression })
     }
 
-    /// Parses the text of a search field: an expression or, if it has no operator, a text to find in the key or the
-    /// value.
+    /// Parses what a user typed into a search box. A valid filter expression is used as it is. Other input without
+    /// operators or quotes matches the records that contain it in their key or value.
     ///
     /// # Errors
     ///
@@ -281,7 +281,7 @@ impl Reader<'_> {
         FilterError::Expected { what, at: self.at, rest: self.rest().chars().take(20).collect() }
     }
 
-    /// Skips an operator and returns true, if it comes next.
+    /// Consumes `sign` if it comes next in the input. Returns whether it did.
     fn takes(&mut self, sign: &str) -> bool {
         self.skip_spaces();
         let is_next = self.rest().starts_with(sign);

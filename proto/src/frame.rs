@@ -1,7 +1,7 @@
 //! The 40-byte frame around each entry in a segment file. One frame is one Raft entry.
 //!
-//! The frame's CRC-32 has another polynomial than the CRC-32C of the batch within it, so that no bytes are covered
-//! twice by the same checksum.
+//! The frame's checksum is a CRC-32, and the batch within it has a CRC-32C. The polynomials differ on purpose, so that
+//! no bytes are covered twice by the same kind of checksum.
 
 mod error;
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Newtypes for ids and numbers, so that they cannot be confused.
 //!
-//! Missing numbers are an `Option`. Only the codecs use -1, as the formats require.
+//! A number that may be absent is an `Option`. The value -1 for "none" appears only in encoders and decoders, where a
+//! format requires it.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -88,7 +89,8 @@ macro_rules! place {
 }
 
 number! {
-    /// The offset of a record in its partition. At most `i64::MAX` in a batch, where it is signed.
+    /// The offset of a record in its partition. Batches store offsets as signed numbers, so they cannot exceed
+    /// `i64::MAX` there.
     Offset(u64)
 }
 place!(Offset);

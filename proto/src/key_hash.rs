@@ -8,7 +8,7 @@ use crate::ids::PartitionId;
 const SEED: u32 = 0x9747_b28c;
 const MULTIPLIER: u32 = 0x5bd1_e995;
 
-/// Returns the partition of a key out of `partition_count`, which is at least 1.
+/// Returns the partition for a record key. `partition_count` must be at least 1.
 #[must_use]
 pub fn partition_for_key(key: &[u8], partition_count: u32) -> PartitionId {
     PartitionId::new((murmur2(key).cast_unsigned() & 0x7fff_ffff) % partition_count.max(1))

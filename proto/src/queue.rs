@@ -10,7 +10,7 @@ pub const EXPIRES_AT: &str = "tidelog-expires-at";
 pub const PRIORITY: &str = "tidelog-priority";
 /// Header: an ID by which queues detect duplicates within a partition.
 pub const MESSAGE_ID: &str = "tidelog-message-id";
-/// Header: the only queue that delivers the record.
+/// Header: the name of a queue. Only that queue delivers the record; other queues on the topic skip it.
 pub const ONLY_FOR_QUEUE: &str = "tidelog-only-for-queue";
 
 /// The prefix of all headers that a queue adds to a dead letter.
@@ -31,7 +31,8 @@ pub const DLQ_ATTEMPTS: &str = "tidelog-dlq-attempts";
 /// Header of a dead letter: the last 8 failures, oldest first, as a JSON array of objects with `time_ms`, `member`,
 /// `cause` and `reason`.
 pub const DLQ_HISTORY: &str = "tidelog-dlq-history";
-/// Header of a dead letter that lacks the value and the headers of its record: `too_large` or `deleted`.
+/// Header of a dead letter: why the original record's value and headers are missing, either `too_large` or `deleted`. A
+/// complete dead letter does not have this header.
 pub const DLQ_INCOMPLETE: &str = "tidelog-dlq-incomplete";
 
 /// The suffix that turns the name of a queue into the name of its dead-letter queue and default dead-letter topic.

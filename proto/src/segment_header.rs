@@ -106,7 +106,7 @@ pub enum SegmentHeaderError {
     /// There are fewer than [`SEGMENT_HEADER_BYTES`] bytes.
     #[error("segment header needs {} bytes, found {available}", SEGMENT_HEADER_BYTES)]
     Truncated {
-        /// The number of bytes.
+        /// The number of bytes actually present.
         available: usize,
     },
     /// The magic number is wrong. It is all zero in a file whose header was never written.

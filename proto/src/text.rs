@@ -6,7 +6,8 @@
 //! - [`parse_duration`]: `500ms`, `1h30m`, `7d`, `1.5 hours`; a number without a unit if the caller sets one
 //! - [`parse_size`]: `4096`, `64KiB`, `1GB`, `1.5 MB`, `5M`
 //!
-//! [`Timestamp`], [`DurationText`] and [`SizeText`] format them. The functions accept the formatted texts.
+//! [`Timestamp`], [`DurationText`] and [`SizeText`] format times, durations and sizes. Their output can be parsed again
+//! by the functions above.
 //!
 //! ```
 //! use std::time::Duration;

@@ -306,8 +306,8 @@ fn only_one_round_runs_at_a_time() {
     assert_eq!(read_all(&log).len(), 1);
 }
 
-/// Returns a machine that lost power right after the manifest of a compaction was durable, and the contents of its
-/// segments.
+/// Cuts the power right after the manifest of a compaction became durable. Returns the rebooted machine and the
+/// contents of its segment files.
 fn swapping() -> (SimulatedEnvironment, Vec<(PathBuf, Vec<u8>)>) {
     for operations in 0.. {
         let machine = SimulatedEnvironment::new(1);

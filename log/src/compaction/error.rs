@@ -26,11 +26,11 @@ pub enum CompactionError {
     /// The records of an intact batch cannot be decoded.
     #[error("batch with base offset {base_offset} at byte {position_bytes}: {error}")]
     Batch {
-        /// Position of its frame in the segment.
+        /// Position of the batch's frame in the segment.
         position_bytes: u64,
-        /// Its base offset.
+        /// Base offset of the batch.
         base_offset: Offset,
-        /// The error of decoding it.
+        /// Why decoding failed.
         error: BatchError,
     },
 }

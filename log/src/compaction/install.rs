@@ -1,9 +1,9 @@
 //! Installing rewritten segments.
 //!
-//! The order on disk: the output and its indexes are durable under temporary names. The manifest is written; from here
-//! on the installation is finished even after a crash. The output takes the name of the first source, the other sources
-//! are deleted, and the indexes are renamed. The directory is synced, and the manifest is deleted. Every step is
-//! idempotent.
+//! The rewritten segment (the output) and its indexes are first made durable under temporary names. Then the manifest
+//! is written; from here on, recovery finishes the installation after a crash. The output takes the name of the first
+//! segment that it replaces, the other replaced segments are deleted, and the indexes are renamed. Finally the
+//! directory is synced, and the manifest is deleted. Every step is idempotent.
 
 use std::io;
 use std::iter;
@@ -34,8 +34,9 @@ impl LogWriter {
     /// outputs are then discarded too, and the round counts as not done.
     ///
     /// # Errors
-    /// A full disk or an unreadable source: the remaining outputs are discarded, and the log stays usable. A file that
-    /// could not be renamed or removed: the log is poisoned, and its next opening finishes the installation.
+    /// If the disk is full or a source is unreadable, the remaining outputs are discarded, and the log stays usable. If
+    /// a file cannot be renamed or removed, the log is poisoned (it rejects further writes), and recovery finishes the
+    /// installation when the log is next opened.
     pub fn install_compaction(&mut self, compaction: Compaction) -> Result<CompactionStats, WriteError> {
         self.usable()?;
         let Compaction { outputs, compacted_to, stats, turn: _turn } = compaction;
@@ -141,8 +142,8 @@ pub(crate) fn is_our_file(file_name: &str) -> bool {
     file_name == MANIFEST_FILE || file_name == TAKEOVER_FILE || waiting_segment(file_name).is_some()
 }
 
-/// Finishes an installation that a crash interrupted after its manifest was written, and removes the leftovers of
-/// earlier ones.
+/// Finishes installing a rewritten segment if a crash interrupted the installation after its manifest was written. Also
+/// removes the temporary files of segments that will not be installed.
 ///
 /// # Errors
 /// A damaged manifest, an output that does not match it, or an I/O error.

@@ -33,7 +33,7 @@ struct Slot {
 const FREE_SLOT: Slot = Slot { hash: [0; 2], offset: FREE };
 
 impl KeyTable {
-    /// Allocates `buffer_bytes` of memory, rounded down to whole slots, but at least one.
+    /// Creates a table of `buffer_bytes`, rounded down to whole slots. The table has at least one slot.
     pub(super) fn new(environment: &dyn Environment, buffer_bytes: usize) -> Self {
         let slots = vec![FREE_SLOT; (buffer_bytes / size_of::<Slot>()).max(1)];
         let mut hash_key = [0; 16];

@@ -1,4 +1,4 @@
-//! Writing the remaining records of segments to new files.
+//! Writes the records that survive compaction to new segment files.
 
 use std::sync::Arc;
 
@@ -142,8 +142,9 @@ impl<'a> Rewrite<'a> {
         fits && is_settled(segment) && sources.iter().all(is_settled)
     }
 
-    /// Returns the time from which `delete_retention_ms` counts for the segment that replaces `sources`: when all of
-    /// them had been compacted once. `None` if a part is still uncompacted.
+    /// Returns the time from which `delete_retention_ms` counts for the segment that replaces `sources`. That is the
+    /// time by which every source had been compacted at least once. Returns `None` if some of their records are still
+    /// uncompacted.
     fn tombstones_since(&self, sources: &[Arc<Segment>]) -> Option<i64> {
         let since = |segment: &Arc<Segment>| {
             let summary = segment.summary?;

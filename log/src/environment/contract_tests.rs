@@ -7,7 +7,7 @@ use std::path::Path;
 use super::simulated::SimulatedEnvironment;
 use super::{Environment, OpenMode, RealEnvironment};
 
-/// Runs a test in an empty directory of each machine.
+/// Runs a test twice, each time in an empty directory: on the real machine and on a simulated one.
 fn on_both(test: impl Fn(&dyn Environment, &Path)) {
     let dir = tempfile::tempdir().unwrap();
     test(&RealEnvironment::new(), dir.path());

@@ -158,8 +158,9 @@ fn epoch_ms(time: SystemTime) -> i64 {
 
 /// Creates one directory and makes its name durable.
 ///
-/// The creator of an existing empty directory may have crashed before it synced the name, so the name is synced again.
-/// A directory with entries was durable before its first entry was created.
+/// If the directory already exists and is empty, its name is synced again, because the process that created it may have
+/// crashed before the sync. A directory with entries needs no sync: its name was durable before its first entry was
+/// created.
 fn create_directory(path: &Path) -> io::Result<()> {
     match fs::create_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {
@@ -182,8 +183,8 @@ const EXT4_SUPER_MAGIC: i64 = 0xef53;
 const BTRFS_SUPER_MAGIC: i64 = 0x9123_683e;
 const XFS_SUPER_MAGIC: i64 = 0x5846_5342;
 
-/// A file system, accessed through a descriptor of one of its directories. The kernel reports each write-back error
-/// since the descriptor was opened, once.
+/// A file system, accessed through a descriptor of one of its directories. The kernel reports only write-back errors
+/// that occur after the descriptor was opened, and reports each only once.
 #[derive(Debug)]
 struct RealFilesystem {
     dir: File,
@@ -204,8 +205,8 @@ fn dirty_bytes_of_all() -> Option<u64> {
 
 impl Filesystem for RealFilesystem {
     fn flushes_drive(&self) -> bool {
-        // Other file systems may not flush the drive's cache: XFS flushes it only when it writes its journal, which is
-        // not needed to overwrite existing blocks.
+        // Only on these file systems is `syncfs` known to flush the drive's cache. XFS, for example, flushes it only
+        // when it writes its journal, and overwriting existing blocks needs no journal write.
         const FLUSHING: [i64; 2] = [EXT4_SUPER_MAGIC, BTRFS_SUPER_MAGIC];
         rustix::fs::fstatfs(&self.dir).is_ok_and(|found| FLUSHING.contains(&found.f_type))
     }

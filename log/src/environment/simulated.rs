@@ -142,14 +142,14 @@ impl SimulatedEnvironment {
         state.monotonic = state.monotonic.saturating_add(by);
     }
 
-    // Tasks. They run only inside these calls and `TaskHandle::join`, on the caller's thread.
+    // Methods that run tasks. Tasks run only inside these methods and `TaskHandle::join`, on the caller's thread.
 
     /// Steps one ready task. Returns `false` if no task is ready.
     pub fn run_one(&self) -> bool {
         self.machine.run_one()
     }
 
-    /// Completes when a task is ready, to run the tasks within an async runtime.
+    /// Polls whether a task is ready to run. This lets an async runtime drive the simulated tasks.
     pub fn poll_ready(&self, context: &Context<'_>) -> Poll<()> {
         self.machine.scheduler.poll_ready(context)
     }
@@ -209,7 +209,8 @@ impl SimulatedEnvironment {
         self.machine.lock().is_syncfs_silent = true;
     }
 
-    // Direct access to the disk: not counted as operations, without faults, and possible after a power loss.
+    // Methods that access the disk directly. They do not count as operations, ignore injected faults, and also work
+    // after a power loss.
 
     /// Lists the paths of all files, sorted.
     #[must_use]

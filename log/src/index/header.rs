@@ -38,12 +38,12 @@ pub struct SegmentSummary {
     pub max_timestamp: Option<i64>,
     /// Whether compaction has rewritten the segment: entries and records may be missing.
     pub is_compacted: bool,
-    /// When the whole segment had been compacted for the first time, by the wall clock. Its tombstones may be removed
+    /// The wall-clock time at which compaction first covered the whole segment. The segment's tombstones may be removed
     /// `delete_retention_ms` later.
     pub tombstones_since_ms: Option<i64>,
-    /// Length of the header and all frames.
+    /// Length in bytes of the segment header and all frames.
     pub log_bytes: u64,
-    /// crc32fast of those bytes.
+    /// CRC-32 (crc32fast) of the segment header and all frames.
     pub log_crc: u32,
 }
 
@@ -134,7 +134,7 @@ impl IndexHeader {
         let partition = PartitionId::new(fields.get_u32_le());
         let mut topic_id = [0; 16];
         fields.copy_to_slice(&mut topic_id);
-        // The fields in their stored order.
+        // The fields are read in the order in which they are stored.
         Some(Self {
             identity: LogIdentity { topic_id: TopicId::new(topic_id), partition },
             name: SegmentName::take_from(&mut fields),

@@ -12,8 +12,8 @@ use crate::segment::cursor::{FrameCursor, SEEK_BYTES};
 use crate::segment::scan::ScanError;
 use crate::view::{CommittedEnd, LogView};
 
-/// Returns a cursor before the frame that contains `offset` in segment number `number`, or before the next frame if
-/// there is none.
+/// Returns a cursor before the frame that contains `offset` in segment number `number`, or before the first later frame
+/// if no frame contains it.
 pub(crate) fn cursor_at_offset<'a>(
     view: &'a LogView,
     stable: CommittedEnd,
@@ -114,8 +114,8 @@ fn cursor_at_entry(view: &LogView, stable: CommittedEnd, number: usize, entry: O
     }
 }
 
-/// Returns the result of an index search, or `None` if an entry is damaged: the search then starts at the segment's
-/// start. A damaged index makes a search slower, but never wrong or impossible.
+/// Returns the result of an index search, or `None` if the search hit a damaged index entry. The caller then scans from
+/// the start of the segment, so a damaged index only makes the lookup slower.
 ///
 /// # Errors
 /// The index could not be read.

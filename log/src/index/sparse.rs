@@ -29,7 +29,8 @@ const CRC_AT: usize = ENTRY_BYTES - 4;
 /// Entries that are buffered before they are written: one page.
 const PENDING_MAX: usize = 4096 / ENTRY_BYTES;
 
-/// Number of interpolated probes in a search. If keys rise evenly, the third is rarely off by more than a cache line.
+/// Number of interpolated probes in a search. If keys rise evenly, the third probe rarely misses the wanted entry by
+/// more than a cache line.
 const GUESSES: usize = 3;
 
 /// Bytes per read when a whole index is checked.
@@ -40,20 +41,20 @@ pub(crate) trait IndexEntry: Copy + Send + Sync {
     /// The index file of these entries.
     const KIND: IndexKind;
 
-    /// Encodes the entry with a checksum in its last four bytes. Without it, a wrong entry would go unnoticed: the
-    /// search would start after the frame that it looks for.
+    /// Encodes the entry with a checksum in its last four bytes. Without the checksum, a corrupted entry could make a
+    /// read start too late and silently skip frames.
     fn encode(self) -> [u8; ENTRY_BYTES];
 
     /// Decodes an entry without verifying its checksum.
     fn decode(bytes: [u8; ENTRY_BYTES]) -> Self;
 }
 
-/// The position of a frame: at most one entry per `index_interval_bytes`.
+/// An entry of the offset index: the position of one frame. There is at most one entry per `index_interval_bytes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OffsetEntry {
-    /// Base offset of the frame, relative to the segment's.
+    /// Base offset of the frame, relative to the segment's base offset.
     pub relative_offset: u32,
-    /// Raft index of the frame, relative to the segment's.
+    /// Raft index of the frame, relative to the segment's base index.
     pub relative_index: u32,
     /// Byte position of the frame in the segment file.
     pub position_bytes: u32,
@@ -79,7 +80,8 @@ impl IndexEntry for OffsetEntry {
     }
 }
 
-/// The largest timestamp before an offset. Each entry belongs to the [`OffsetEntry`] with the same number.
+/// An entry of the time index: the largest timestamp before an offset. The nth time entry describes the same frame as
+/// the nth [`OffsetEntry`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeEntry {
     /// Largest timestamp of the segment's records below the offset.
@@ -128,7 +130,7 @@ pub(crate) struct SparseIndex<E> {
 
 #[derive(Debug)]
 struct Entries<E> {
-    /// Covers all entries in the file. Replaced when the file has outgrown it.
+    /// A memory mapping of the index file. A search replaces it with a larger one if the file has outgrown it.
     mapping: Option<Arc<dyn Mapping>>,
     /// Number of entries in the file. They precede the pending entries.
     written: usize,
@@ -232,7 +234,8 @@ impl<E: IndexEntry> SparseIndex<E> {
         }
     }
 
-    /// Finds the last entry whose `key` is at most `limit`, and its number. Keys must not fall from entry to entry.
+    /// Returns the last entry whose `key` is at most `limit`, with its entry number. The entries must be sorted by
+    /// `key`.
     ///
     /// # Errors
     /// The file could not be read.
@@ -277,8 +280,8 @@ impl<E: IndexEntry> SparseIndex<E> {
         if is_sound(&bytes) { Ok(Some(E::decode(bytes))) } else { Err(changed()) }
     }
 
-    /// Writes the buffered entries and the header, truncates the file to its length, and syncs it. If an entry in the
-    /// file is damaged, the header is left out, so that the index is rebuilt on demand.
+    /// Writes the buffered entries and the header, truncates the file after the last entry, and syncs it. If an entry
+    /// in the file is damaged, the header is left out, so that the index is rebuilt on demand.
     ///
     /// # Errors
     /// A write or the sync failed. The index is then invalid.
@@ -320,7 +323,8 @@ impl<E: IndexEntry> SparseIndex<E> {
         self.file()?.write_all_at(&bytes, position_bytes)?;
         let mut entries = self.entries.write();
         entries.written += entries.pending.len();
-        // Replaced instead of cleared, to free the memory: after recovery, `pending` holds the whole index.
+        // Replace the vector instead of clearing it, to free its memory. It can be large: after recovery, it holds the
+        // whole index.
         entries.pending = Vec::new();
         Ok(())
     }
@@ -377,7 +381,8 @@ pub(crate) fn open_header(
     Ok(header.map(|header| (file, header)))
 }
 
-/// Searches the written entries through the mapping, and the buffered ones.
+/// Finds the last entry whose `key` is at most `limit`, among both the entries in the mapped file and those still
+/// buffered.
 ///
 /// Most logs grow evenly, so the first probes interpolate the position from the key. The rest is a binary search. A
 /// binary search alone would touch many pages that are in no cache.

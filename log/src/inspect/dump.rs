@@ -1,4 +1,4 @@
-//! Showing one file of a log, in any state.
+//! Dumps one file of a log, whether it is intact or damaged.
 
 mod error;
 mod index;
@@ -20,7 +20,7 @@ use crate::index::header::IndexKind;
 use crate::recovery::torn_tail::SegmentBytes;
 use crate::segment::builder::waiting_ending;
 
-/// The kind of a file, by its first bytes or else by its name.
+/// The kind of a file. It is detected from the file's first bytes or, failing that, from its name.
 #[derive(Clone, Copy)]
 enum FileKind {
     Segment,
@@ -42,7 +42,8 @@ pub enum Dump {
 /// Opens the file at `path`: a segment, one of its two indexes, or a checkpoint.
 ///
 /// # Errors
-/// The file could not be read or is none of these; a segment whose partition is unknown; a damaged checkpoint.
+/// Fails if the file cannot be read, is of an unknown kind, is a segment whose partition cannot be determined, or is a
+/// damaged checkpoint.
 pub fn dump(environment: &Arc<dyn Environment>, path: &Path) -> Result<Dump, DumpError> {
     let environment = environment.as_ref();
     let io_error = |error| DumpError::Io { path: path.to_owned(), error };

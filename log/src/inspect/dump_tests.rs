@@ -80,7 +80,8 @@ fn damaged_frames_are_reported_and_later_frames_are_shown() {
     let machine = Sample::unclosed();
     let path = dir().join(format!("{FIRST}.log"));
     let (all, _) = items(&machine, &path);
-    // The no-op has 48 bytes. The batch after it is damaged in its header, then in its body.
+    // The first batch follows the segment header (64 bytes) and a no-op (48 bytes). Damage its frame header in the
+    // first case, and its body in the second.
     for (position_bytes, fault) in [(64 + 48 + 10, "header checksum"), (64 + 48 + 150, "batch checksum")] {
         machine.flip_bit(&path, position_bytes, 1);
         let (frames, findings) = items(&machine, &path);
@@ -98,7 +99,7 @@ fn frame_out_of_order_is_reported_and_shown() {
     let machine = Sample::unclosed();
     let path = dir().join(format!("{FIRST}.log"));
     change(&machine, &path, |contents| {
-        // The no-op at the start is repeated after the first batch.
+        // Insert a copy of the segment's first frame, a no-op, after the first batch.
         let no_op = contents[64..112].to_vec();
         let batch_bytes = 40 + u32::from_le_bytes(contents[120..124].try_into().unwrap()) as usize;
         contents.splice(112 + batch_bytes..112 + batch_bytes, no_op);

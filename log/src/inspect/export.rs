@@ -31,7 +31,7 @@ pub enum Overwrite {
 pub struct Exported {
     /// Number of batches, including transaction markers.
     pub batches: u64,
-    /// Number of records in them.
+    /// Number of records in the exported batches.
     pub records: u64,
     /// Size of the file in bytes.
     pub bytes: u64,
@@ -40,12 +40,12 @@ pub struct Exported {
 }
 
 /// Writes the batches of the log in `dir` to the file `target`, starting at the log start offset, in offset order and
-/// byte for byte. This includes transaction markers, but no frames and no internal entries. A torn tail is left out.
-/// Uncommitted batches are included, because they cannot be recognized offline.
+/// byte for byte. This includes transaction markers, but no frame headers and no internal entries. A torn tail is left
+/// out. Uncommitted batches are included, because they cannot be recognized offline.
 ///
 /// The log is verified during the export. A damaged log is not exported, unless only its indexes are damaged. The file
-/// is written under a temporary name, synced, and renamed. `read_bytes` is called with the number of additional bytes
-/// read from segments, and may stop the export.
+/// is written under a temporary name, synced, and renamed. The callback `read_bytes` receives the number of segment
+/// bytes read since its previous call, and may stop the export.
 ///
 /// # Errors
 /// The target exists and must not be replaced, or is in the log's directory; the log is damaged; an I/O error; the
@@ -111,11 +111,11 @@ struct Exporting<'a> {
     file: Arc<dyn StorageFile>,
     target: &'a Path,
     log_start_offset: Offset,
-    /// Batches that are not written yet; their position is `exported.bytes`.
+    /// Batches that are not written yet. They will be written at position `exported.bytes` of the file.
     buffer: Vec<u8>,
     exported: Exported,
     read_bytes: &'a mut dyn FnMut(u64) -> ControlFlow<()>,
-    /// The first damage, failed write or stop by the caller. It ends the export.
+    /// The error that ends the export: damage in the log, a failed write, or a stop requested by the caller.
     error: Option<ExportError>,
 }
 

@@ -1,4 +1,4 @@
-//! An export has the batches of the log, byte for byte, or fails without a file.
+//! Tests that an export contains the log's batches byte for byte, and that a failed export leaves no file.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::ops::ControlFlow;
@@ -25,7 +25,7 @@ fn exported_bytes(machine: &SimulatedEnvironment) -> Option<Vec<u8>> {
     machine.read_contents(Path::new(TARGET))
 }
 
-/// Reads the same batches through the log.
+/// Returns the batches that an export should contain, by opening the log and reading it normally.
 fn batches(machine: &SimulatedEnvironment) -> Vec<u8> {
     let log = open(&machine.duplicate()).unwrap();
     let end = log.reader.log_end_offset();

@@ -48,7 +48,7 @@ impl FileWindow {
         Ok(Self { file, len_bytes, window: Bytes::new(), start_bytes: 0, read_bytes: WINDOW_BYTES_MAX })
     }
 
-    /// Sets the bytes per read, within bounds.
+    /// Sets how many bytes are read at a time, clamped to `WINDOW_BYTES_MIN..=WINDOW_BYTES_MAX`.
     pub(crate) fn read_at_once(&mut self, bytes: u64) {
         self.read_bytes = bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
     }

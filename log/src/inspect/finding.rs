@@ -13,7 +13,7 @@ use crate::identity::{LogIdentity, SegmentName};
 use crate::segment::continuity::FrameChain;
 use crate::small_file::SmallFileFault;
 
-/// Damage or a note about a log's directory.
+/// Something that an inspection found in a log's directory: either damage or a harmless note.
 #[derive(Debug)]
 pub struct Finding {
     /// The file, or the directory if a file is missing.
@@ -70,7 +70,7 @@ pub enum Reason {
     CleanEnd {
         /// The last segment according to the checkpoint.
         last_segment: SegmentName,
-        /// Its end according to the checkpoint.
+        /// The end position of the last segment according to the checkpoint.
         position_bytes: u64,
     },
     /// The log ends before the start offset or start index recorded in its checkpoint.
@@ -81,7 +81,7 @@ pub enum Reason {
         /// First index that is kept, according to the checkpoint.
         raft_start: RaftIndex,
     },
-    /// A compacted segment that is not installed yet does not have the length in its manifest.
+    /// The length of a compacted segment that awaits installation differs from the length recorded in its manifest.
     #[error("the compacted segment has {file_bytes} bytes but its manifest says {log_bytes}")]
     WaitingLength {
         /// Length according to the manifest.
@@ -98,7 +98,7 @@ pub enum Reason {
     #[error("{0}")]
     Index(IndexFault),
 
-    // Notes.
+    // Harmless findings (`Severity::Note`).
     /// An unfinished write that was never acknowledged. It is truncated when the log is opened.
     #[error("torn tail, truncated when the log is opened: {0}")]
     TornTail(Fault),
@@ -108,7 +108,7 @@ pub enum Reason {
         /// Number of zero bytes.
         bytes: u64,
     },
-    /// A leftover of an interrupted step. It is removed when the log is opened.
+    /// A file left behind by an interrupted operation. It is removed when the log is opened.
     #[error("left over from an interrupted step, removed when the log is opened")]
     LeftOver,
     /// A file that does not belong to a log. It is left alone.

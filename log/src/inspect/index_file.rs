@@ -1,4 +1,4 @@
-//! An index file, valid or not.
+//! Reads an index file for inspection, even if it is damaged.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The files of a log's directory, without opening the log.
+//! Lists and classifies the files in a log's directory, without opening the log.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use crate::segment::SegmentContext;
 use crate::segment::builder::waiting_ending;
 use crate::small_file::SmallFileError;
 
-/// How often the directory is listed at most. A listing is repeated if a running broker changes the checkpoint
+/// Maximum number of attempts to list the directory. A listing is repeated if a running broker changes the checkpoint
 /// meanwhile.
 const ATTEMPTS_MAX: usize = 5;
 
@@ -43,7 +43,7 @@ pub(super) struct LogFiles {
 pub(super) enum FileRole {
     /// Part of the log.
     Used,
-    /// A leftover of an interrupted step.
+    /// A file left behind by an interrupted operation.
     LeftOver,
     /// Not a file of a log.
     Unknown,
@@ -136,7 +136,8 @@ impl LogFiles {
         }
     }
 
-    /// Applies an interrupted reset to the list of segments.
+    /// If a reset of the log was interrupted, changes the list of segments to what recovery would leave. No file is
+    /// changed.
     fn finish_reset(&mut self) {
         let checkpoint = self.sound_checkpoint().filter(|found| found.starts_anew).copied();
         self.takeover = self
@@ -153,7 +154,8 @@ impl LogFiles {
         }
     }
 
-    /// Applies an interrupted installation to the list of segments.
+    /// If the installation of a compacted segment was interrupted, changes the list of segments to what recovery would
+    /// leave. No file is changed.
     fn finish_swap(&mut self) {
         let Some((output, others)) = self.pending_swap().and_then(|manifest| manifest.sources.split_first()) else {
             return;

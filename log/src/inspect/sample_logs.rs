@@ -50,7 +50,7 @@ impl Sample {
     }
 
     /// Returns a log with one segment that was not shut down cleanly. Some entries were appended after the last
-    /// checkpoint, and one of those records that the entries before it are committed.
+    /// checkpoint, and one of them marks the entries before it as committed.
     pub(super) fn unclosed() -> SimulatedEnvironment {
         let mut sample = Self::new(2);
         sample.append_no_op();
@@ -76,7 +76,7 @@ impl Sample {
         self.log.writer.append(&[frame]).map(drop)
     }
 
-    /// Appends an entry of a batch.
+    /// Appends a batch as the next entry. `frame` wraps the batch in a frame.
     fn append_data(
         &mut self,
         frame: fn(FrameSeed, FrameStamp, RecordBatch) -> Frame,
@@ -158,7 +158,7 @@ impl Sample {
     }
 }
 
-/// Records everything that it receives.
+/// An observer that records what a verification reports.
 #[derive(Default)]
 pub(super) struct Listener {
     pub(super) findings: Vec<Finding>,

@@ -18,7 +18,8 @@ pub(crate) struct SegmentWalk {
     seed: FrameSeed,
     window: FileWindow,
     density: Density,
-    /// The state of the segment before this position. Its checksum matches the file's bytes unless damage was found.
+    /// The totals of the frames before the current position, including a running checksum. That checksum matches the
+    /// file unless damage was skipped.
     tail: SegmentTail,
     /// Entries were lost just before this position, so the next frame may leave a gap.
     is_after_damage: bool,
@@ -29,7 +30,7 @@ pub(crate) struct SegmentWalk {
 pub(crate) enum Found {
     /// A frame with valid checksums.
     Frame(FoundFrame),
-    /// Anything else.
+    /// Bytes that are neither a valid frame nor unwritten space.
     Damage(Fault),
     /// Zeros up to the end of the file.
     Unwritten,
@@ -64,7 +65,7 @@ impl SegmentWalk {
         self.window.len_bytes()
     }
 
-    /// Sets the bytes per read, within bounds.
+    /// Sets how many bytes are read from the file at a time. `FileWindow` clamps the value to its limits.
     pub(crate) fn read_at_once(&mut self, bytes: u64) {
         self.window.read_at_once(bytes);
     }
@@ -137,7 +138,8 @@ impl SegmentWalk {
         committed_end_behind(self.seed, &mut self.window, position_bytes, next_index)
     }
 
-    /// Returns whether this position holds an intact frame of a newer release. `fault` is the result of parsing it.
+    /// Returns whether this position holds an intact frame of a newer release. `fault` is the error from parsing the
+    /// frame.
     ///
     /// # Errors
     /// I/O errors.

@@ -24,7 +24,7 @@ fn assert_sound(machine: &SimulatedEnvironment) {
     assert!(damages(&findings).is_empty(), "{findings:#?}");
 }
 
-/// Returns the only damage.
+/// Verifies the log, asserts that exactly one finding is damage, and returns that finding.
 #[track_caller]
 fn only_damage(machine: &SimulatedEnvironment) -> Finding {
     let (_, mut findings) = verify_on(machine);
@@ -138,7 +138,8 @@ fn every_truncated_file_of_a_closed_log_is_found() {
     }
 }
 
-/// Returns the result of opening the log.
+/// Opens the log. On success, returns the position and fault of its torn tail, if any. On failure, returns the position
+/// of the damage, or `None` if a metadata file is at fault.
 fn open_verdict(machine: &SimulatedEnvironment) -> Result<Option<(u64, Fault)>, Option<u64>> {
     match open(&machine.duplicate()) {
         Ok(log) => Ok(log.report.torn_tail.map(|damage| (damage.position_bytes, damage.fault))),
@@ -269,7 +270,7 @@ fn verification_continues_after_damage() {
     let path = &files(&machine, "log")[0];
     let starts = frame_starts(&machine, path);
     let (sound, _) = verify_on(&machine);
-    // The first of these frames loses its header, the second its body.
+    // Corrupt the header of frame 1 and the body of frame 3.
     machine.flip_bit(path, starts[1] + 9, 3);
     machine.flip_bit(path, starts[3] + 70, 3);
     let (verified, findings) = verify_on(&machine);

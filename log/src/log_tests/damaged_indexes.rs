@@ -135,7 +135,8 @@ fn recovery_writes_the_whole_index_to_disk() {
     assert_eq!((indexes.offsets.pending_bytes(), indexes.times.pending_bytes()), (0, 0));
 }
 
-/// Regression test: such an index was trusted after a clean shutdown, and the next append panicked. Found by fuzzing.
+/// Regression test: an index that pointed past the end of its segment was trusted after a clean shutdown, and the next
+/// append panicked. Found by fuzzing.
 #[test]
 fn sealed_index_that_points_past_its_segment_is_rebuilt() {
     let machine = SimulatedEnvironment::new(6);

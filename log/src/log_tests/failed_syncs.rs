@@ -1,4 +1,5 @@
-//! Failed syncs: the page cache still has the data that the disk never received, and marks it clean.
+//! Tests of recovery after a failed sync, which leaves data in the page cache that is marked clean but never reached
+//! the disk.
 
 use super::*;
 use crate::environment::simulated::FaultTarget;

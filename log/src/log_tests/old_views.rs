@@ -9,7 +9,7 @@ use crate::view::LogView;
 
 const SEGMENT_10: SegmentName = SegmentName { base_offset: Offset::new(0), base_index: RaftIndex::new(10) };
 
-/// Returns a log with segments that start at the entries 0, 10 and 20 and end at 22, just opened.
+/// Returns a freshly reopened log of 22 entries, in three segments that start at entries 0, 10 and 20.
 fn three_segments(machine: &SimulatedEnvironment) -> Log {
     let mut log = open_large(machine);
     for indexes in [0..10, 10..20] {

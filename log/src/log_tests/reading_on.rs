@@ -56,7 +56,7 @@ fn place_is_looked_up_again_after_a_truncation() {
     log.reader.read_on(&mut place, Offset::new(8), u64::MAX).unwrap();
     assert!(log.reader.has_in_memory(&place, 1));
     log.writer.truncate_suffix(RaftIndex::new(4)).unwrap();
-    // This entry has another length than the entries with records, which shifts the positions of later frames.
+    // Append a no-op. It is shorter than an entry with a record, so it shifts the positions of later frames.
     let (stamp, end) = (record(&log, 0).stamp(), log.writer.end_offset());
     log.writer.append(&[Frame::internal(IDENTITY.seed(), FrameType::NoOp, stamp, end, b"").unwrap()]).unwrap();
     append_records(&mut log, 10);

@@ -21,19 +21,20 @@ const HEADERS_BYTES: u64 = (FRAME_HEADER_BYTES + BATCH_HEADER_BYTES) as u64;
 #[derive(Clone, Debug)]
 pub struct ReadPlace {
     offset: Offset,
-    /// `None` before the first read.
+    /// The cached position of the next frame. `None` if the next read has to look up the offset.
     frame: Option<FramePlace>,
 }
 
 /// The position before a frame.
 #[derive(Clone, Debug)]
 struct FramePlace {
-    /// Weak, so that no file stays open. The weak reference also keeps the address from being reused by another
-    /// segment.
+    /// The segment that holds the frame. The reference is weak, so that it keeps no file open. It still reserves the
+    /// segment's memory address, so segments can safely be compared by pointer.
     segment: Weak<Segment>,
     position_bytes: u64,
     chain: FrameChain,
-    /// The truncation count of the view when the position was found. After a truncation, other frames may be here.
+    /// How many times the log had been truncated when this position was cached. A further truncation invalidates the
+    /// position.
     truncations: u64,
 }
 
@@ -78,14 +79,15 @@ impl ReadPlace {
         let Some(mut cursor) = self.cursor(view, stable, number, self.offset) else { return false };
         let (position_bytes, _) = cursor.place();
         let end_bytes = view.segment_bytes(number);
-        // A read that continues in the next segment needs another file.
+        // Only this segment's file is checked, so a read that would continue into the next segment counts as not in
+        // memory.
         let is_last = number + 1 == view.segments.len();
         let is_there = |bytes: u64| {
             let wanted_end = position_bytes.saturating_add(bytes);
             (is_last || wanted_end <= end_bytes)
                 && view.segments[number].is_in_memory(position_bytes..wanted_end.min(end_bytes))
         };
-        // The next batch is read whole, whatever its size.
+        // A read returns its first batch whole, even if it exceeds `max_bytes`, so all of that batch must be in memory.
         let is_next_there = |frame: Option<FrameMeta>| {
             frame.is_none_or(|frame| frame.frame_bytes <= max_bytes || is_there(frame.frame_bytes))
         };
@@ -94,7 +96,7 @@ impl ReadPlace {
 }
 
 impl FramePlace {
-    /// Returns whether this segment still has the frame at this position.
+    /// Returns whether this cached position belongs to segment number `number` of `view` and is still valid.
     fn is_in(&self, view: &LogView, number: usize) -> bool {
         let is_segment = |segment: &Arc<Segment>| ptr::eq(self.segment.as_ptr(), Arc::as_ptr(segment));
         self.truncations == view.truncations && view.segments.get(number).is_some_and(is_segment)

@@ -1,4 +1,5 @@
-//! Opening the last segment: at the recorded end after a clean shutdown, otherwise by reading all of it.
+//! Opens the last segment. After a clean shutdown, the checkpoint records where it ends. Otherwise the whole segment is
+//! scanned to find its end.
 
 use std::io;
 use std::ops::Range;
@@ -25,7 +26,8 @@ use crate::writer::ActiveSegment;
 const WRITE_AGAIN_BYTES: usize = 256 * 1024;
 
 impl Opening {
-    /// Opens the last segment at the end in the checkpoint, if the file and its indexes match it.
+    /// Opens the last segment without scanning it, if the file and its indexes match the end position recorded in the
+    /// checkpoint.
     pub(super) fn open_clean(
         &mut self,
         checkpoint: &Checkpoint,
@@ -100,7 +102,7 @@ impl Opening {
         let volatile = last_durable.map_or(0, |(_, entry)| u64::from(entry.position_bytes))..tail.position_bytes;
         write_again(file.as_ref(), bytes, volatile, allocated_bytes).map_err(io_error)?;
         indexes.create_files(&context, name).and_then(|()| indexes.write_pending()).map_err(io_error)?;
-        // The directory entry of the segment may not be durable either.
+        // Sync the directory too: the previous process may have crashed before the segment's name was durable.
         context.environment.sync_dir(&context.dir).map_err(|error| self.io_error(error))?;
         self.report.rebuilt_indexes.push(name);
         Ok(ActiveSegment::new(file, Arc::new(indexes), tail, allocated_bytes))

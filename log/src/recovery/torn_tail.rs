@@ -14,11 +14,12 @@ use crate::segment::continuity::Density;
 /// Smallest frame: a header and a base offset.
 const FRAME_BYTES_MIN: u64 = FRAME_HEADER_BYTES as u64 + 8;
 
-/// Maximum body size up to which frames without a batch are always verified.
+/// During the search past damage, a frame without a batch is always verified if its body is at most this large. Larger
+/// bodies are subject to `CHECKED_PER_BYTE`.
 const CHEAP_BODY_BYTES: u32 = 4096;
 
-/// Bounds the cost of the search: each byte searched allows the checksums of this many more bytes of large frame bodies
-/// to be verified.
+/// Limits the cost of the search past damage: for each byte that it advances, the search may checksum this many bytes
+/// of large frame bodies.
 const CHECKED_PER_BYTE: u64 = 16;
 
 /// Position of `type | version | flags` in a frame header: after the checksum.
@@ -34,7 +35,7 @@ pub(crate) trait SegmentBytes {
     fn at(&mut self, position_bytes: u64, needed_bytes: u64) -> io::Result<Bytes>;
 }
 
-/// A whole file, from its first byte.
+/// Treats the buffer as the whole content of a segment file.
 impl SegmentBytes for Bytes {
     fn at(&mut self, position_bytes: u64, _needed_bytes: u64) -> io::Result<Bytes> {
         let position = usize::try_from(position_bytes).unwrap_or(usize::MAX).min(self.len());
@@ -54,7 +55,7 @@ pub(crate) struct LaterFrames<'a, B> {
     density: Density,
     /// Where the search continues.
     at_bytes: u64,
-    /// Total size of the verified bodies without a batch.
+    /// Body bytes of frames without a batch that the search has checksummed so far. Limited by `CHECKED_PER_BYTE`.
     checked_bytes: u64,
 }
 
@@ -63,7 +64,7 @@ pub(crate) struct LaterFrames<'a, B> {
 pub(crate) struct LaterFrame {
     pub(crate) position_bytes: u64,
     pub(crate) stamp: FrameStamp,
-    /// Its body is intact as well.
+    /// Whether the frame's body is intact, in addition to its header.
     pub(crate) is_sound: bool,
 }
 
@@ -96,8 +97,8 @@ impl<'a, B: SegmentBytes> LaterFrames<'a, B> {
             if parsed.is_err_and(|error| !is_about_body(&error)) {
                 continue;
             }
-            // An intact header proves the length, even if the body is damaged. The search continues after the body,
-            // because a record may contain any bytes.
+            // The header is intact, so its body length is reliable even if the body is damaged. Skip the body, because
+            // a record in it may contain bytes that look like a frame.
             self.at_bytes = candidate + FRAME_HEADER_BYTES as u64 + u64::from(header.body_bytes);
             let (stamp, is_sound) = (header.stamp, parsed.is_ok());
             return Ok(Some(LaterFrame { position_bytes: candidate, stamp, is_sound }));
@@ -143,7 +144,7 @@ impl<'a, B: SegmentBytes> LaterFrames<'a, B> {
         })
     }
 
-    /// Finds the next position with the type, version and flags of a frame.
+    /// Finds the next position where a frame may start: the bytes there have a valid frame type, version and flags.
     fn next_candidate(&mut self) -> io::Result<Option<u64>> {
         const NEEDED_BYTES: usize = SHAPE_AT + SHAPE_BYTES;
         loop {
@@ -154,7 +155,7 @@ impl<'a, B: SegmentBytes> LaterFrames<'a, B> {
             if let Some(found) = shapes.windows(SHAPE_BYTES).position(is_shape) {
                 return Ok(Some(self.at_bytes + found as u64));
             }
-            // A frame may start in the last bytes of the window.
+            // Let the next window overlap this one, because a frame header may straddle the boundary.
             self.at_bytes += (window.len() - NEEDED_BYTES + 1) as u64;
         }
     }
@@ -194,8 +195,8 @@ pub(crate) fn committed_end_behind(
 }
 
 /// Returns whether `position_bytes` holds an intact frame whose type, version or flags are unknown to this release.
-/// That is not a torn tail: truncating it would lose entries that a newer release acknowledged. `fault` is the result
-/// of parsing it.
+/// That is not a torn tail: truncating it would lose entries that a newer release acknowledged. `fault` is the error
+/// from parsing the frame.
 ///
 /// # Errors
 /// An I/O error.
@@ -242,7 +243,7 @@ mod tests {
         found.unwrap().map(RaftIndex::get)
     }
 
-    /// Returns only as many bytes as needed.
+    /// A segment source that returns no more bytes than requested, to test reads at window boundaries.
     struct SmallWindow(Bytes);
 
     impl SegmentBytes for SmallWindow {

@@ -19,7 +19,8 @@ pub struct LogSource {
     shared: Arc<SharedLog>,
     view: Arc<LogView>,
     stable: CommittedEnd,
-    /// The next segment to read, and the position in it; `None` before its first frame is found.
+    /// The number of the segment to read next. `place` is the position within it, or `None` until its first frame has
+    /// been located.
     number: usize,
     place: Option<(u64, FrameChain)>,
     wanted: Range<RaftIndex>,
@@ -32,7 +33,7 @@ pub struct LogPart {
     pub frames: Vec<Frame>,
     /// Whether entries may be missing between the frames.
     pub is_compacted: bool,
-    /// When the whole segment had been compacted for the first time, by the wall clock. Its tombstones may be removed
+    /// The wall-clock time at which compaction first covered the whole segment. The segment's tombstones may be removed
     /// `delete_retention_ms` later.
     pub tombstones_since_ms: Option<i64>,
     /// Whether the next part belongs to another segment.
@@ -43,8 +44,8 @@ impl LogReader {
     /// Returns a source of the committed entries in `wanted`.
     #[must_use]
     pub fn source(&self, wanted: Range<RaftIndex>) -> LogSource {
-        // Load the committed end first. Committed entries never change, so it is valid for any view that is loaded
-        // later.
+        // Load the committed end before the view. Committed entries are never truncated, so an older committed end is
+        // still valid for a newer view.
         let stable = **self.shared.stable.load();
         let view = self.shared.view.load_full();
         let number = view.segment_of_index(wanted.start);
@@ -85,7 +86,7 @@ impl LogSource {
             cursor.step(max_bytes);
             let (mut frames, mut read_bytes) = (Vec::new(), 0);
             let is_full = read_segment_entries(&mut cursor, self.wanted.end, max_bytes, &mut read_bytes, &mut frames)?;
-            // The importing replica must end its segment at the same entry.
+            // Report where the segment ends, so that the importing replica ends its own segment at the same entry.
             let ends_segment = !is_full || cursor.peek()?.is_none();
             self.place = (!ends_segment).then(|| cursor.place());
             self.number += usize::from(ends_segment);

@@ -1,4 +1,5 @@
-//! A damaged segment is replaced by the same entries of another replica, and by nothing else.
+//! Tests that a repair replaces a damaged segment with another replica's copy of its entries, and rejects any other
+//! entries.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;

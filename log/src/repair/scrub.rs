@@ -22,8 +22,8 @@ use crate::view::SharedLog;
 /// including the checksum over each whole segment. The log stays fully usable meanwhile.
 ///
 /// Only segments below the committed end are read, because the others may still change. They are read by system calls
-/// instead of a mapping, so that a bad sector causes an error here instead of a signal elsewhere. Pages in the page
-/// cache are not read from the disk: bit rot is found after they were evicted.
+/// instead of a mapping, so that a bad sector causes an error here instead of a signal elsewhere. The reads go through
+/// the page cache, so corruption on disk is found only after the affected page has been evicted.
 #[derive(Debug)]
 pub struct Scrubber {
     shared: Arc<SharedLog>,
@@ -114,8 +114,8 @@ impl Scrubber {
 
     /// Returns the next sealed segment below the committed end.
     fn next_segment(&mut self) -> Option<Current> {
-        // Load the committed end first. Committed entries never change, so it is valid for any view that is loaded
-        // later.
+        // Load the committed end before the view. Committed entries are never truncated, so an older committed end is
+        // still valid for a newer view.
         let stable = **self.shared.stable.load();
         let view = self.shared.view.load();
         let is_next = |segment: &&Arc<Segment>| segment.base_index() >= self.next_index;
@@ -130,7 +130,7 @@ impl Scrubber {
     }
 }
 
-/// The result of reading further.
+/// The result of checking the next part of a segment.
 enum Progress {
     More,
     /// The end of an intact segment.

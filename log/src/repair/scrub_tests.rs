@@ -66,7 +66,8 @@ fn every_flipped_bit_is_found_at_its_frame() {
 #[test]
 fn intact_frames_that_differ_from_the_sealed_ones_are_found_by_the_segment_checksum() {
     let (machine, log) = sealed();
-    // The same entries, with another append time.
+    // Overwrite the segment with the same entries but a different append time. Each frame is then valid, and only the
+    // checksum over the whole segment shows the change.
     let entries = log.reader.read_entries(RaftIndex::ZERO, log.reader.segments()[1].name.base_index, u64::MAX).unwrap();
     drop(log);
     change(&machine, Path::new(FIRST_SEGMENT), |contents| {

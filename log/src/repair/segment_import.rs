@@ -1,6 +1,7 @@
-//! Import of a compacted log's segments from another replica. A Raft snapshot does not contain their records.
+//! Imports the segments of a compacted log from another replica. This is needed because a Raft snapshot does not
+//! contain the records.
 //!
-//! The segments are written next to the log's own under temporary names. When all are durable, their names are written
+//! The segments are written to the log's directory under temporary names. When all are durable, their names are written
 //! to the file `takeover`. A reset of the log then installs them in front of its new active segment, even if the
 //! process crashes in between.
 
@@ -67,7 +68,7 @@ impl SegmentImport {
         self.end.next_index
     }
 
-    /// Adds the next part.
+    /// Adds the next entries received from the other replica.
     ///
     /// # Errors
     /// A frame is damaged, belongs to another partition, or does not follow the previous one; a failed write. The

@@ -19,7 +19,7 @@ pub(crate) const TAKEOVER_FILE: &str = "takeover";
 pub(crate) struct Takeover {
     pub(crate) start: SegmentName,
     pub(crate) log_start_offset: Offset,
-    /// In ascending order.
+    /// The imported segments, in ascending order.
     pub(crate) segments: Vec<SegmentName>,
 }
 

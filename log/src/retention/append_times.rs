@@ -1,8 +1,7 @@
 //! Estimated append times, for entries whose append times are in the future.
 //!
-//! Append times never fall. If a leader's clock was ahead, all later entries keep its last append time until the
-//! correct clock reaches it. Meanwhile the modification times of the files show the age of segments: they come from the
-//! corrected clock.
+//! Append times never decrease. So if a leader's clock was ahead, all later entries repeat that leader's last append
+//! time until real time catches up. Until then, the age of a segment is estimated from its file's modification time.
 
 use tidelog_proto::ids::Offset;
 
@@ -11,19 +10,19 @@ use crate::reader::{LogReader, SegmentInfo};
 use crate::segment::SegmentContext;
 use crate::segment::continuity::FrameMeta;
 
-/// The state of the active segment for clean-up.
+/// The facts about the active segment that decide whether it must roll for retention or compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ActiveSegment {
-    /// Offset of its first record.
+    /// Offset of the segment's first record.
     pub base_offset: Offset,
     /// Offset of the next record; equal to `base_offset` if the segment has no records.
     pub end_offset: Offset,
-    /// When its first entry was appended; `None` if that is unknown.
+    /// When the segment's first entry was appended; `None` if that is unknown.
     pub first_append_time_ms: Option<i64>,
-    /// Whether its append times are in the future. They then stop advancing, so appends never trigger a roll by
-    /// `segment_ms`.
+    /// Whether the segment's append times are in the future. Append times stay constant until the clock catches up, so
+    /// appends do not trigger a roll by `segment_ms`.
     pub is_ahead: bool,
-    /// Length of its header and frames.
+    /// Length of the segment's header and frames.
     pub log_bytes: u64,
 }
 
@@ -96,8 +95,8 @@ impl LogReader {
         active.and_then(|name| self.shared.context.modified_ms(name, now_ms)).unwrap_or(now_ms)
     }
 
-    /// Estimates when `frame` was appended if its append time is in the future, by the timestamps of its records. Exact
-    /// enough for metrics of lag, but not for retention.
+    /// Returns when `frame` was appended. If its stored append time is in the future, the time is estimated from the
+    /// timestamps of its records. The estimate is good enough for lag metrics, but not for retention.
     pub(crate) fn estimated_append_time_ms(&self, frame: &FrameMeta) -> i64 {
         let now_ms = self.shared.context.environment.now_ms();
         if frame.stamp.append_time_ms <= now_ms {

@@ -20,8 +20,8 @@ const WAITING_OFFSET_INDEX_ENDING: &str = "compacted-index";
 /// Temporary extension of the time index of a segment that is not installed yet.
 const WAITING_TIME_INDEX_ENDING: &str = "compacted-timeindex";
 
-/// Pairs of temporary and final extension, in the order of renaming. The `.log` file can go first, because an old index
-/// that does not match it is ignored.
+/// Pairs of temporary and final extension, in the order of renaming. The `.log` file can be renamed before its indexes,
+/// because an old index that does not match it is ignored.
 const RENAMES: [(&str, &str); 3] = [
     (COMPACTED_ENDING, LOG_ENDING),
     (WAITING_OFFSET_INDEX_ENDING, OFFSET_INDEX_ENDING),

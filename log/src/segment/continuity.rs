@@ -1,4 +1,4 @@
-//! The rules by which frames follow each other.
+//! Continuity checks: how a frame's index, offset, term and append time must relate to the previous frame.
 
 use tidelog_proto::frame::{Frame, FrameStamp, FrameType, FrameView};
 use tidelog_proto::ids::{Offset, RaftIndex, RaftTerm};
@@ -40,7 +40,7 @@ impl FrameMeta {
     }
 }
 
-/// Whether entries may be missing.
+/// Whether a segment may have gaps in its Raft indexes and offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Density {
     /// Every index and offset follows the previous one without a gap.
@@ -51,8 +51,8 @@ pub(crate) enum Density {
 
 /// The offset, index, term and append time at the end of a sequence of frames. The next frame is checked against them.
 ///
-/// Invariant: indexes and offsets never fall, and have no gaps unless entries were compacted. Terms and append times
-/// never fall.
+/// Invariant: indexes, offsets, terms and append times never decrease. Indexes and offsets have no gaps unless entries
+/// were compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FrameChain {
     pub(crate) next_offset: Offset,
@@ -75,7 +75,7 @@ impl FrameChain {
     /// Checks whether `frame` may come next.
     ///
     /// # Errors
-    /// The first broken rule.
+    /// Returns the first inconsistency found between `frame` and the previous frame.
     pub(crate) fn check(&self, frame: &FrameMeta, density: Density) -> Result<(), ChainError> {
         let FrameStamp { term, index, commit_lag, append_time_ms } = frame.stamp;
         let (index_follows, offset_follows) = match density {

@@ -19,11 +19,11 @@ const SLICE_BYTES: u64 = 1024 * 1024;
 pub(crate) struct FrameCursor<'a> {
     segment: &'a Segment,
     stable: CommittedEnd,
-    /// The end of the published frames.
+    /// The byte position at which the frames visible to this reader end.
     end_bytes: u64,
     position_bytes: u64,
     chain: FrameChain,
-    /// Whether compaction may have left gaps. If not, a misplaced frame is detected.
+    /// Whether compaction may have left gaps between frames. If it cannot have, the cursor reports a gap as damage.
     density: Density,
     /// Whether the position comes from an index entry and has not been checked against the frame there yet.
     is_from_index: bool,
@@ -56,13 +56,15 @@ impl<'a> FrameCursor<'a> {
         }
     }
 
-    /// Marks the position as one from an index entry: exactly the indexed frame is expected there.
+    /// Records that the cursor's position came from an index entry. The frame at that position must then match the
+    /// entry exactly.
     pub(crate) fn at_index_entry(mut self) -> Self {
         self.is_from_index = true;
         self
     }
 
-    /// Sets the read size, once the position is found.
+    /// Sets how many bytes the cursor reads at a time, at least `SEEK_BYTES`. Call it after seeking, to read in larger
+    /// chunks.
     pub(crate) fn step(&mut self, bytes: u64) {
         self.step_bytes = bytes.max(SEEK_BYTES);
     }
@@ -145,10 +147,10 @@ impl<'a> FrameCursor<'a> {
         self.chain.advance(meta);
     }
 
-    /// Skips frames while `passed` holds and returns the first other frame, or `None` at the end.
+    /// Skips frames while `passed` returns true. Returns the first frame that is not skipped, or `None` at the end.
     ///
-    /// The last offset and the largest timestamp of a frame are covered by the checksum of its batch only, so this
-    /// checksum is verified before the frame is skipped.
+    /// The batch checksum is verified before a frame is skipped, because `passed` may rely on the last offset and the
+    /// largest timestamp, which the frame's header checksum does not cover.
     ///
     /// # Errors
     /// See [`FrameCursor::peek`].

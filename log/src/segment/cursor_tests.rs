@@ -1,5 +1,5 @@
-//! Damage that the header checksum of a frame does not cover, in a log that was shut down cleanly and so is not read
-//! when it is opened.
+//! Tests that reads detect damage that a frame's header checksum does not cover. The logs are shut down cleanly, so
+//! that recovery does not scan them and find the damage first.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;

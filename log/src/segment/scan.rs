@@ -38,11 +38,11 @@ impl ScanError {
 pub(crate) struct Scanned {
     /// The end of the last intact frame.
     pub(crate) tail: SegmentTail,
-    /// The fault after it; `None` if the bytes end there.
+    /// The fault that stopped the scan; `None` if the scan reached the end of the bytes.
     pub(crate) stop: Option<Fault>,
 }
 
-/// Checks the header of a segment file that should be `name`.
+/// Checks that `bytes` starts with a valid header for segment `name` of this partition.
 pub(crate) fn check_header(context: &SegmentContext, name: SegmentName, bytes: &[u8]) -> Result<SegmentHeader, Fault> {
     let header = SegmentHeader::decode(bytes).map_err(Fault::SegmentHeader)?;
     if header == context.header(name) { Ok(header) } else { Err(Fault::ForeignSegment) }
@@ -162,7 +162,8 @@ pub(crate) fn rebuild_indexes(segment: &Segment, summary: &SegmentSummary) -> Re
     Ok(indexes)
 }
 
-/// Writes indexes from memory to disk. On a full disk they stay in memory and are rebuilt the next time.
+/// Writes indexes from memory to disk. If the disk is full, they stay in memory only, and have to be rebuilt when they
+/// are next loaded.
 pub(crate) fn keep_indexes(
     context: &SegmentContext,
     name: SegmentName,

@@ -7,8 +7,8 @@ use crate::index::header::SegmentSummary;
 use crate::index::sparse::{OffsetEntry, TimeEntry};
 use crate::segment::continuity::{FrameChain, FrameMeta};
 
-/// The end of a segment. The append path, recovery and compaction all advance it frame by frame, so that they derive
-/// the same indexes, summary and checksum.
+/// The running state at the end of a segment: its length, checksum, and next offset and index. The append path,
+/// recovery and compaction all advance it frame by frame, so that they derive the same indexes, summary and checksum.
 #[derive(Clone, Debug)]
 pub(crate) struct SegmentTail {
     header: SegmentHeader,
@@ -20,7 +20,7 @@ pub(crate) struct SegmentTail {
     max_timestamp: Option<i64>,
     pub(crate) is_compacted: bool,
     pub(crate) tombstones_since_ms: Option<i64>,
-    /// Position of the last index entry, or of the first frame.
+    /// Position of the last frame that has an index entry, or of the first frame if the index is empty.
     last_entry_position_bytes: u64,
 }
 
@@ -102,7 +102,7 @@ impl SegmentTail {
         self.last_entry_position_bytes = self.position_bytes;
     }
 
-    /// Advances the end past a frame, which is passed in pieces.
+    /// Advances the end past a frame. `pieces` holds the frame's encoded bytes, in order.
     pub(crate) fn advance(&mut self, frame: &FrameMeta, pieces: &[&[u8]]) {
         let mut crc = Hasher::new_with_initial(self.log_crc);
         for piece in pieces {
@@ -124,7 +124,8 @@ impl SegmentTail {
         self.position_bytes == SEGMENT_HEADER_BYTES as u64
     }
 
-    /// Returns whether `frame` can be indexed in this segment: its distance from the base must fit an index entry.
+    /// Returns whether `frame` can be indexed in this segment: its offsets and Raft index, relative to the segment's
+    /// base, must fit the `u32` fields of an index entry.
     pub(crate) fn can_hold(&self, frame: &FrameMeta) -> bool {
         relative(frame.next_offset.get(), self.header.base_offset.get()).is_some()
             && relative(frame.stamp.index.get(), self.header.base_index.get()).is_some()
@@ -149,8 +150,9 @@ impl SegmentTail {
 
 /// Computes crc32(A) from `whole_crc` = crc32(A followed by B) and `rest_crc` = crc32(B), where B is `rest_bytes` long.
 ///
-/// Appending bytes multiplies a checksum by a power of x modulo a polynomial, where x has the order 2^32 - 1. So the
-/// multiplication is undone by appending further bytes until their total number is a multiple of 2^32 - 1.
+/// Appending n bytes multiplies the checksum of A by x^(8n), modulo the CRC polynomial. Since x^(2^32 - 1) = 1 modulo
+/// that polynomial, the multiplication can be undone by appending zeros until the number of appended bytes is a
+/// multiple of 2^32 - 1.
 fn crc_before(whole_crc: u32, rest_crc: u32, rest_bytes: u64) -> u32 {
     const ORDER: u64 = u32::MAX as u64;
     let inverse_bytes = ORDER - rest_bytes % ORDER;

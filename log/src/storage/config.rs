@@ -2,7 +2,7 @@
 //!
 //! One `syncfs` replaces the `fdatasync` of several files: it took 0.4 ms instead of 0.8 ms for 4 files, and 10 ms
 //! instead of 59 ms for 256 (`cargo run --release -p tidelog-log --example sync_crossover`). It also writes the dirty
-//! pages of other programs, so it is used only while there are few.
+//! pages of other programs, so it is used only while there are few such pages.
 
 use crate::config::ConfigError;
 
@@ -21,8 +21,9 @@ pub struct StorageConfig {
     /// Limit on the bytes that are written for the next group commit while a sync runs. A larger value makes syncs
     /// larger and appends wait longer; a smaller one leaves the disk idle between two syncs.
     pub round_bytes_max: u64,
-    /// Appends with [`Durability::Written`](super::Durability::Written) are written out in pieces of this many bytes. A
-    /// sync waits for at most one piece. Small pieces are sufficient to keep the disk busy.
+    /// Appends with [`Durability::Written`](super::Durability::Written) are flushed from the page cache to the disk in
+    /// the background, in pieces of this many bytes. A sync waits for at most one piece. Small pieces are sufficient to
+    /// keep the disk busy.
     pub write_out_bytes: u64,
     /// Limit on the bytes that were appended with [`Durability::Written`](super::Durability::Written) but have not
     /// reached the disk. It is divided among the logs with such a backlog. Only a log that exceeds its share has to
@@ -59,7 +60,7 @@ impl Default for StorageConfig {
 }
 
 impl StorageConfig {
-    /// Checks every bound.
+    /// Checks that the configured values are within their limits.
     ///
     /// # Errors
     /// The first key that is out of bounds, with its value and limits.

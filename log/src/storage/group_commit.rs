@@ -1,7 +1,7 @@
 //! Group commit: schedules the writes, selects the logs that are synced together, and collects ready completions.
 //!
-//! It uses no threads and no locks. The task that holds it passes in requests and finished syncs, and runs the
-//! resulting jobs and completions.
+//! `GroupCommit` has no threads or locks of its own. The storage task that currently holds it passes in requests and
+//! finished syncs, and runs the disk jobs and completion callbacks that result.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -19,43 +19,47 @@ use crate::writer::{LogWriter, WriteError};
 /// added.
 const SYNC_BYTES_MIN: u64 = 1024 * 1024;
 
-/// Under constant load, a due checkpoint waits for this many group commits, because it costs two syncs.
+/// Under constant load, this many group commits run between two checkpoints, because each checkpoint costs two syncs.
 const ROUNDS_PER_CHECKPOINT: u32 = 8;
 
-/// Limits how much data of appends with `Durability::Written` is added to one group commit, in multiples of
-/// `write_out_bytes`. A log with a larger backlog is skipped, so that it does not delay appends that wait for the sync.
+/// Appends with `Durability::Written` are synced when their log's checkpoint is due. This limits how much such data
+/// joins one group commit, in multiples of `write_out_bytes`. A log with a larger backlog is skipped, so that it does
+/// not delay the appends that wait for the sync.
 const PIECES_PER_ROUND: u64 = 8;
 
 /// All logs of a storage thread, and the next group commit.
 ///
-/// Work that cannot run yet is parked, and its log gets no other work meanwhile, see [`Effects::turns_ended`]. If an
-/// append waits for a sync, its log is always in the next group commit or in the current one.
+/// A request that must wait for its log's I/O is set aside (parked). No further requests are taken from that log's
+/// queue meanwhile, see [`Effects::turns_ended`]. If an append waits for a sync, its log is always in the next group
+/// commit or in the current one.
 pub(super) struct GroupCommit {
     config: StorageConfig,
     logs: BTreeMap<LogKey, OwnedLog>,
-    /// The next group commit: logs that need a sync and are in no job yet, each once.
+    /// The logs that the next group commit will sync. They stay here until they are moved into a `SyncJob`. No log is
+    /// listed twice.
     round: Vec<LogKey>,
     /// Bytes that were written for the next group commit.
     round_bytes: u64,
-    /// Bytes that were written for the job that is ready but not started.
+    /// Bytes that were written for the sync job that is prepared but that no thread has started yet.
     ready_bytes: u64,
-    /// `written_bytes` when the first log joined the next group commit.
+    /// The value of `written_bytes` when the first log joined the next group commit.
     written_before_round: u64,
-    /// Bytes that were written since the start.
+    /// Total bytes written to all logs since the storage threads started.
     written_bytes: u64,
-    /// Jobs that are ready or in flight.
+    /// Number of disk jobs (group commits, checkpoints and write-outs) that are prepared or in flight.
     jobs: u32,
-    /// Logs that need a checkpoint, and since when, oldest first. Each is listed once, see `OwnedLog::changed`.
+    /// The logs that have changed since their last checkpoint, each with the time of the first change, oldest first.
+    /// `OwnedLog::changed` keeps a log from being listed twice.
     changed: VecDeque<(LogKey, Duration)>,
     rounds_since_checkpoint: u32,
-    /// Logs with at least `write_out_bytes` to write to the disk ahead of their next sync. Each is listed once, and
-    /// none has a write-out in flight.
+    /// The logs that wait for a write-out, which flushes `write_out_bytes` of unsynced data ahead of the next sync. A
+    /// log is not listed twice, nor while its write-out is in flight.
     write_outs: VecDeque<LogKey>,
     /// Requests that had to wait for their log's I/O and can run now.
     unparked: VecDeque<(LogKey, Work)>,
     /// The write buffer. All logs share it, so that idle logs need no buffer of their own.
     staging: Staging,
-    /// Completions to run, in this order.
+    /// The completion callbacks of finished requests, in the order in which they must run.
     due: Vec<ReadyCompletion>,
     effects: Effects,
     /// Logs that could not be closed.
@@ -99,12 +103,13 @@ impl GroupCommit {
         !self.due.is_empty()
     }
 
-    /// Returns the updates for the queues.
+    /// Returns what the request queues need to know: which logs are ready for more requests, were poisoned, or were
+    /// removed.
     pub(super) fn take_effects(&mut self) -> Effects {
         std::mem::take(&mut self.effects)
     }
 
-    /// Returns the number of bytes written since the start.
+    /// Returns the total bytes written to all logs since the storage threads started.
     pub(super) fn written_bytes(&self) -> u64 {
         self.written_bytes
     }
@@ -166,7 +171,7 @@ impl GroupCommit {
         self.round.push(key);
     }
 
-    /// Removes a log after `end` has closed or abandoned it.
+    /// Removes a log and passes it to `end`, which closes or abandons it. `completion` receives the result.
     fn remove(
         &mut self,
         key: LogKey,
@@ -178,7 +183,7 @@ impl GroupCommit {
         self.effects.removed.push(key);
     }
 
-    /// Prepares the next jobs for the disk. They may be taken at any time:
+    /// Prepares the next disk jobs and puts them in `ready`, where either storage thread may take them at any time:
     ///
     /// 1. a checkpoint, if one is due and either no log needs a sync, or the checkpoint has waited for enough group
     ///    commits
@@ -261,7 +266,7 @@ impl GroupCommit {
                 self.jobs += 1;
                 *ready = Some(SyncJob::write_out(key, pending, log.is_parked()));
             } else {
-                // A sync has already covered this piece.
+                // The log needs no write-out any more: a sync has covered its data since the log was listed.
                 log.in_write_outs = false;
                 self.settle(key);
             }
@@ -302,7 +307,7 @@ impl GroupCommit {
         None
     }
 
-    /// Applies the outcome of the oldest job.
+    /// Applies the outcome of a finished disk job. Jobs must be passed in the order in which they ran.
     pub(super) fn finish_job(&mut self, job: SyncJob, now: Duration) {
         self.jobs -= 1;
         match job {
@@ -352,7 +357,8 @@ impl GroupCommit {
         }
     }
 
-    /// Reports a poisoned log to the queues, and releases the log's waiting work if it can run now.
+    /// Follows up on a change in a log's state. If the log is poisoned, reports that to the request queues. If a
+    /// request was waiting for the log's I/O and can run now, schedules it.
     fn settle(&mut self, key: LogKey) {
         let held_back_bytes_max = self.held_back_bytes_max();
         let Some(log) = self.logs.get_mut(&key) else { return };
@@ -366,7 +372,7 @@ impl GroupCommit {
 
     // Shutdown.
 
-    /// Starts no more checkpoints: closing the logs writes them.
+    /// Drops the pending checkpoints at shutdown. They are not needed, because closing a log writes its checkpoint.
     pub(super) fn stop_checkpoints(&mut self) {
         self.changed.clear();
     }
@@ -376,7 +382,7 @@ impl GroupCommit {
         self.jobs == 0 && self.round.is_empty() && self.unparked.is_empty()
     }
 
-    /// Closes one of the logs, none of which may have a job in flight. Returns whether there was one.
+    /// Closes one of the remaining logs. Returns `false` if none is left. No disk job may be in flight.
     pub(super) fn close_next(&mut self) -> bool {
         let Some((_, log)) = self.logs.pop_first() else { return false };
         let identity = log.identity();

@@ -14,9 +14,9 @@ use crate::writer::{AppendError, Appended, LogWriter, WriteError};
 
 /// Submits requests to one log of a [`Storage`](super::Storage). Clones refer to the same log.
 ///
-/// No method blocks: each accepts the request or returns it. The requests of one log take effect and complete in the
-/// order of their submission. Completions run on the storage thread and must neither block nor panic. A completion is
-/// dropped without running only if the storage thread itself ends.
+/// No method blocks: each either queues the request or hands it back in an error. The requests of one log take effect
+/// and complete in the order of their submission. Completions run on the storage thread and must neither block nor
+/// panic. A completion is dropped without running only if the storage thread itself ends.
 #[derive(Clone)]
 pub struct LogHandle {
     shared: Arc<Shared>,

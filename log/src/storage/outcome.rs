@@ -3,9 +3,9 @@
 use std::fmt;
 use std::sync::mpsc::{Receiver, sync_channel};
 
-/// Creates a completion and the receiver of its outcome.
+/// Creates a completion callback for a request, and a receiver on which the caller can wait for the request's result.
 pub fn outcome<T: Send + 'static, E: Send + 'static>() -> (impl FnOnce(Result<T, E>) + Send + 'static, Outcome<T, E>) {
-    // A completion runs once, so this never blocks.
+    // The callback sends only once, so with a capacity of 1 the send never blocks.
     let (sender, receiver) = sync_channel(1);
     let completion = move |outcome| {
         // The receiver may have been dropped.
@@ -20,7 +20,7 @@ pub struct Outcome<T, E> {
 }
 
 impl<T, E> Outcome<T, E> {
-    /// Waits for the outcome. Returns `None` if the storage thread ended without it.
+    /// Waits for the outcome. Returns `None` if the storage thread ended without completing the request.
     pub fn wait(self) -> Option<Result<T, E>> {
         self.receiver.recv().ok()
     }

@@ -17,23 +17,25 @@ pub(super) struct OwnedLog {
     writer: LogWriter,
     /// See [`StorageConfig`](super::StorageConfig).
     write_out_bytes: u64,
-    /// Appends that are not completed yet, oldest first. Each waits for those before it.
+    /// Appends that were executed but whose callbacks have not run, oldest first. They complete strictly in this order.
     waiters: VecDeque<Waiter>,
-    /// Number of ready, running and finished jobs with a sync, checkpoint or write-out of this log.
+    /// Number of disk jobs (syncs, checkpoints and write-outs) that involve this log and whose outcomes have not been
+    /// applied yet.
     jobs: u32,
     /// Whether the log is in the next group commit.
     pub(super) in_round: bool,
-    /// Whether the log has changed since its last checkpoint started, and is in the list of logs that need one.
+    /// Whether the log is listed in `GroupCommit::changed`, because it has changed since its last checkpoint started.
     pub(super) changed: bool,
-    /// Whether the log is in the list of logs to write out, or has a write-out in flight.
+    /// Whether a write-out (a flush of unsynced data ahead of the next sync) is queued or in flight for this log.
     pub(super) in_write_outs: bool,
     /// The write or sync error that made the log unusable. Kept until it is reported to a request.
     failure: Option<WriteError>,
-    /// Work that waits until nothing of this log is in flight. No other work starts before it.
+    /// A request that was set aside because it must wait for this log's I/O. No later request of this log starts before
+    /// it.
     parked: Option<Work>,
 }
 
-/// An append that was executed but not completed.
+/// An append that was executed, but whose completion callback has not run yet.
 struct Waiter {
     outcome: Result<Appended, AppendError>,
     durability: Durability,
@@ -66,12 +68,12 @@ impl OwnedLog {
         self.writer.is_poisoned()
     }
 
-    /// Returns whether an append may still be lost.
+    /// Returns whether the log has appended entries that are not durable yet.
     fn is_dirty(&self) -> bool {
         self.writer.durable_end() < self.writer.end_index()
     }
 
-    /// Returns whether an append may still be lost and no planned sync covers it.
+    /// Returns whether the log has entries that are not durable and that no planned or running sync covers.
     pub(super) fn is_volatile(&self) -> bool {
         let is_covered = self.in_round || (self.jobs > 0 && !self.in_write_outs);
         self.is_dirty() && !self.is_poisoned() && self.waiters.is_empty() && !is_covered
@@ -92,7 +94,7 @@ impl OwnedLog {
         !self.is_poisoned() && !self.wants_sync() && self.writer.unflushed_bytes() >= self.write_out_bytes
     }
 
-    // Work, in the order of its submission.
+    // Executing requests, in the order of their submission.
 
     /// Returns whether `work` can be done now. `held_back_bytes_max` limits the bytes that this log has appended but
     /// not written to the disk.
@@ -101,8 +103,8 @@ impl OwnedLog {
     /// syncs the old segment. A concurrent sync of that segment could hide a failure, because the kernel reports a
     /// failed write-back to only one of the two syncs.
     ///
-    /// Rolls, closes and most exclusive work also sync on this thread, which blocks all logs. So they wait until little
-    /// is left to write out.
+    /// Rolls, closes and most exclusive requests sync on the writing thread, which blocks all logs. To keep that sync
+    /// short, they wait until most of the log's data has been flushed in the background.
     pub(super) fn can_do(&self, work: &Work, held_back_bytes_max: u64) -> bool {
         let is_alone = self.jobs == 0 && self.waiters.is_empty();
         let is_written_out = !self.in_write_outs || self.writer.unflushed_bytes() < self.write_out_bytes;
@@ -132,8 +134,8 @@ impl OwnedLog {
         if can_do { self.parked.take() } else { None }
     }
 
-    /// Executes the appends of one turn. Completions that need no sync, and those of failed appends, are ready
-    /// immediately, unless they have to wait for earlier ones.
+    /// Executes consecutive appends to this log. If an append fails or needs no sync, its callback is added to `due`
+    /// immediately, unless an earlier append still waits for a sync.
     pub(super) fn append(&mut self, appends: Vec<Append>, staging: &mut Staging, due: &mut Vec<ReadyCompletion>) {
         self.writer.swap_staging(staging);
         match appends.len() {
@@ -188,7 +190,8 @@ impl OwnedLog {
         exclusive(&mut self.writer);
     }
 
-    /// Closes the log. A poisoned log is left to recovery.
+    /// Closes the log. After a failed write or sync, returns an error instead, and the log is recovered when it is next
+    /// opened.
     pub(super) fn close(self) -> Result<(), WriteError> {
         self.failure.map_or_else(|| self.writer.close(), Err)
     }
@@ -205,7 +208,7 @@ impl OwnedLog {
         Some(self.writer.begin_sync())
     }
 
-    /// Counts one more job of this log.
+    /// Records that one more disk job involves this log.
     pub(super) fn joined_job(&mut self) {
         self.jobs += 1;
     }

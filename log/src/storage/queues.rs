@@ -14,14 +14,15 @@ const TURN_BYTES: u64 = 1024 * 1024;
 
 /// The queued requests of all logs.
 ///
-/// Invariant: a log with requests is either in `ready`, or has a turn that [`Queues::end_turn`] has not ended.
+/// Invariant: a log with queued requests is either listed in `ready`, or is being served until [`Queues::end_turn`] is
+/// called for it.
 pub(super) struct Queues {
     bytes_max: u64,
     requests_max: usize,
     logs: BTreeMap<LogKey, LogQueue>,
-    /// Logs with requests whose turn has not started, the next one first. Each is listed once.
+    /// The logs that have requests and wait to be served, in serving order. No log is listed twice.
     ready: VecDeque<LogKey>,
-    /// Sums over `logs`.
+    /// Total size of the queued frames of all logs. `requests` is the total number of queued requests.
     bytes: u64,
     requests: usize,
     next_key: u64,
@@ -108,7 +109,8 @@ impl Queues {
         Ok(())
     }
 
-    /// Starts the turn of the next log. It gets no other turn before [`Queues::end_turn`].
+    /// Takes requests from the next log to be served. No more are taken from that log until [`Queues::end_turn`] is
+    /// called for it.
     pub(super) fn begin_turn(&mut self) -> Option<(LogKey, Work)> {
         let key = self.ready.pop_front()?;
         let log = self.logs.get_mut(&key).expect("a ready log is there");
@@ -119,14 +121,15 @@ impl Queues {
         Some((key, work))
     }
 
-    /// Applies the effects of finished work.
+    /// Updates the queues of the logs that have finished their requests, were poisoned, or were removed.
     pub(super) fn note(&mut self, effects: Effects) {
         effects.poisoned.into_iter().for_each(|key| self.poison(key));
         effects.turns_ended.into_iter().for_each(|key| self.end_turn(key));
         effects.removed.into_iter().for_each(|key| self.remove(key));
     }
 
-    /// Ends the turn of a log and queues the log again if it has more requests.
+    /// Records that the requests taken from a log have been executed. If the log has more requests, it joins the end of
+    /// `ready`.
     fn end_turn(&mut self, key: LogKey) {
         let Some(log) = self.logs.get_mut(&key) else { return };
         log.scheduled = !log.requests.is_empty();
@@ -142,13 +145,13 @@ impl Queues {
         }
     }
 
-    /// Removes a closed log. Its close was its last request.
+    /// Removes the queue of a closed log. The queue must be empty, since no request is accepted after a close.
     fn remove(&mut self, key: LogKey) {
         let removed = self.logs.remove(&key);
         assert!(removed.is_none_or(|log| log.requests.is_empty()), "nothing is accepted after a close");
     }
 
-    /// Rejects all further requests. The accepted ones stay.
+    /// Rejects all further requests. Requests that are already queued will still be executed.
     pub(super) fn stop(&mut self) {
         self.stopping = true;
     }
@@ -175,7 +178,8 @@ impl Queues {
 }
 
 impl LogQueue {
-    /// Takes the requests of one turn: a run of appends, or a single other request.
+    /// Takes the requests to execute before the next log is served: either consecutive appends, or a single request of
+    /// another kind.
     fn take(&mut self) -> Option<Work> {
         let mut appends = Vec::new();
         let mut bytes = 0;

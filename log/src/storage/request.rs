@@ -10,7 +10,8 @@ use crate::writer::{AppendError, Appended, LogWriter, WriteError};
 /// submit the next request.
 pub type Completion<T, E> = Box<dyn FnOnce(Result<T, E>) + Send>;
 
-/// Works on a log's writer with exclusive access, on the storage thread. Nothing of the log is in flight meanwhile.
+/// A closure that runs on the storage thread with exclusive access to a log's writer. No I/O of that log is in flight
+/// while it runs.
 pub type Exclusive = Box<dyn FnOnce(&mut LogWriter) + Send>;
 
 /// The guarantee that an append has reached when its completion succeeds.
@@ -30,8 +31,8 @@ pub enum Request {
     Exclusive(Exclusive),
     /// Closes the log after everything before it has completed.
     Close(Completion<(), WriteError>),
-    /// Releases the log without a clean shutdown after everything before it has completed, for logs whose files are
-    /// deleted next. A later opening recovers it as after a crash.
+    /// Waits for all earlier requests, and then drops the log's writer without a clean shutdown. Use it for a log that
+    /// is about to be deleted. If the log is opened again, it is recovered as after a crash.
     Abandon(Completion<(), WriteError>),
 }
 
@@ -42,7 +43,7 @@ pub struct Append {
     /// The guarantee that the append must reach before the completion runs.
     pub durability: Durability,
     /// Called when the frames are written, before they are synced. It runs on the storage thread and delays its work,
-    /// so it may record the time and nothing else.
+    /// so it should do no more than record the time.
     pub written: Option<Box<dyn FnOnce() + Send>>,
     /// Receives the outcome.
     pub completion: Completion<Appended, AppendError>,

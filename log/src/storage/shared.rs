@@ -21,9 +21,10 @@ pub(super) enum TaskId {
 
 /// State shared by the handles and both threads.
 pub(super) struct Shared {
-    /// Held briefly, never during I/O, a completion or a wake-up.
+    /// The lock is held only briefly: never during I/O, while a completion callback runs, or while a thread is being
+    /// woken.
     state: Mutex<State>,
-    /// Each is set once when its thread is started, before there is any work.
+    /// The handles of the two threads. Each is set when its thread starts, before any request is submitted.
     tasks: [OnceLock<Arc<dyn TaskHandle>>; 2],
 }
 
@@ -32,7 +33,7 @@ pub(super) struct Shared {
 /// Invariant: if there is work and an idle thread, that thread has been woken.
 pub(super) struct State {
     pub(super) queues: Queues,
-    /// New logs that `commit` does not have yet.
+    /// Newly added logs that a storage thread has yet to hand to `commit`.
     pub(super) arriving: Vec<(LogKey, Box<LogWriter>)>,
     /// The state of all logs; `None` while a thread has taken it to write. That thread checks for more work before it
     /// puts the state back.
@@ -41,7 +42,8 @@ pub(super) struct State {
     pub(super) ready: ReadyJobs,
     /// The thread that is syncing.
     pub(super) syncing: Option<TaskId>,
-    /// Finished jobs for `commit`: at most three, because they are prepared one by one.
+    /// Finished disk jobs whose outcomes have yet to be applied to `commit`. There are at most three, because `commit`
+    /// prepares at most two jobs beyond the one that is running.
     pub(super) finished: Vec<SyncJob>,
     /// One of the threads has ended, and the other must end too.
     pub(super) has_ended: bool,

@@ -27,7 +27,8 @@ pub(super) struct StorageTask {
 pub(super) struct TaskParts {
     pub(super) environment: Arc<dyn Environment>,
     pub(super) shared: Arc<Shared>,
-    /// Opened before the first write, so that `syncfs` reports all failed writes.
+    /// The file system of the data directory. It is opened before the first write, because `syncfs` reports only
+    /// failures that occur after opening.
     pub(super) filesystem: Arc<dyn Filesystem>,
     /// See [`StorageConfig`](super::StorageConfig).
     pub(super) syncfs_files_min: Option<usize>,
@@ -43,7 +44,7 @@ enum Part {
     Done,
 }
 
-/// Work for the task that holds the logs.
+/// The input of one write step: newly added logs, finished disk jobs, and the requests of one log.
 #[derive(Default)]
 struct Input {
     arriving: Vec<(LogKey, Box<LogWriter>)>,
@@ -70,7 +71,7 @@ impl StorageTask {
         Part::Write(commit, input)
     }
 
-    /// Takes a job, and leaves pending writes to the other thread.
+    /// Makes this thread the one that runs the disk job `job`. If more input is waiting, the other thread handles it.
     fn begin_sync(&self, mut state: MutexGuard<'_, State>, job: SyncJob) -> Part {
         state.syncing = Some(self.id);
         if state.has_input() {
@@ -93,7 +94,7 @@ impl StorageTask {
         self.next(state)
     }
 
-    /// Processes the input.
+    /// Adds the new logs, applies the outcomes of finished disk jobs, and executes the requests in `input`.
     fn write(&self, mut commit: Box<GroupCommit>, input: Input) -> Part {
         for (key, writer) in input.arriving {
             commit.add(key, *writer);
@@ -126,8 +127,8 @@ impl StorageTask {
         if state.has_ended {
             return Part::Done;
         }
-        // Check this before the log that was just served is queued again. Otherwise its own steady stream of appends
-        // would always count as more to write, and delay its sync.
+        // Compute this before `queues.note` requeues the log that was just served. Otherwise a steady stream of appends
+        // to that log would always count as more to write, and would delay the log's sync.
         let more_to_write = state.queues.has_ready() || commit.has_unparked();
         state.queues.note(commit.take_effects());
         if state.queues.is_stopping() {
@@ -153,7 +154,7 @@ impl StorageTask {
         state.take_job().map_or(Part::Wait, |job| self.begin_sync(state, job))
     }
 
-    /// Closes one log, or ends when all are closed.
+    /// Closes one log during shutdown. Ends the task once all logs are closed.
     fn close_next(&self, mut commit: Box<GroupCommit>) -> Part {
         if commit.close_next() {
             return Part::Write(commit, Input::default());
@@ -180,7 +181,8 @@ impl Task for StorageTask {
 }
 
 impl Drop for StorageTask {
-    /// Ends the other task as well. After a panic in this one, the remaining requests can never be completed.
+    /// Ends the other storage task as well, because the remaining requests can never be completed if this task
+    /// panicked.
     fn drop(&mut self) {
         let mut state = self.parts.shared.lock();
         state.has_ended = true;

@@ -61,7 +61,8 @@ fn queued_appends_share_a_write_and_a_sync() {
     let before = machine.operations();
     machine.run_until_idle();
     all_ok(outcomes);
-    // One allocation, one write and one sync per log, for sixty appends.
+    // The sixty appends take only nine disk operations: one allocation, one write and one sync for each of the three
+    // logs.
     assert_eq!(machine.operations() - before, 9);
 }
 
@@ -120,7 +121,7 @@ fn failed_write_poisons_its_log_and_fails_all_waiting_appends() {
     assert!(matches!(&error, ShutdownError::Logs(failures) if failures.len() == 1), "{error}");
 }
 
-/// Appends to two logs. Returns how often they are synced together, and how often individually.
+/// Appends to two logs. Returns the number of file system syncs and the number of single-file syncs that this caused.
 fn syncs_of_two(machine: &SimulatedEnvironment, logs: &[(LogHandle, LogReader)], index: u64) -> (usize, usize) {
     machine.start_trace();
     let appended: Vec<_> = logs[..2].iter().map(|(handle, _)| synced(handle, index..index + 1)).collect();
@@ -283,7 +284,7 @@ fn busy_log_does_not_delay_others() {
     logs[1].0.append(frames(&logs[1].0, 0..1), Durability::Synced, record.note(100)).unwrap();
     machine.run_until_idle();
     let place = record.take().iter().position(|(number, _)| *number == 100).unwrap();
-    // The bound is the number of appends that fit into one group commit.
+    // The append may wait only for as many appends of the other log as fit into one group commit.
     assert!(place <= 13, "it waited for {place} appends of the other log");
 }
 

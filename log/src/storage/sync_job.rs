@@ -7,21 +7,22 @@ use super::work::LogKey;
 use crate::environment::Filesystem;
 use crate::writer::{PendingCheckpoint, PendingSync, PendingWriteOut};
 
-/// `syncfs` writes all dirty pages on the file system. If more bytes than this do not belong to the group commit,
-/// `syncfs` takes too long.
+/// `syncfs` writes all dirty pages on the file system, including unrelated ones. It is used only if at most this many
+/// dirty bytes are unrelated to the group commit, because it would otherwise take too long.
 const OTHER_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
-/// Under constant load, a write-out that no other work needs waits for this many syncs.
+/// Under constant load, this many syncs may run ahead of a pending write-out (a background flush of unsynced data),
+/// unless a request is waiting for that write-out.
 const SYNCS_PER_WRITE_OUT: u32 = 8;
 
 /// The jobs that are ready to run.
 #[derive(Default)]
 pub(super) struct ReadyJobs {
-    /// The next group commit or checkpoint. Every write joins the group commit until a thread starts it.
+    /// The next group commit or checkpoint. More logs can join the group commit until a thread starts it.
     pub(super) sync: Option<SyncJob>,
-    /// The next write-out, for when there is nothing to sync.
+    /// The next background flush of unsynced data. It has a lower priority than `sync`.
     pub(super) write_out: Option<SyncJob>,
-    /// Number of syncs that were taken while the write-out was ready.
+    /// Number of sync jobs that have run ahead of the job in `write_out`.
     syncs_before_write_out: u32,
 }
 
@@ -47,7 +48,7 @@ impl ReadyJobs {
     }
 }
 
-/// Syncs and their outcomes.
+/// A job for the disk: a group commit, a checkpoint or a write-out. After it has run, it also holds the outcome.
 pub(super) enum SyncJob {
     Round(SyncRound),
     Checkpoint {
@@ -59,7 +60,7 @@ pub(super) enum SyncJob {
     WriteOut {
         key: LogKey,
         pending: PendingWriteOut,
-        /// Whether other work of the log waits for it.
+        /// Whether a request to the log is waiting for this write-out.
         is_awaited: bool,
         outcome: io::Result<()>,
     },
@@ -68,7 +69,7 @@ pub(super) enum SyncJob {
 /// A group commit: logs that are synced together. More logs can join until a thread takes it.
 #[derive(Default)]
 pub(super) struct SyncRound {
-    /// The latest sync of each log.
+    /// The syncs that have yet to run, one per log. If a log joins again, its newer sync replaces the older one.
     pub(super) waiting: BTreeMap<LogKey, PendingSync>,
     /// Bytes that were written to these logs since their last sync.
     pub(super) bytes: u64,
@@ -138,7 +139,7 @@ impl SyncRound {
     }
 }
 
-/// Copies an error for one more log.
+/// Duplicates an error, which cannot be cloned, so that every log in a failed `syncfs` gets its own copy.
 fn same_error(error: &io::Error) -> io::Error {
     error.raw_os_error().map_or_else(|| error.kind().into(), io::Error::from_raw_os_error)
 }

@@ -1,4 +1,5 @@
-//! The recent sync latencies, for callers that act on them. The values of a metrics histogram cannot be read back.
+//! Tracks recent sync latencies, so that the broker can react to a slow disk. The metrics histogram cannot be used for
+//! this, because its values cannot be read back.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ const DOUBLINGS: usize = 30;
 /// Counts syncs by their duration. Clones share their counts.
 #[derive(Clone)]
 pub struct SyncTimes {
-    /// Incremented by the thread that syncs, reset by the reader.
+    /// The number of syncs in each duration bucket. `take_99th_percentile` resets the counts.
     counts: Arc<[AtomicU64; STEPS * DOUBLINGS]>,
 }
 

@@ -1,4 +1,4 @@
-//! The work on one log in its turn, and its effects.
+//! The types that pass between the request queues and the group commit: requests to execute, and their effects.
 
 use super::request::{Append, Completion, Exclusive};
 use crate::writer::{AppendError, Appended, WriteError};
@@ -16,18 +16,18 @@ pub(super) enum Work {
     Abandon(Completion<(), WriteError>),
 }
 
-/// Updates for the queues.
+/// Changes in the state of logs that the group commit reports back to the request queues.
 #[derive(Default)]
 pub(super) struct Effects {
-    /// Logs that have finished their work and may get more.
+    /// Logs whose requests have been executed, so that more can be taken from their queues.
     pub(super) turns_ended: Vec<LogKey>,
-    /// Poisoned logs: their queues accept only a close.
+    /// Logs on which a write or sync has failed. Their queues must now reject everything but a request to close.
     pub(super) poisoned: Vec<LogKey>,
     pub(super) removed: Vec<LogKey>,
 }
 
-/// A completion with its outcome. It is run only after the next disk job was handed off, so that the disk does not idle
-/// meanwhile.
+/// A request's completion callback and the result to pass to it. The callback is run only after the next disk job was
+/// handed off, so that the disk does not idle meanwhile.
 pub(super) enum ReadyCompletion {
     Append(Completion<Appended, AppendError>, Result<Appended, AppendError>),
     Close(Completion<(), WriteError>, Result<(), WriteError>),

@@ -3,8 +3,8 @@
 //! Blocks are allocated before they are written, because a hole in a mapped file on a full disk raises SIGBUS in the
 //! reader. Allocations start at 64 KiB and double, so that small partitions do not fill a disk.
 //!
-//! The files of old segments are not reused: frames start at any byte, and writing a part of a page that is not in
-//! memory reads it first, which halves the speed of small batches.
+//! The files of old segments are not recycled for new segments. Frames are not page-aligned, and before the kernel
+//! overwrites part of an uncached page, it reads that page from disk. This would halve the throughput of small batches.
 
 use std::io;
 
@@ -32,8 +32,8 @@ impl LogWriter {
     /// end and one another.
     ///
     /// # Errors
-    /// A rejected frame, with nothing written; a full disk, with the number of frames appended before; a failed write,
-    /// which poisons the log.
+    /// If a frame is rejected, nothing is written. If the disk fills up, the error says how many frames were appended.
+    /// Any other failed write poisons the log.
     pub fn append(&mut self, frames: &[Frame]) -> Result<Appended, AppendError> {
         self.usable()?;
         let metas = self.check(frames)?;
@@ -78,8 +78,8 @@ impl LogWriter {
         Ok(metas)
     }
 
-    /// Returns whether a frame starts a new segment. Depends on entries only, so that all replicas roll at the same
-    /// entry.
+    /// Returns whether a frame starts a new segment. The decision uses the entries and not the local clock, so that all
+    /// replicas roll at the same entry.
     fn must_roll(&self, frame: &FrameMeta) -> bool {
         let tail = &self.active.tail;
         if tail.is_empty() {

@@ -9,7 +9,7 @@ use super::{LogWriter, WriteError};
 use crate::checkpoint::Checkpoint;
 use crate::segment::SegmentContext;
 
-/// A checkpoint that is written outside the writer, so that the writer can continue.
+/// A prepared checkpoint. It can be written on another thread while the writer continues to append.
 #[derive(Debug)]
 pub(crate) struct PendingCheckpoint {
     context: Arc<SegmentContext>,
@@ -41,11 +41,11 @@ impl LogWriter {
         self.replace_checkpoint(Checkpoint { durable_end: self.durable_end, ..self.checkpoint })
     }
 
-    /// Prepares a checkpoint of the durable end, to be written outside the writer. Returns `None` if it would not
-    /// change, or if the clean-shutdown marker must be cleared first.
+    /// Prepares a checkpoint of the durable end, which another thread can write. Returns `None` if the durable end has
+    /// not advanced, if the log is poisoned, or if the clean-shutdown marker must be cleared first.
     ///
-    /// Until [`LogWriter::finish_checkpoint`] the caller may only append within the active segment and sync: everything
-    /// else may write a checkpoint too.
+    /// Until [`LogWriter::finish_checkpoint`] the caller may only append within the active segment and sync. Any other
+    /// operation may write a checkpoint of its own, which would race with this one.
     pub(crate) fn begin_checkpoint(&self) -> Option<PendingCheckpoint> {
         let is_new = self.checkpoint.durable_end < self.durable_end;
         if self.poisoned || !is_new || self.checkpoint.clean_end.is_some() {

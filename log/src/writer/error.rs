@@ -18,7 +18,7 @@ pub enum AppendError {
     Chain {
         /// Position of the frame in the append, from 0.
         frame: usize,
-        /// The broken rule.
+        /// How the frame is inconsistent with its predecessor.
         error: ChainError,
     },
     /// A frame belongs to another partition. Nothing was written.
@@ -48,7 +48,7 @@ pub enum AppendError {
     Write(#[from] WriteError),
 }
 
-/// A change other than an append that was rejected or failed.
+/// An error from an operation that changes the log, other than an append.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     /// An earlier write or sync failed. The log must be opened again.
@@ -76,7 +76,8 @@ pub enum WriteError {
         /// First uncommitted index.
         committed_end: RaftIndex,
     },
-    /// The log cannot start there: it is shorter, or the entries below are uncommitted.
+    /// The requested log start is invalid, for example because it is past the end of the log or would drop uncommitted
+    /// entries.
     #[error(
         "the log cannot start at offset {log_start_offset}, raft index {raft_start}: it ends at offset {end_offset} \
          and is committed below raft index {committed_end}"

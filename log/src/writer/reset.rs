@@ -21,8 +21,9 @@ impl LogWriter {
     /// No sync of this log may be in flight. Data that readers hold stays valid.
     ///
     /// # Errors
-    /// [`WriteError::StartOutOfRange`] if `start` is below the end of the log by index or below its start by offset,
-    /// and a full disk, with nothing changed; a failed write or sync, which poisons the log.
+    /// [`WriteError::StartOutOfRange`] if the Raft index of `start` is below the log's end index, or its offset is
+    /// below the log start offset. That error and a full disk leave the log unchanged. A failed write or sync poisons
+    /// the log.
     pub fn reset_to(&mut self, start: SegmentName) -> Result<(), WriteError> {
         self.usable()?;
         let shared = Arc::clone(&self.shared);

@@ -8,13 +8,14 @@ use crate::index::header::SegmentSummary;
 use crate::segment::Segment;
 
 impl LogWriter {
-    /// Seals the active segment and starts a new one, unless it is empty. All appended entries are then durable.
+    /// Seals the active segment and starts a new one, unless the active segment is empty. All appended entries are then
+    /// durable.
     ///
     /// The old segment and its indexes are durable before the new segment gets its name, so only the last segment of a
     /// log can be torn.
     ///
     /// # Errors
-    /// A full disk, with the old segment still active; a failed write or sync, which poisons the log.
+    /// If the disk is full, the old segment stays active. Any other failed write or sync poisons the log.
     pub fn roll(&mut self) -> Result<(), WriteError> {
         self.usable()?;
         if self.active.tail.is_empty() {
@@ -42,7 +43,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Truncates the active segment's file to its frames and syncs it and its indexes.
+    /// Trims the preallocated space off the active segment's file, then syncs the file and its indexes.
     pub(super) fn finish_active(&mut self, summary: SegmentSummary) -> io::Result<()> {
         let name = self.active_name();
         self.active.file.set_len(summary.log_bytes)?;

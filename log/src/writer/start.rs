@@ -13,12 +13,12 @@ use crate::segment::scan::ScanError;
 impl LogWriter {
     /// Advances the log start offset and the first kept index, and deletes the segments below both.
     ///
-    /// Neither ever falls: lower values change nothing. The new start is durable before the first file is deleted, so
-    /// that readers never find a gap and a crash never restores an old start.
+    /// Neither value ever decreases: an argument below the current value is ignored. The new start is durable before
+    /// the first file is deleted, so that readers never find a gap and a crash never restores an old start.
     ///
     /// # Errors
-    /// [`WriteError::StartOutOfRange`] if the start is past the end or uncommitted entries would be deleted, with
-    /// nothing changed; a failed write, which poisons the log.
+    /// [`WriteError::StartOutOfRange`] if the start is past the end or uncommitted entries would be deleted. The log is
+    /// then unchanged. A failed write poisons the log.
     pub fn advance_start(&mut self, log_start_offset: Offset, raft_start: RaftIndex) -> Result<(), WriteError> {
         self.usable()?;
         let committed_end = self.shared.stable.load().index;
@@ -64,7 +64,7 @@ impl LogWriter {
         self.poison_on_error(outcome)
     }
 
-    /// Counts the sealed segments before the start.
+    /// Returns the number of the first segment to keep. All earlier segments lie entirely below the log start.
     fn first_kept(&self) -> usize {
         let lies_before = |segment: &&Arc<crate::segment::Segment>| {
             segment.summary.is_some_and(|summary| {

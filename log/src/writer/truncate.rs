@@ -29,8 +29,8 @@ impl LogWriter {
     /// No sync of this log may be in flight.
     ///
     /// # Errors
-    /// [`WriteError::Committed`] if `from` is below the committed end, with nothing changed; a failed write or sync,
-    /// which poisons the log.
+    /// [`WriteError::Committed`] if `from` is below the committed end. The log is then unchanged. A failed write or
+    /// sync poisons the log.
     pub fn truncate_suffix(&mut self, from: RaftIndex) -> Result<(), WriteError> {
         self.usable()?;
         let shared = Arc::clone(&self.shared);
@@ -100,7 +100,8 @@ impl LogWriter {
         let allocated_bytes = file.len_bytes()?;
         // A reader with an older view must not rebuild the indexes from the truncated file.
         self.segments[number].retire();
-        // New files, because readers of the previous view may be searching the old ones.
+        // Copy the remaining index entries to new files, because readers of the previous view may still be searching
+        // the old files.
         let indexes = Arc::new(cut.indexes.copy(&self.context, name, cut.index_entries)?);
         self.active = ActiveSegment::new(file, indexes, cut.tail, allocated_bytes);
         self.segments[number] = self.active.for_readers(&self.context, name, &self.config);

@@ -4,30 +4,32 @@ use std::io;
 
 use crate::environment::StorageFile;
 
-/// Most bytes buffered at once, up to the end of a page.
+/// The buffer is written to the file once it holds this many bytes. It may exceed this size by less than a page, to
+/// reach a page boundary.
 const WRITE_BYTES_MAX: usize = 256 * 1024;
 
 /// Size of a memory page. On common processors, a copy is many times slower if its source and destination addresses
 /// differ by slightly more than a multiple of this size. That also applies to copies in the kernel.
 const PAGE_BYTES: usize = 4096;
 
-/// A copy is fast again once the distance between its addresses exceeds a multiple of `PAGE_BYTES` by at least this
-/// much.
+/// A memory copy is slow if its source and destination addresses differ by slightly more than a multiple of
+/// `PAGE_BYTES`. It runs at full speed if the excess is at least this many bytes.
 const DISTANCE_BYTES_MIN: usize = 64;
 
-/// Smallest run of whole pages that is written without a copy. Below it, the extra call costs more than the copy.
+/// Minimum size of a run of whole pages that bypasses the buffer. For a smaller run, the extra system call would cost
+/// more than copying the run into the buffer.
 const DIRECT_BYTES_MIN: usize = 64 * 1024;
 
-/// Collects pieces in memory and writes them to the file. The bytes have the same position within a page in memory and
-/// in the file, which makes the copy into the page cache fastest. Of a large piece, only the partial pages at both ends
-/// are buffered; its whole pages are written directly.
+/// A write buffer that combines byte slices (pieces) into larger writes. Each byte has the same offset within its page
+/// in the buffer as in the file, which makes the kernel's copy into the page cache fastest. The whole pages of a large
+/// piece bypass the buffer; only its partial pages at both ends are buffered.
 #[derive(Debug)]
 pub(crate) struct Staging {
     buffer: Vec<u8>,
 }
 
 impl Staging {
-    /// Allocates nothing before the first write: most partitions are idle.
+    /// Creates an empty buffer. It allocates no memory until the first write, because most partitions are idle.
     pub(crate) fn new() -> Self {
         Self { buffer: Vec::new() }
     }
@@ -75,7 +77,8 @@ impl Staging {
         self.buffer = Vec::new();
     }
 
-    /// Clears the buffer and pads it to the first position with the same offset within a page as `position_bytes`.
+    /// Clears the buffer and pads it, so that the next byte has the same offset within its memory page as
+    /// `position_bytes` has within its file page. Returns the length of the padding.
     fn align(&mut self, position_bytes: u64) -> usize {
         let within_page = usize::try_from(position_bytes % PAGE_BYTES as u64).unwrap_or(0);
         let to_page = self.buffer.as_ptr().align_offset(PAGE_BYTES).min(PAGE_BYTES);
@@ -104,8 +107,8 @@ fn direct_part(position_bytes: u64, piece: &[u8]) -> (usize, usize) {
     let Some(pages) = piece.get(head..head + whole_pages).filter(|pages| pages.len() >= DIRECT_BYTES_MIN) else {
         return (0, 0);
     };
-    // Distance from the address of `pages`, which start on a page boundary of the file, to the next page boundary in
-    // memory.
+    // `pages` will start on a page boundary in the file. If its address is just below a page boundary in memory, the
+    // kernel's copy would be slow, so the bytes go through the buffer instead.
     let distance = pages.as_ptr().align_offset(PAGE_BYTES);
     if distance > 0 && distance < DISTANCE_BYTES_MIN { (0, 0) } else { (head, whole_pages) }
 }

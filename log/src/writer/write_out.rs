@@ -42,7 +42,7 @@ impl LogWriter {
         Some(PendingWriteOut { file: Arc::clone(&self.active.file), range: start..start + bytes })
     }
 
-    /// Applies the outcome of a write-out. It makes nothing durable.
+    /// Applies the outcome of a write-out. The durable end does not advance, because only a sync makes entries durable.
     ///
     /// # Errors
     /// The write-out or an earlier write or sync failed: the log is poisoned.

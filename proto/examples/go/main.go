@@ -16,7 +16,7 @@ import (
 
 var clients = map[string]pb.BrokerClient{}
 
-// broker returns the client of a broker; each has one connection.
+// broker returns the client for the broker at address. Clients are cached, so there is one connection per broker.
 func broker(address string) pb.BrokerClient {
 	if clients[address] == nil {
 		// A response may be larger than the 4 MiB that gRPC accepts by default.
@@ -44,7 +44,7 @@ func produce(address string, topic *pb.TopicRef, records []*pb.NewRecord) {
 	}
 }
 
-// consume prints the records that a partition has now. A broker without it names the leader.
+// consume prints a partition's current records. A broker that does not host the partition redirects it to the leader.
 func consume(address string, topic *pb.TopicRef, partition uint32) {
 	earliest := &pb.FetchRecordsRequest_Named{Named: pb.NamedOffset_NAMED_OFFSET_EARLIEST}
 	request := &pb.FetchRecordsRequest{Topic: topic, Partition: partition, Position: earliest}

@@ -18,22 +18,22 @@ const API: &str = "proto";
 /// The folder of the generated code for the API.
 const API_CODE: &str = "proto/src/generated";
 
-/// The published package, whose descriptors brokers serve.
+/// The package of the public API. Brokers serve its descriptors through gRPC reflection.
 const PUBLISHED: &str = "tidelog.v1";
 
 /// The package of the API between brokers.
 const PEER: &str = "tidelog.peer.v1";
 
-/// The package of trace collectors.
+/// The OpenTelemetry package for sending traces to a collector.
 const OTLP: &str = "opentelemetry.proto.collector.trace.v1";
 
-/// The folder of the `.proto` files for stored messages.
+/// The folder of the `.proto` files for the messages that brokers store on disk.
 const STORED: &str = "raft/proto";
 
-/// The folder of the generated code for stored messages.
+/// The folder of the generated code for the messages that brokers store on disk.
 const STORED_CODE: &str = "raft/src/generated";
 
-/// The document that contains the stored messages.
+/// The document into which the definitions of the on-disk messages are copied.
 const DOCUMENT: &str = "docs/FORMAT.md";
 
 /// Fields to box, because they are much larger and rarer than the others of their `oneof`.
@@ -55,7 +55,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     generate(Path::new(ROOT))
 }
 
-/// Writes all generated files to the source tree at `out`, whose folders exist.
+/// Writes all generated files to the source tree at `out`. The target folders must already exist.
 fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
     let root = Path::new(ROOT);
     for package in [PUBLISHED, PEER, OTLP] {

@@ -56,13 +56,13 @@ enums! {
     /// The strategy that distributes the partitions of a consumer group among its members.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
     Assignor("assignor") {
-        /// Evenly, with as few moved partitions as possible.
+        /// Distributes partitions evenly, and moves as few of them as possible in a rebalance.
         #[default]
         Sticky,
         /// Each member gets consecutive partitions of each topic, so that partitions with the same number go to the
         /// same member.
         Range,
-        /// One partition after the other, in turn.
+        /// Assigns the partitions to the members in turn.
         RoundRobin,
     }
 
@@ -81,7 +81,7 @@ enums! {
 mod tests {
     use super::*;
 
-    /// Checks the conversions of an enum. Its first value is the default.
+    /// Checks the conversions of an enum. The first element of `values` must be the enum's default.
     fn check<T: Copy + std::fmt::Debug + PartialEq>(
         field: &'static str,
         values: &[T],

@@ -18,7 +18,7 @@ pub enum FieldError {
     TooLarge {
         /// The path of the field in its message.
         field: &'static str,
-        /// Its value.
+        /// The rejected value.
         value: u64,
         /// The largest allowed value.
         allowed: u64,
@@ -28,7 +28,7 @@ pub enum FieldError {
     UnknownNumber {
         /// The path of the field in its message.
         field: &'static str,
-        /// Its value.
+        /// The rejected number.
         number: i32,
     },
     /// A topic id does not have 16 bytes.
@@ -36,7 +36,7 @@ pub enum FieldError {
     TopicIdLength {
         /// The path of the field in its message.
         field: &'static str,
-        /// Its length.
+        /// The length of the rejected id.
         bytes: usize,
     },
     /// A topic name is too long.
@@ -44,7 +44,7 @@ pub enum FieldError {
     TopicNameTooLong {
         /// The path of the field in its message.
         field: &'static str,
-        /// Its length in bytes.
+        /// The length of the rejected name in bytes.
         value: u64,
         /// The largest allowed length in bytes.
         allowed: u64,
@@ -84,8 +84,8 @@ impl FieldError {
         }
     }
 
-    /// Converts this to the error of a reply. `message_path` is the path from the request to the message of the field,
-    /// empty for the request itself.
+    /// Converts this error for use in a reply. `message_path` locates the nested message that holds the invalid field,
+    /// such as `batches[3]`. It is empty if the field is directly in the request.
     #[must_use]
     pub fn into_error(self, message_path: &str) -> v1::Error {
         let separator = if message_path.is_empty() { "" } else { "." };

@@ -1,4 +1,4 @@
-//! Validated numbers and ids of messages.
+//! Validates numbers and ids in messages, and converts them to Tidelog's types.
 
 use super::{FieldError, v1};
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId};

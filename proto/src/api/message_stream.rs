@@ -37,11 +37,11 @@ pub fn fetch_body(responses: impl Stream<Item = Result<v1::FetchResponse, Status
 
 /// A body that encodes and sends messages.
 struct SentMessages<S> {
-    /// `None` after the last message.
+    /// The messages that remain to be sent; `None` once the stream has ended.
     messages: Option<Pin<Box<S>>>,
     pieces: Pieces,
     ends_with_status: bool,
-    /// Sent after all messages.
+    /// The gRPC status to send in the trailers, after all messages.
     status: Option<Status>,
 }
 
@@ -86,18 +86,19 @@ impl<M: InPieces, S: Stream<Item = Result<M, Status>>> http_body::Body for SentM
     }
 }
 
-/// The messages of a body as a stream.
+/// Decodes an HTTP/2 body as a stream of gRPC messages.
 pub struct Messages<M> {
     body: Body,
     message_bytes_max: usize,
     /// The unread rest of the current HTTP/2 frame, whose full size is `frame_bytes`.
     input: Bytes,
     frame_bytes: usize,
-    /// The prefix of the next message, as far as received. The message follows in `received`.
+    /// The bytes received so far of the next message's 5-byte gRPC prefix. The message itself is collected in
+    /// `received`.
     prefix: Vec<u8>,
     length: usize,
     received: Received,
-    /// True for responses, false for requests.
+    /// Whether the stream must end with a gRPC status. This is true for responses and false for requests.
     ends_with_status: bool,
     /// The status of the call, once received.
     status: Option<Status>,
@@ -106,8 +107,8 @@ pub struct Messages<M> {
 }
 
 impl<M: Message + Default> Messages<M> {
-    /// Reads responses of at most `message_bytes_max` bytes each. A decoded batch may keep the whole HTTP/2 frame that
-    /// it arrived in allocated.
+    /// Reads responses of at most `message_bytes_max` bytes each. A decoded batch may share the buffer of its HTTP/2
+    /// frame, and then keeps that whole buffer allocated.
     #[must_use]
     pub fn responses(body: Body, message_bytes_max: usize) -> Self {
         let received = Received::new(Fields::Read);
@@ -141,7 +142,8 @@ impl<M: Message + Default> Messages<M> {
         self.next().await.transpose()
     }
 
-    /// Consumes the input up to the end of a message. Without a complete message, consumes all of it.
+    /// Consumes the buffered input up to the end of the next message, and decodes that message. If the message is still
+    /// incomplete, consumes all input and returns `None`.
     fn take_message(&mut self) -> Result<Option<M>, Status> {
         if self.prefix.len() < PREFIX_BYTES {
             let missing = PREFIX_BYTES - self.prefix.len();
@@ -216,7 +218,7 @@ impl<M: Message + Default> Stream for Messages<M> {
                         Err(other) if self.ends_with_status => {
                             self.status = other.trailers_ref().and_then(Status::from_header_map);
                         }
-                        // Trailers of a request have no meaning.
+                        // Ignore the trailers of a request: only responses carry a status there.
                         Err(_) => {}
                     }
                     continue;

@@ -18,11 +18,11 @@ pub(super) const PIECE_BYTES_MIN: usize = 64 * 1024;
 #[derive(Debug, Default)]
 pub(super) struct Pieces {
     complete: VecDeque<Bytes>,
-    /// The piece after `complete`, which is still growing.
+    /// The buffer that is currently being filled. It is sent after the buffers in `complete`.
     last: BytesMut,
 }
 
-/// A message that can be encoded in pieces.
+/// A message that can be encoded as a sequence of buffers, so that its large record batches need not be copied.
 pub(super) trait InPieces: Message + Sized {
     /// Appends the encoded message.
     fn put_into(self, pieces: &mut Pieces);

@@ -1,4 +1,5 @@
-//! Collects the pieces of a received message: large ones stay in place, small ones are joined.
+//! Collects the chunks (pieces) in which a message arrives. Large pieces are kept without a copy, and small ones are
+//! copied into a shared buffer.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -13,7 +14,7 @@ use super::pieces::PIECE_BYTES_MIN;
 pub(super) struct Received {
     fields: Fields,
     complete: VecDeque<Piece>,
-    /// The small pieces after `complete`.
+    /// Collects the small pieces that arrived after those in `complete`.
     last: BytesMut,
     len: usize,
 }
@@ -51,7 +52,8 @@ impl Received {
         self.len
     }
 
-    /// Adds the next piece, a part of a frame of `frame_bytes`. `missing` is the number of bytes that follow it.
+    /// Adds the next piece of the message. `frame_bytes` is the size of the HTTP/2 frame that the piece is a slice of.
+    /// `missing` is the number of message bytes that have yet to arrive.
     pub(super) fn put(&mut self, piece: Bytes, frame_bytes: usize, missing: usize) {
         self.len += piece.len();
         if piece.len() >= PIECE_BYTES_MIN {
@@ -103,7 +105,8 @@ impl Buf for Received {
         assert_eq!(count, 0, "no more bytes are taken than received");
     }
 
-    /// Removes the next field: as a part of its piece if possible, otherwise as a copy.
+    /// Takes the next `len` bytes. They are returned as a slice of the received piece if possible, and copied
+    /// otherwise.
     fn copy_to_bytes(&mut self, len: usize) -> Bytes {
         let is_kept = self.fields == Fields::Kept;
         let may_stay = |first: &&Piece| len <= first.bytes.len() && (!is_kept || may_hold(len, first.held_bytes));
@@ -172,18 +175,21 @@ mod tests {
     fn kept_fields_hold_no_more_memory_than_accounted() {
         const LEN: usize = PIECE_BYTES_MIN;
         let batch = || Bytes::from(vec![7; LEN]);
-        // A part of a larger frame.
+        // A field that is only a small part of its HTTP/2 frame must be copied, so that it does not keep the frame
+        // allocated.
         let mut received = Received::new(Fields::Kept);
         let piece = batch();
         received.put(piece.clone(), 8 * LEN, 0);
         assert_ne!(received.finish().copy_to_bytes(LEN).as_ptr(), piece.as_ptr());
-        // Small pieces that announce much more data, which then arrives in large pieces.
+        // Small pieces arrive while much of the message is still missing, so extra room is reserved for them. A field
+        // taken from them must not keep that room allocated.
         received.put(Bytes::from_static(b"1"), 1, 100 * LEN + 9);
         received.put(Bytes::from_static(b"123456789"), 9, 100 * LEN);
         received.put(batch(), LEN, 99 * LEN);
         let field = received.finish().copy_to_bytes(10);
         assert!(field.try_into_mut().unwrap().capacity() < 100);
-        // Small pieces between large ones, many times.
+        // Even if small and large pieces alternate many times, the memory held must stay proportional to the message
+        // size.
         for missing in (0..100).rev().map(|pieces| pieces * (LEN + 2)) {
             received.put(Bytes::from_static(b"1"), 1, missing + LEN + 1);
             received.put(Bytes::from_static(b"2"), 1, missing + LEN);
@@ -192,7 +198,7 @@ mod tests {
         let held_bytes: usize = received.complete.iter().map(|piece| piece.held_bytes).sum();
         assert!(held_bytes < 3 * received.len(), "{held_bytes}");
         received.finish();
-        // One of several fields in a piece.
+        // Fields that share one piece must be copied, so that each owns its buffer.
         let (mut received, _) = receive(Fields::Kept, &[4 * LEN]);
         let (first, rest) = (received.copy_to_bytes(LEN), received.copy_to_bytes(3 * LEN));
         assert!(first.is_unique() && rest.is_unique());

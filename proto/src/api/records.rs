@@ -4,8 +4,8 @@ use super::v1;
 use crate::batch::{self, TimestampType};
 
 impl v1::NewRecord {
-    /// Converts the record for [`BatchBuilder::push`](batch::BatchBuilder::push), with `headers` as storage for its
-    /// headers. A record without a timestamp gets `now_ms`.
+    /// Converts the record for [`BatchBuilder::push`](batch::BatchBuilder::push). The converted headers are stored in
+    /// `headers`, which the result borrows. A record without a timestamp gets `now_ms`.
     #[must_use]
     pub fn as_new<'a>(&'a self, headers: &'a mut Vec<batch::RecordHeader<'a>>, now_ms: i64) -> batch::NewRecord<'a> {
         headers.extend(
@@ -21,8 +21,8 @@ impl v1::NewRecord {
 }
 
 impl v1::Record {
-    /// Converts a record of a batch whose timestamps have this type. Shares the key and the value, and copies the
-    /// headers.
+    /// Converts a decoded record to an API record. `timestamp_type` comes from the record's batch. Shares the key and
+    /// the value, and copies the headers.
     #[must_use]
     pub fn from_batch(record: batch::Record, timestamp_type: TimestampType) -> Self {
         let headers = record.headers.iter().map(|header| v1::RecordHeader {

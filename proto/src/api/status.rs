@@ -6,7 +6,8 @@ use prost::Message;
 use super::v1;
 use crate::error_code::ErrorCode;
 
-/// The type URL of the detail. Any prefix before the last slash is allowed.
+/// The type URL that identifies a Tidelog error in the details of a gRPC status. Decoding compares only the part after
+/// the last slash.
 const ERROR_TYPE: &str = "type.googleapis.com/tidelog.v1.Error";
 
 /// `google.rpc.Status`, which gRPC libraries expect in the trailer.
@@ -29,7 +30,7 @@ struct Detail {
     value: Bytes,
 }
 
-/// Returns the gRPC status number for an error of a whole call.
+/// Returns the number of the gRPC status with which a call ends if it fails with `code`.
 #[must_use]
 pub const fn grpc_status(code: ErrorCode) -> i32 {
     code.grpc_status()

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// A trace and a span in it, which is the parent of the following spans.
+/// Identifies a trace, and the span within it that new spans use as their parent.
 ///
 /// The text form is the value of the header `traceparent` in [W3C's Trace
 /// Context](https://www.w3.org/TR/trace-context/).
@@ -29,7 +29,8 @@ impl TraceContext {
     /// The length of the text form.
     const TEXT_BYTES: usize = 55;
 
-    /// Parses the text form; `None` if it is invalid. Ignores additions of newer versions, as W3C requires.
+    /// Parses the text form; `None` if it is invalid. Ignores fields that newer versions of the format append, as W3C
+    /// requires.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (known, rest) = text.split_at_checked(Self::TEXT_BYTES)?;
@@ -51,7 +52,7 @@ impl fmt::Display for TraceContext {
     }
 }
 
-/// Returns a parser for exactly this many lower-case digits.
+/// Returns a parser for exactly `digits` lower-case hexadecimal digits.
 fn hex(digits: usize) -> impl Fn(&str) -> Option<u128> {
     move |text| {
         let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');

@@ -62,7 +62,7 @@ impl RecordBatch {
         self.with_header(|bytes| stamp_log_append_time(bytes, append_time_ms))
     }
 
-    /// Returns the batch with another producer and sequence, and a CRC that stays valid.
+    /// Returns the batch with its producer id, epoch and base sequence replaced. The CRC is updated to match.
     ///
     /// Copies the bytes only if they are shared.
     ///
@@ -80,7 +80,7 @@ impl RecordBatch {
         })
     }
 
-    /// Returns the batch with another max timestamp, and a CRC that stays valid.
+    /// Returns the batch with its max timestamp replaced. The CRC is updated to match.
     ///
     /// Copies the bytes only if they are shared.
     pub(super) fn with_max_timestamp(self, max_timestamp: i64) -> Result<Self, BatchError> {

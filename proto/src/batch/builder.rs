@@ -52,7 +52,8 @@ impl BatchBuilder {
         self
     }
 
-    /// Reserves memory for a batch of this size before compression, up to its limit. A larger batch can still grow.
+    /// Reserves memory for a batch of `batch_bytes` before compression, but no more than the maximum batch size. The
+    /// batch can still grow beyond the reserved size.
     #[must_use]
     pub fn reserve(mut self, batch_bytes: u32) -> Self {
         let wanted = batch_bytes.min(self.batch_bytes_max) as usize;
@@ -206,12 +207,12 @@ fn nullable_bytes(field: Option<&[u8]>) -> u64 {
     }
 }
 
-/// Returns the size of a length field. No length exceeds 63 bits.
+/// Returns the encoded size of a length field. The cast is safe, because no length exceeds 63 bits.
 const fn length_bytes(length: u64) -> u64 {
     varlong_bytes(length.cast_signed())
 }
 
-/// Appends a length, which was validated together with its record.
+/// Appends a length field. The caller has already checked the record's size, so the length is in range.
 fn put_length(buffer: &mut Vec<u8>, length: u64) {
     put_varlong(buffer, length.cast_signed());
 }

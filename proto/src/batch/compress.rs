@@ -13,10 +13,10 @@ const GZIP_LEVEL: u32 = 6;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct UnsupportedCodec(pub(super) Compression);
 
-/// Compresses a batch, which consists of space for the header and the plain records.
+/// Compresses the records in `plain`, which holds space for the batch header followed by the uncompressed records.
 ///
-/// Returns the batch without a valid header, and the codec that was used. A batch that does not shrink, or shrinks
-/// beyond the default ratio limit of decoders, stays uncompressed.
+/// Returns the bytes of the batch and the codec that was used. The caller must still fill in the header. A batch that
+/// does not shrink, or shrinks beyond the default ratio limit of decoders, stays uncompressed.
 pub(super) fn compress(codec: Compression, plain: Vec<u8>) -> Result<(Vec<u8>, Compression), UnsupportedCodec> {
     let records = &plain[BATCH_HEADER_BYTES..];
     let mut compressed = vec![0; BATCH_HEADER_BYTES];

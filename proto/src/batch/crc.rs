@@ -2,7 +2,7 @@
 
 use super::{BATCH_HEADER_BYTES, BATCH_PREFIX_BYTES, BatchError, BatchHeader};
 
-/// Verifies the CRC of the batch `bytes` with this header.
+/// Checks the batch in `bytes` against the CRC stored in `header`.
 pub(crate) fn verify_crc(bytes: &[u8], header: BatchHeader<'_>) -> Result<(), BatchError> {
     let stored = header.crc();
     let computed = compute_crc(bytes);
@@ -31,7 +31,8 @@ pub(super) fn carried(difference: u32, bytes: usize) -> u32 {
 /// The CRC-32C polynomial without its x^32 term, in reflected bit order: the highest bit stands for x^0.
 const DIVISOR: u32 = 0x82f6_3b78;
 
-/// The powers of x for 1, 2, 4, ... following bytes: enough for any batch.
+/// Entry n is x^(8 * 2^n) modulo the CRC polynomial: the factor that shifts a CRC past 2^n bytes. 32 entries are enough
+/// for any batch.
 const SHIFTS: [u32; 32] = {
     let mut shifts = [0; 32];
     let mut shift = 1 << (31 - 8);
@@ -44,7 +45,7 @@ const SHIFTS: [u32; 32] = {
     shifts
 };
 
-/// Multiplies two remainders modulo the divisor.
+/// Multiplies two polynomials modulo the CRC-32C polynomial.
 const fn multiplied(a: u32, b: u32) -> u32 {
     let (mut product, mut shifted) = (0, b);
     let mut power = 0;

@@ -17,7 +17,8 @@ pub struct DecodeLimits {
 }
 
 impl DecodeLimits {
-    /// 64 MiB and 1000:1. Batches of [`BatchBuilder`](super::BatchBuilder) are always within these limits.
+    /// The default limits: 64 MiB of decompressed records and a ratio of 1000:1. Batches built by
+    /// [`BatchBuilder`](super::BatchBuilder) are always within these limits.
     pub const DEFAULT: Self = Self { decompressed_bytes_max: BATCH_BYTES_MAX, ratio_max: 1000 };
 
     /// Returns the maximum decompressed size for this many compressed bytes.

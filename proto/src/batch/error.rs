@@ -10,7 +10,7 @@ pub enum BatchError {
     Truncated {
         /// The minimum size of the batch.
         needed: u64,
-        /// The number of bytes.
+        /// The number of bytes actually present.
         available: u64,
     },
     /// Bytes follow the end of the batch.
@@ -18,13 +18,13 @@ pub enum BatchError {
     TrailingBytes {
         /// The declared size of the batch.
         declared: u64,
-        /// The number of bytes.
+        /// The number of bytes actually present.
         available: u64,
     },
     /// The length field is smaller than a header or larger than the maximum.
     #[error("batch length field {0} is out of range")]
     LengthField(i32),
-    /// The leader epoch is below -1, which means "none".
+    /// The leader epoch is below -1. The only valid negative value is -1, which means "none".
     #[error("leader epoch {0} is out of range")]
     LeaderEpoch(i32),
     /// The format version is not 2.
@@ -103,13 +103,13 @@ pub enum RecordFault {
     /// The record is truncated, or a field exceeds its end.
     #[error("ends too soon")]
     Truncated,
-    /// An integer exceeds its type.
+    /// A varint is too large for its 32-bit or 64-bit type.
     #[error("holds an integer that is too long")]
     Varint,
-    /// A length is negative, and does not mean null.
+    /// A length is negative. Only -1 (null) is allowed, and only in nullable fields.
     #[error("holds the length {0}")]
     Length(i32),
-    /// An attribute bit is set. None is defined.
+    /// The record's attributes byte is not zero, although the format defines no record attributes.
     #[error("has the unknown attributes {0:#04x}")]
     Attributes(u8),
     /// The timestamp exceeds 64 bits.

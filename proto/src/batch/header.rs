@@ -11,10 +11,11 @@ pub const BATCH_PREFIX_BYTES: usize = 21;
 
 /// The maximum size of a batch that decoders accept, including the header.
 ///
-/// Far above the `batch_bytes_max` of any topic. It only limits what a corrupt length field can claim.
+/// This is far above the `batch_bytes_max` of any topic. Its only purpose is to reject absurd sizes from a corrupt
+/// length field.
 pub const BATCH_BYTES_MAX: u32 = 64 * 1024 * 1024;
 
-/// The length field counts only the bytes after itself, so it excludes the base offset and itself.
+/// The number of bytes that a batch's length field does not count: the base offset and the length field itself.
 pub(super) const LENGTH_OVERHEAD_BYTES: u32 = 12;
 
 /// The size of the smallest batch: a header without records.
@@ -101,7 +102,8 @@ impl<'a> BatchHeader<'a> {
         let id = self.i64_at(layout::PRODUCER_ID);
         let epoch = i16::from_be_bytes(self.field(layout::PRODUCER_EPOCH));
         let base_sequence = self.i32_at(layout::BASE_SEQUENCE);
-        // Without a producer id the other fields have no meaning. Some clients leave a sequence of 0.
+        // Without a producer id (-1), do not check the epoch and sequence. They have no meaning then, and some clients
+        // leave the sequence at 0.
         let in_range = match id {
             -1 => true,
             0.. => epoch >= 0 && base_sequence >= -1,
@@ -249,7 +251,7 @@ fn check_magic_and_length(bytes: &[u8; BATCH_HEADER_BYTES]) -> Result<(), BatchE
     }
 }
 
-/// Copies the field at `at`, one of the constants above.
+/// Copies the header field at position `at`, which is one of the constants in `layout`.
 fn field<const N: usize>(bytes: &[u8; BATCH_HEADER_BYTES], at: usize) -> [u8; N] {
     let mut field = [0; N];
     field.copy_from_slice(&bytes[at..at + N]);

@@ -4,7 +4,7 @@ use super::crc::{carried, compute_crc, header_crc};
 use super::header::LENGTH_OVERHEAD_BYTES;
 use super::{Attributes, BATCH_HEADER_BYTES, BatchError, RecordBatch, layout};
 
-/// The bytes of a batch whose header is being written. At least a complete header.
+/// The bytes of a batch whose header is being written. They always include the complete header.
 pub(super) struct HeaderFields<'a> {
     bytes: &'a mut [u8],
     /// The CRC of the header before the changes.
@@ -29,8 +29,8 @@ impl<'a> HeaderFields<'a> {
         self.bytes[at..at + N].copy_from_slice(&field);
     }
 
-    /// Updates the CRC after changes of fields, without reading the records. A valid CRC stays valid, an invalid one
-    /// invalid.
+    /// Updates the CRC after header fields were changed, without reading the records. If the CRC was wrong before, it
+    /// stays wrong, so corruption is not hidden.
     pub(super) fn reseal(mut self) {
         let records_bytes = self.bytes.len() - BATCH_HEADER_BYTES;
         let change = carried(self.header_crc ^ header_crc(self.bytes), records_bytes);

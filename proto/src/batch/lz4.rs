@@ -1,7 +1,8 @@
 //! The LZ4 frame format, with the block codec of `lz4_flex`.
 //!
-//! The frame decoder of `lz4_flex` accepts truncated frames, allocates by the declared block size, and continues with a
-//! second frame. Its encoder copies every byte once more.
+//! The framing is implemented here because the frame decoder of `lz4_flex` accepts truncated frames, trusts the
+//! declared block size when it allocates, and reads on into a second frame. The frame encoder of `lz4_flex` makes an
+//! extra copy of the data.
 //!
 //! Frame: magic u32 | flags u8 | block size u8 | content size u64, if flagged | dictionary id u32, if flagged | header
 //! checksum u8 | blocks | end mark u32 = 0 | content checksum u32, if flagged.
@@ -32,7 +33,7 @@ const DICTIONARY: u8 = 1;
 const STORED_PLAIN: u32 = 1 << 31;
 const END_MARK: [u8; 4] = [0; 4];
 
-/// The maximum distance of a match, across blocks if they are linked.
+/// How far back an LZ4 match may refer. With linked blocks, it may refer into earlier blocks.
 const WINDOW_BYTES: usize = 64 * 1024;
 
 /// The maximum ratio of decompressed to compressed bytes in a block.
@@ -41,10 +42,10 @@ const BLOCK_RATIO_MAX: usize = 255;
 /// Typical compression ratio of log lines and JSON. It sizes the output buffer, which then rarely has to grow.
 const USUAL_RATIO: usize = 4;
 
-/// The size of written blocks. Java clients can read it, and so can Go clients that reject block checksums.
+/// The block size that the encoder uses. Kafka's Java and Go clients can read blocks of this size.
 const WRITTEN_BLOCK_BYTES: usize = 64 * 1024;
 
-/// The written header: version 1, independent blocks of 64 KiB, no sizes, no checksums.
+/// The frame header that the encoder writes: version 1, independent blocks of 64 KiB, no sizes, no checksums.
 const WRITTEN_HEADER: [u8; 7] = [MAGIC[0], MAGIC[1], MAGIC[2], MAGIC[3], VERSION | INDEPENDENT_BLOCKS, 4 << 4, 0x82];
 
 /// Compresses `plain` as one frame and appends it to `output`.

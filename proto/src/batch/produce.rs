@@ -26,7 +26,8 @@ pub struct ProduceLimits {
 }
 
 impl Default for ProduceLimits {
-    /// Batches of 1 MiB, 64 headers, any timestamp, optional keys, and no validation of compressed records.
+    /// Returns limits that allow batches of up to 1 MiB, 64 headers per record, any timestamp, and records without
+    /// keys. Compressed records are not validated.
     fn default() -> Self {
         Self {
             batch_bytes_max: 1024 * 1024,
@@ -40,7 +41,8 @@ impl Default for ProduceLimits {
     }
 }
 
-/// Validates a batch from a producer: size, CRC, counts and, depending on the limits, the records. Returns it verified.
+/// Validates a batch from a producer: size, CRC, counts and, depending on the limits, the records. Returns the batch
+/// with its CRC marked as verified.
 ///
 /// Corrects a wrong max timestamp, like Kafka's `LogValidator`. Some encoders leave it at -1 or at the timestamp of the
 /// first record, and lookups by timestamp would then miss the other records.
@@ -63,7 +65,8 @@ pub fn validate_produced(batch: RecordBatch, limits: &ProduceLimits) -> Result<R
         check_records(&batch, limits)?
     } else {
         check_linked_blocks(&batch)?;
-        // On this path, a batch whose records cannot be decoded is accepted, and keeps the max timestamp in its header.
+        // Validation of compressed records is turned off here. So a batch whose records cannot be decoded is still
+        // accepted, and keeps the max timestamp in its header.
         let computed = limits.compare_compressed_times.then(|| largest_timestamp(&batch, limits.decode)).flatten();
         let max_timestamp = computed.unwrap_or(stored);
         check_timestamp(max_timestamp, limits)?;
@@ -91,7 +94,8 @@ fn check_header(header: BatchHeader<'_>) -> Result<(), ProduceError> {
     if record_count != last_offset_delta + 1 {
         return Err(ProduceError::RecordCount { record_count, last_offset_delta });
     }
-    // Transactions are not supported: no marker would ever end this one, so its records could never be compacted.
+    // Transactions are not supported. No commit or abort marker would ever follow this batch, so its records could
+    // never be compacted.
     if attributes.is_transactional() {
         return Err(ProduceError::Transactional);
     }
@@ -231,7 +235,7 @@ impl ProduceError {
     #[must_use]
     pub const fn error_code(&self) -> ErrorCode {
         match self {
-            // The batch may have been damaged in transit.
+            // A checksum error gets a retriable code, because the batch may have been damaged in transit.
             Self::Batch(BatchError::Checksum { .. }) => ErrorCode::CorruptBatch,
             Self::TooLarge { .. } => ErrorCode::BatchTooLarge,
             Self::UnsupportedCodec(_) => ErrorCode::UnsupportedCompressionType,

@@ -14,17 +14,17 @@ pub struct Record {
     pub offset: Offset,
     /// The timestamp in milliseconds: from the producer, or the append time of the broker, depending on the batch.
     pub timestamp: i64,
-    /// The key; null and empty differ.
+    /// The key. A null key (`None`) is distinct from an empty key.
     pub key: Option<Bytes>,
-    /// The value; null and empty differ. In a compacted topic, null is a tombstone.
+    /// The value. A null value (`None`) is distinct from an empty value. In a compacted topic, null is a tombstone.
     pub value: Option<Bytes>,
     /// The headers, in order.
     pub headers: Headers,
 }
 
 impl Record {
-    /// Converts the record for [`BatchBuilder::push`](super::BatchBuilder::push), with `headers` as storage for its
-    /// headers.
+    /// Converts the record for [`BatchBuilder::push`](super::BatchBuilder::push). The decoded headers are stored in
+    /// `headers`, which the result borrows.
     #[must_use]
     pub fn as_new<'a>(&'a self, headers: &'a mut Vec<RecordHeader<'a>>) -> NewRecord<'a> {
         headers.extend(&self.headers);
@@ -37,7 +37,7 @@ impl Record {
 pub struct RecordHeader<'a> {
     /// The key of the header. Keys may repeat within a record.
     pub key: &'a str,
-    /// The value of the header; null and empty differ.
+    /// The value of the header. A null value (`None`) is distinct from an empty value.
     pub value: Option<&'a [u8]>,
 }
 
@@ -46,9 +46,9 @@ pub struct RecordHeader<'a> {
 pub struct NewRecord<'a> {
     /// The timestamp in milliseconds.
     pub timestamp: i64,
-    /// The key; null and empty differ.
+    /// The key. A null key (`None`) is distinct from an empty key.
     pub key: Option<&'a [u8]>,
-    /// The value; null and empty differ.
+    /// The value. A null value (`None`) is distinct from an empty value.
     pub value: Option<&'a [u8]>,
     /// The headers, in order.
     pub headers: &'a [RecordHeader<'a>],
@@ -56,11 +56,11 @@ pub struct NewRecord<'a> {
 
 /// The headers of a record: an ordered list with possibly repeated keys.
 ///
-/// They are decoded on access. An encoded header can have only two bytes, so a list of decoded ones would let a small
-/// batch allocate much memory.
+/// Headers stay encoded until they are accessed. An encoded header can be as small as two bytes, so decoding all of
+/// them up front would let a small batch allocate a lot of memory.
 #[derive(Clone, Debug)]
 pub struct Headers {
-    /// `count` validated headers: lengths in range, keys in UTF-8, and no bytes after the last one.
+    /// Exactly `count` encoded headers. They are already validated: the lengths are in range, and the keys are UTF-8.
     encoded: Bytes,
     count: u32,
 }
@@ -90,7 +90,7 @@ impl Headers {
 }
 
 impl<'a> FromIterator<RecordHeader<'a>> for Headers {
-    /// Encodes headers, such as those of a plain record.
+    /// Encodes the given headers, for example to build a record that did not come from a batch.
     fn from_iter<I: IntoIterator<Item = RecordHeader<'a>>>(headers: I) -> Self {
         let (mut encoded, mut count) = (Vec::new(), 0);
         for header in headers {

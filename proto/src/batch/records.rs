@@ -23,8 +23,8 @@ impl RecordBatch {
     /// The CRC is not verified here.
     ///
     /// # Errors
-    /// If the records cannot be decompressed, or are fewer than declared. The iterator returns errors of single
-    /// records.
+    /// If the records cannot be decompressed, or are fewer than declared. A malformed record is reported later, by the
+    /// iterator.
     pub fn records(&self, limits: DecodeLimits) -> Result<Records, BatchError> {
         let header = self.header();
         let bytes = self.decompressed_records(limits)?;
@@ -62,7 +62,7 @@ impl Records {
         if walk.record_count.checked_sub(1) == Some(walk.last_offset_delta) {
             while u64::from(walk.index) < delta.min(walk.record_count.into()) {
                 let mut cursor = Cursor::new(&self.bytes, walk.position..self.bytes.len());
-                // The next call of `next` returns the error.
+                // If the record is malformed, stop here. The next call of `next` reports the error.
                 let Ok(body) = cursor.length().and_then(|bytes| cursor.range(bytes)) else { return };
                 (walk.position, walk.previous_delta, walk.index) = (body.end, Some(walk.index), walk.index + 1);
             }
@@ -84,7 +84,7 @@ impl Iterator for Records {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        // One item more than there are records, for the error about trailing bytes.
+        // The upper bound includes one extra item, because an error about trailing bytes may follow the last record.
         (0, Some(self.walk.remaining() as usize + 1))
     }
 }
@@ -105,7 +105,8 @@ pub(super) struct RecordLayout {
 }
 
 impl RecordLayout {
-    /// Returns the record. `bytes` are the encoded records, which are shared.
+    /// Builds the record from `bytes`, the encoded records of its batch. The key, value and headers are slices of
+    /// `bytes`.
     pub(super) fn record(&self, bytes: &Bytes, base_offset: Offset) -> Record {
         let slice = |range: &Option<Range<usize>>| range.clone().map(|range| bytes.slice(range));
         Record {

@@ -7,14 +7,14 @@ use super::header_fields::{HeaderFields, seal_batch};
 use super::records::RecordWalk;
 use super::{BATCH_HEADER_BYTES, BatchError, Compression, DecodeLimits, DecompressError, Record, RecordBatch, layout};
 
-/// The records that compaction keeps of a batch.
+/// The result of filtering a batch's records during compaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Retained {
-    /// All records. The batch stays unchanged.
+    /// All records are kept, so the batch stays unchanged.
     All,
-    /// Some records, in this batch.
+    /// Only some records are kept. The variant holds a new batch with just those records.
     Some(RecordBatch),
-    /// No records. [`emptied`] returns a batch without records for the same offsets.
+    /// No record is kept. [`emptied`] returns a batch without records for the same offsets.
     None,
 }
 
@@ -22,7 +22,7 @@ pub enum Retained {
 ///
 /// Keeps the base and last offset, leader epoch, producer, sequences, timestamps and encoded records. Updates the
 /// record count and the CRC, and compresses again with the same codec if that saves space. The max timestamp stays as
-/// an upper bound. Verifies the CRC first, so that a damaged batch does not get a valid one.
+/// an upper bound. Verifies the CRC first, so that a damaged batch is not rewritten with a valid CRC.
 ///
 /// # Errors
 /// If the batch is damaged, or its records cannot be decoded within `limits`.
@@ -58,7 +58,7 @@ pub fn retain_records(
 
 /// Returns the batch without its records: a header with the same offsets.
 ///
-/// It is uncompressed, as in Kafka.
+/// The empty batch is marked as uncompressed, as in Kafka.
 ///
 /// # Panics
 /// Never: a valid header stays valid.

@@ -19,7 +19,7 @@ pub(super) struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    /// Starts at the beginning of `range`, which is limited to the number of bytes.
+    /// Creates a cursor over `range` of `bytes`. A range that extends past the end of `bytes` is shortened.
     pub(super) fn new(bytes: &'a [u8], range: Range<usize>) -> Self {
         let end = range.end.min(bytes.len());
         Self { bytes: &bytes[..end], position: range.start.min(end) }
@@ -64,7 +64,8 @@ impl<'a> Cursor<'a> {
         Ok((bits >> 1).cast_signed() ^ -(bits & 1).cast_signed())
     }
 
-    /// Optimised for one or two bytes, which most numbers of a record have.
+    /// Reads an unsigned varint of at most `bytes_max` bytes. One-byte and two-byte varints have a fast path, because
+    /// most numbers in a record are that short.
     #[inline]
     fn unsigned(&mut self, bytes_max: usize) -> Result<u64, RecordFault> {
         let (bits, length) = match self.bytes.get(self.position..) {

@@ -19,7 +19,7 @@ pub(super) fn json_part<'a>(json: &'a [u8], path: &[String]) -> Option<Cow<'a, s
     }
 }
 
-/// The remaining path.
+/// The steps of the JSON path that remain to be followed.
 struct Path<'a>(&'a [String]);
 
 impl<'de> DeserializeSeed<'de> for Path<'_> {

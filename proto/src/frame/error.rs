@@ -11,13 +11,13 @@ pub enum FrameError {
     Truncated {
         /// The minimum size of the frame.
         needed: u64,
-        /// The number of bytes.
+        /// The number of bytes actually present.
         available: u64,
     },
     /// All bytes of the header are zero: nothing was ever written here.
     #[error("frame header is all zero")]
     Empty,
-    /// The number of the type is undefined.
+    /// The frame type number is unknown to this release.
     #[error("frame type {0} is unknown")]
     UnknownType(u8),
     /// This version of Tidelog does not know the frame version.

@@ -270,7 +270,8 @@ proptest! {
     }
 }
 
-/// Computing the next index after the largest one would panic.
+/// A frame with an index above `RaftIndex::MAX` must be rejected, because computing later indexes from it could
+/// overflow and panic.
 #[test]
 fn the_largest_index_is_refused() {
     let stamp = FrameStamp { index: RaftIndex::MAX, ..STAMP };

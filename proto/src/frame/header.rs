@@ -10,7 +10,7 @@ pub const FRAME_HEADER_BYTES: usize = 40;
 /// The frame version that this release writes and reads.
 pub const FRAME_VERSION: u8 = 1;
 
-/// The maximum size of a body. Limits what a corrupt length field can claim.
+/// The maximum size of a frame's body. A larger value in the length field is treated as corruption.
 pub const MAX_FRAME_BODY_BYTES: u32 = 64 * 1024 * 1024;
 
 const _: () = assert!(BATCH_BYTES_MAX <= MAX_FRAME_BODY_BYTES, "every batch fits into a frame");
@@ -28,7 +28,7 @@ pub enum FrameType {
     Data = 1,
     /// A control batch that ends a transaction. Takes one offset.
     TransactionMarker = 2,
-    /// An empty entry: the first one of a new leader.
+    /// An entry without content, such as the first entry of a new leader.
     NoOp = 3,
     /// The members of the partition's Raft group.
     Membership = 4,
@@ -89,7 +89,7 @@ impl FrameType {
     }
 }
 
-/// The properties of an entry that the leader sets.
+/// The Raft metadata of an entry: its term, index, commit lag and append time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameStamp {
     /// The term in which the entry was proposed.
@@ -132,7 +132,7 @@ pub struct FrameHeader {
     pub frame_type: FrameType,
     /// The size of the body.
     pub body_bytes: u32,
-    /// The properties of the entry.
+    /// The entry's term, index, commit lag and append time.
     pub stamp: FrameStamp,
     /// The stored checksum.
     pub header_crc: u32,

@@ -108,7 +108,7 @@ impl Frame {
     /// Decodes a frame from a separate header and body, and verifies both checksums.
     ///
     /// # Errors
-    /// If they are not a complete and undamaged frame of this partition.
+    /// If `header` and `body` are not a complete and undamaged frame of this partition.
     pub fn from_parts(seed: FrameSeed, header: &[u8], body: Bytes) -> Result<Self, FrameError> {
         let view = FrameView::from_parts(seed, header, &body)?;
         view.verify_body()?;
@@ -158,7 +158,7 @@ impl Frame {
         self.header.frame_type
     }
 
-    /// Returns the properties of the entry.
+    /// Returns the entry's term, index, commit lag and append time.
     #[must_use]
     pub const fn stamp(&self) -> FrameStamp {
         self.header.stamp

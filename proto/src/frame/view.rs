@@ -22,8 +22,8 @@ impl FrameSeed {
 
     /// Checks whether `bytes` start with a frame of this partition with a valid checksum, even of a later version.
     ///
-    /// In every version, the checksum and the size of the body stay at their positions, and the checksum covers the
-    /// first [`BATCH_PREFIX_BYTES`] of the body or all of it.
+    /// This check works across versions because every frame version keeps the checksum and the body size at the same
+    /// positions. The checksum always covers either the whole body or its first [`BATCH_PREFIX_BYTES`].
     #[must_use]
     pub fn vouches_for(self, bytes: &[u8]) -> bool {
         let Some((header, rest)) = bytes.split_first_chunk::<FRAME_HEADER_BYTES>() else { return false };
@@ -42,7 +42,7 @@ impl FrameSeed {
 
     /// Computes a header checksum.
     ///
-    /// `header` is the encoded header, whose first four bytes are ignored. `body` is the body; of a batch, the first
+    /// `header` is the encoded header, whose first four bytes are ignored. If `body` is a batch, its first
     /// [`BATCH_PREFIX_BYTES`] are enough.
     pub(super) fn header_crc(self, frame_type: FrameType, header: &[u8; FRAME_HEADER_BYTES], body: &[u8]) -> u32 {
         let covered = if frame_type.carries_batch() { &body[..BATCH_PREFIX_BYTES] } else { body };
@@ -193,7 +193,8 @@ impl<'a> FrameView<'a> {
         Some(Offset::new(u64::from_le_bytes(*payload)))
     }
 
-    /// Returns the base offset of a body without a batch. Decoding the header has ensured its minimum size.
+    /// Returns the base offset of a frame without a batch. `FrameHeader::decode` has checked that the body is long
+    /// enough to hold it.
     fn internal_base_offset(&self) -> Offset {
         let bytes = self.body.first_chunk().expect("the body has the minimum size of its type");
         Offset::new(u64::from_le_bytes(*bytes))

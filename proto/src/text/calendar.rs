@@ -1,7 +1,7 @@
 //! Conversion between days since 1970 and dates of the Gregorian calendar.
 //!
-//! Source: Howard Hinnant, "chrono-compatible low-level date algorithms". Its years start in March, so that the leap
-//! day is the last one.
+//! Source: Howard Hinnant, "chrono-compatible low-level date algorithms". These algorithms start each year in March, so
+//! that the leap day is the last day of the year.
 
 pub(super) const SECOND_MS: i64 = 1000;
 pub(super) const MINUTE_MS: i64 = 60 * SECOND_MS;

@@ -29,7 +29,7 @@ pub enum DurationError {
         /// The invalid text.
         text: String,
     },
-    /// A number has no unit, and the caller sets none.
+    /// A number has no unit, and no default unit applies to it.
     #[error("{text:?} ends with a number that has no unit; add one of ms, s, m, h, d, w")]
     NoUnit {
         /// The invalid text.
@@ -63,8 +63,8 @@ fn unit_advice(unit: &str) -> String {
 /// Parses a duration in whole milliseconds: one or more numbers with units, such as `500ms`, `1h30m`, `7d` or `1.5
 /// hours`.
 ///
-/// `plain_unit` is the unit of a single number without one: a second for `--duration 5`, a millisecond for
-/// `retention_ms=5`. With `None`, such a number is refused.
+/// `plain_unit` is the default unit, used if the whole text is a bare number: a second for `--duration 5`, a
+/// millisecond for `retention_ms=5`. With `None`, such a number is refused.
 ///
 /// # Errors
 ///
@@ -129,7 +129,7 @@ impl fmt::Display for DurationText {
     }
 }
 
-/// Returns a number of milliseconds, followed by the duration if it is a second or longer: `604800000 (7 days)`.
+/// Formats a number of milliseconds. From one second on, a readable form is appended: `604800000 (7 days)`.
 #[must_use]
 pub fn annotated_ms(ms: u64) -> String {
     if ms < SECOND_MS { ms.to_string() } else { format!("{ms} ({})", DurationText(Duration::from_millis(ms))) }

@@ -97,7 +97,7 @@ impl fmt::Display for SizeText {
     }
 }
 
-/// Returns a number of bytes, followed by the size in a larger unit if that is exact: `1073741824 (1 GiB)`.
+/// Formats a number of bytes. If a larger unit expresses the size exactly, that form is appended: `1073741824 (1 GiB)`.
 #[must_use]
 pub fn annotated_bytes(bytes: u64) -> String {
     let text = SizeText(bytes).to_string();

@@ -29,23 +29,23 @@ impl Clock {
     }
 }
 
-/// A parsed time, and the information that it took from the [`Clock`].
+/// A parsed time, and whether it depends on the [`Clock`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParsedTime {
     /// The time in milliseconds since 1970 UTC.
     pub ms: i64,
-    /// The information that was taken from the clock.
+    /// Whether the result depends on the local time zone, the current time, or neither.
     pub basis: Basis,
 }
 
-/// The information that is missing in a text and was taken from the [`Clock`].
+/// What the parser had to take from the [`Clock`] because the text did not specify it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Basis {
     /// Nothing: the text alone determines the time. A date without a time is midnight UTC.
     Text,
-    /// The time zone.
+    /// The text has no time zone, so the local zone was used.
     LocalZone,
-    /// The date, or the whole time.
+    /// The text is relative to the current date or time, such as `06:38` or `-1h`.
     Now,
 }
 
@@ -168,14 +168,15 @@ pub fn parse_time(text: &str, clock: &Clock) -> Result<ParsedTime, TimeError> {
     Ok(ParsedTime { ms, basis })
 }
 
-/// The day in a text.
+/// The day that a time expression names: a date, or a number of days before today.
 #[derive(Clone, Copy)]
 enum Day {
     Date(i64, i64, i64),
     DaysAgo(i64),
 }
 
-/// Parses a number. The number of digits distinguishes seconds, milliseconds and dates for all times from 1973 to 2286.
+/// Parses a time that is written as a bare number. Its digit count shows whether it means seconds, milliseconds or a
+/// date, which is unambiguous from 1973 to 2286.
 fn number(text: &str) -> Result<i64, TimeError> {
     let unit = |ms| TimeError::Unit { text: text.to_owned(), ms };
     let number: i64 = text.parse().map_err(|_| unit(None))?;
@@ -217,7 +218,7 @@ fn ago(text: &str) -> Option<&str> {
     behind_now.strip_prefix('-').filter(|ago| !ago.is_empty()).or_else(|| text.strip_suffix(" ago"))
 }
 
-/// Splits the day from the rest: nothing, or a time of day with an optional zone.
+/// Splits a text into its day and the rest. The rest is either empty, or a time of day with an optional zone.
 fn split_day(text: &str) -> Option<(Day, &str)> {
     for (word, days) in [("today", 0), ("yesterday", 1)] {
         if let Some(time) = text.strip_prefix(word) {
@@ -237,7 +238,7 @@ fn split_day(text: &str) -> Option<(Day, &str)> {
     (is_date && (time.is_empty() || time.len() > 1)).then(|| (date, time.get(1..).unwrap_or_default()))
 }
 
-/// Splits off the zone `Z`, `UTC`, `+hh`, `+hhmm` or `+hh:mm`, and returns it in milliseconds.
+/// Splits off the zone `Z`, `UTC`, `+hh`, `+hhmm` or `+hh:mm`, and returns its offset from UTC in milliseconds.
 fn split_zone<'a>(time: &'a str, text: &str) -> Result<(&'a str, Option<i64>), TimeError> {
     let end = time.find(|character: char| !(character.is_ascii_digit() || matches!(character, ':' | '.' | ',')));
     let Some(end) = end else { return Ok((time, None)) };

@@ -49,7 +49,8 @@ fn incomplete_times_are_local() {
         // The clocks change at 2026-03-29 02:00.
         ("2026-03-29 01:59", "2026-03-29T00:59:00.000Z LocalZone"),
         ("2026-03-29 03:00", "2026-03-29T01:00:00.000Z LocalZone"),
-        // In local time, it is already half past midnight of the next day.
+        // `NOW_MS` is already 00:30 on March 3 in Berlin, so a local time of day means March 3, and a UTC time means
+        // March 2.
         ("06:38", "2026-03-03T05:38:00.000Z Now"),
         ("6:38:05", "2026-03-03T05:38:05.000Z Now"),
         ("06:38Z", "2026-03-02T06:38:00.000Z Now"),

@@ -17,7 +17,7 @@ const ALLOCATE_CHUNK_BYTES: usize = 64 * 1024;
 
 #[derive(Debug)]
 pub(super) struct RealFile {
-    /// Shared with mappings that are longer than the file.
+    /// The open file. A mapping that is longer than the file shares it, to look up the current file length.
     file: Arc<File>,
 }
 
@@ -67,7 +67,8 @@ impl StorageFile for RealFile {
             outcome => outcome.map_err(io::Error::from),
         };
         outcome.map_err(|error| {
-            // The file system may have extended the file before it ran out of space. The new part is unused.
+            // The file system may have extended the file before it ran out of space. Nothing uses the added part, so
+            // restore the old length.
             match self.file.set_len(len_before) {
                 Ok(()) => no_space_as_storage_full(error),
                 Err(unrestored) => unrestored,
@@ -125,8 +126,8 @@ fn read_up_to_end(file: &File, mut buffer: &mut [u8], mut position_bytes: u64) -
     Ok(())
 }
 
-/// Reports a full disk during a sync as another error kind than `StorageFull`: callers retry that kind, but a failed
-/// sync must never be retried.
+/// Changes the kind of a sync's `StorageFull` error to `Other`. Callers retry after `StorageFull`, but a failed sync
+/// must never be retried.
 pub(super) fn failed_sync(error: io::Error) -> io::Error {
     if error.kind() == io::ErrorKind::StorageFull { io::Error::other(error) } else { error }
 }

@@ -5,8 +5,8 @@ use std::fs;
 /// The first release whose `syncfs` reports failed writes (commit 735e4ae5ba28).
 const SYNCFS_REPORTS_SINCE: (u32, u32) = (5, 8);
 
-/// Returns the release of the running kernel if its `syncfs` may succeed after a failed write, so that files have to be
-/// synced one by one. The release is empty if it is unknown.
+/// Returns the version of the running kernel if its `syncfs` may report success after a failed write. On such a kernel,
+/// files have to be synced one by one. Returns an empty string if the version is unknown.
 #[must_use]
 pub fn release_with_silent_syncfs() -> Option<String> {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();

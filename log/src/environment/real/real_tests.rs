@@ -47,7 +47,7 @@ fn allocation_without_space_is_storage_full_and_keeps_the_length() {
     let environment = RealEnvironment::new();
     let file = environment.open_file(&dir.path().join("a"), OpenMode::CreateNew).unwrap();
     file.allocate(0..5_000).unwrap();
-    // Larger than any possible file, so that the test does not fill the disk.
+    // Ask for more than any file can hold, so that the allocation fails without filling the disk.
     let error = file.allocate(0..i64::MAX.unsigned_abs()).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     assert_eq!(file.len_bytes().unwrap(), 5_000);

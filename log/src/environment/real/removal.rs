@@ -25,8 +25,8 @@ const PIECE_BYTES: u64 = 8 * 1024 * 1024;
 /// use. Each file holds a descriptor. Files beyond the limit are just closed, and the kernel frees their blocks.
 const WAITING_MAX: usize = 256;
 
-/// Once this many removed files are ready to be freed, the thread stops pausing between pieces, so that they do not
-/// fill the disk.
+/// Once this many removed files are ready to be freed, the thread stops pausing between pieces, so that the files do
+/// not fill the disk.
 const WAITING_TOO_LONG: usize = 16;
 
 /// Interval for checking whether a removed file is still in use.
@@ -50,7 +50,8 @@ impl Removal {
         self.after(to, || fs::rename(from, to))
     }
 
-    /// Frees the blocks of the file at `path` after `take_name` has removed its name.
+    /// Calls `take_name`, which unlinks or replaces the file at `path`. If the file is large, the background thread
+    /// then frees its blocks.
     fn after(&self, path: &Path, take_name: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let file = open_if_large(path);
         take_name()?;
@@ -82,7 +83,7 @@ fn start() -> Option<SyncSender<File>> {
     Some(files)
 }
 
-/// Frees the blocks of all files from the queue until it is closed.
+/// Frees the blocks of each file that arrives on the queue, until the queue is closed.
 fn free_all(arriving: &Receiver<File>) {
     let mut waiting = Vec::new();
     loop {
@@ -110,7 +111,8 @@ fn free_all(arriving: &Receiver<File>) {
 /// Returns whether a removed file is still open or mapped elsewhere. A result of `false` is final, because a file
 /// without a name cannot be opened again.
 fn is_read(file: &File) -> bool {
-    // A file that still has another name (a hard link) gets no lease, so [`cut`] does not truncate it.
+    // `take_alone` takes a kernel lease on the file, and [`cut`] truncates only leased files. Skip the lease if the
+    // file still has another name (a hard link), because its content must be kept.
     file.metadata().is_ok_and(|metadata| metadata.nlink() == 0) && matches!(take_alone(file), Ok(false))
 }
 
@@ -148,7 +150,8 @@ mod tests {
         File::create_new(path).unwrap().set_len(LEN_BYTES).unwrap();
     }
 
-    /// Opens a file for truncation. Returns `None` exactly on file systems where files are removed directly.
+    /// Opens a file for truncation. Returns `None` if, and only if, background removal is not supported on its file
+    /// system.
     fn opened(path: &Path) -> Option<File> {
         let file = open_if_large(path);
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap();

@@ -26,7 +26,7 @@ const CAPACITY_BYTES: u64 = 1 << 40;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct InodeId(u64);
 
-/// Everything that outlives the process, including the page cache.
+/// The simulated disk and its page cache: all state that survives when the process is killed.
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
     inodes: BTreeMap<InodeId, Inode>,
@@ -99,7 +99,8 @@ impl Disk {
     /// Renames a file within its directory and replaces a file with the new name.
     ///
     /// # Errors
-    /// `NotFound`, `IsADirectory`; `Unsupported` between two directories, which is never needed.
+    /// `NotFound`, `IsADirectory`; `Unsupported` between two directories, because the log never moves a file to another
+    /// directory.
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let moved = self.find(from)?;
         let (dir, from_name) = split(from)?;
@@ -161,7 +162,7 @@ impl Disk {
         self.directories.iter().flat_map(names_in).collect()
     }
 
-    /// Returns an inode that is open or has a name. No other inode is ever requested.
+    /// Returns the inode `id`. It must be open or have a name, because other inodes may have been dropped.
     pub(super) fn inode(&self, id: InodeId) -> &Inode {
         self.inodes.get(&id).expect("an inode in use is never dropped")
     }
@@ -261,7 +262,8 @@ impl Disk {
         self.directories.values_mut().for_each(Directory::fail_sync);
     }
 
-    /// Deletes files that are not open and have no name, neither now nor after a crash.
+    /// Drops the inodes that are unreachable: they are not open, have no name, and cannot get a name back through a
+    /// crash.
     fn drop_unreachable(&mut self) {
         let named: BTreeSet<InodeId> = self.directories.values().flat_map(Directory::inodes).collect();
         self.inodes.retain(|id, inode| inode.handles > 0 || named.contains(id));
@@ -269,7 +271,7 @@ impl Disk {
 
     // What happens to the disk when the process ends or the power fails.
 
-    /// Closes all files at the end of their process.
+    /// Closes all files, as the kernel does when a process ends.
     pub(super) fn close_all(&mut self) {
         self.inodes.values_mut().for_each(|inode| inode.handles = 0);
         self.directories.values_mut().for_each(Directory::recover);

@@ -18,7 +18,8 @@ pub enum CrashPoint {
 /// The requests that an injected fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultTarget {
-    /// Positioned reads of files. Mappings are not affected: a real one would raise SIGBUS.
+    /// Positioned reads of files. Reads through a mapping are not affected, because on a real machine they raise SIGBUS
+    /// instead of returning an error.
     Read,
     /// Positioned writes. A failed write is partial.
     Write,
@@ -61,7 +62,7 @@ impl Faults {
         self.crash_at = Some((operation, point));
     }
 
-    /// Makes some of the next requests fail; 0 is the next one.
+    /// Makes the requests of kind `target` whose numbers are in `which` fail. The next such request has number 0.
     pub(super) fn fail(&mut self, target: FaultTarget, which: &Range<u64>) {
         let seen = self.seen.get(&target).copied().unwrap_or_default();
         self.failing.push((target, seen.saturating_add(which.start)..seen.saturating_add(which.end)));
@@ -73,7 +74,7 @@ impl Faults {
         self.failing.clear();
     }
 
-    /// Counts an operation of this kind and returns its fault.
+    /// Counts an operation of kind `target` and returns the fault to inject into it, if any.
     ///
     /// # Errors
     /// The power has already failed.

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use super::disk::InodeId;
 use super::machine::{Machine, State};
 
-/// Keeps an inode open, with or without a name, until it is dropped.
+/// An open reference to an inode. The inode exists until the handle is dropped, even if the file's name is removed.
 #[derive(Debug)]
 pub(super) struct Handle {
     pub(super) machine: Arc<Machine>,
     pub(super) inode: InodeId,
-    /// The path it was opened by, for messages.
+    /// The path that was used to open the file, for messages.
     pub(super) path: PathBuf,
 }
 

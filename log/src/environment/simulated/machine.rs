@@ -102,7 +102,7 @@ impl Machine {
 }
 
 impl State {
-    /// Counts an operation, applies the planned faults to it, and executes it accordingly. `text` describes it in the
+    /// Counts an operation and runs it, unless a planned fault prevents that. `text` describes the operation in the
     /// trace.
     ///
     /// # Errors
@@ -160,7 +160,7 @@ impl State {
     /// Checks that no reader holds bytes past the new end of a file.
     ///
     /// # Panics
-    /// If one does: on a real machine its next access would raise SIGBUS.
+    /// If a reader holds such bytes. On a real machine, its next access would raise SIGBUS.
     pub(super) fn check_cut(&self, inode: InodeId, path: &Path, len_bytes: u64) {
         if let Some(range) = self.published.get(&inode).and_then(|ranges| ranges.cut_by(len_bytes)) {
             panic!("SIGBUS: {}: truncated to {len_bytes} bytes while a reader holds {range:?}", path.display());
@@ -170,7 +170,7 @@ impl State {
     /// Checks that no reader holds bytes that a write changes.
     ///
     /// # Panics
-    /// If one does: on a real machine that is undefined behaviour.
+    /// If a reader holds such bytes. On a real machine, changing them is undefined behaviour.
     pub(super) fn check_write(&self, inode: InodeId, path: &Path, bytes: &[u8], position_bytes: u64) {
         if let Some(range) = self.published.get(&inode).and_then(|ranges| ranges.changed_by(bytes, position_bytes)) {
             let (path, len) = (path.display(), bytes.len());

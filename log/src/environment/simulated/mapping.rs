@@ -72,7 +72,8 @@ impl Mapping for SimulatedMapping {
     }
 }
 
-/// A slice that a reader holds, with the only strong reference to the published bytes.
+/// A slice of a mapping, held by a reader. It owns the only strong reference to its bytes, so the simulation can detect
+/// when the reader drops it.
 struct PublishedSlice {
     published: Arc<PublishedBytes>,
 }

@@ -1,4 +1,5 @@
-//! Checks the rule that published bytes never change while a reader holds them.
+//! Checks that published bytes (bytes that a reader received as a slice of a mapping) never change while the reader
+//! holds them.
 //!
 //! On a real machine a slice of a mapping is the page cache itself. Changing those bytes is undefined behaviour, and
 //! truncating the file below them causes SIGBUS. Tests on a real machine would not notice these errors; the simulated
@@ -7,10 +8,10 @@
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-/// The list of slices given to readers is not searched for dropped ones until it has this many entries.
+/// Minimum length of `handed_out` before the entries of dropped slices are removed from it.
 const SWEEP_MIN: usize = 16;
 
-/// A copy of the published bytes, owned by the slice.
+/// A copy of the file bytes that a reader received from a mapping. The reader's slice owns the copy.
 #[derive(Debug)]
 pub(super) struct PublishedBytes {
     pub(super) position_bytes: u64,
@@ -23,7 +24,8 @@ pub(super) struct PublishedRanges {
     handed_out: Vec<Weak<PublishedBytes>>,
     /// Length of `handed_out` at which dropped slices are removed.
     sweep_at: usize,
-    /// End of the last range. Most writes start after it and need no search.
+    /// The highest end position of the ranges given to readers. Most writes start after it, so they need no check for
+    /// overlap.
     end_bytes: u64,
 }
 
@@ -63,7 +65,8 @@ fn range_of(bytes: &[u8], position_bytes: u64) -> Range<u64> {
     position_bytes..position_bytes + bytes.len() as u64
 }
 
-/// Returns the part of `bytes` that is in `range`, or nothing. `position_bytes` is the position of `bytes`.
+/// Returns the part of `bytes` that lies in the file range `range`, which may be empty. `bytes` starts at
+/// `position_bytes` in the file.
 fn part_within<'a>(bytes: &'a [u8], position_bytes: u64, range: &Range<u64>) -> &'a [u8] {
     let index =
         |position: u64| usize::try_from(position.saturating_sub(position_bytes)).unwrap_or(usize::MAX).min(bytes.len());

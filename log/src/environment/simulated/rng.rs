@@ -30,7 +30,8 @@ impl Rng {
     /// If `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0, "no number is below 0");
-        // The high half of the product: evenly distributed to one part in 2^64 / bound.
+        // Scale the random number to `0..bound` by taking the high 64 bits of the product. The bias is at most `bound /
+        // 2^64`.
         let product = u128::from(self.next_u64()) * u128::from(bound);
         (product >> 64) as u64
     }

@@ -101,7 +101,7 @@ impl Scheduler {
         });
         let mut queue = self.lock();
         let state = match (queue.slots[id.0].state, step) {
-            // `TaskState::Done`: all tasks were ended during this step.
+            // The state is already `TaskState::Done` if `end_all` was called while this task was stepping.
             (_, Step::Done) | (TaskState::Done, _) => TaskState::Done,
             (TaskState::Running { woken: false }, Step::Wait) => TaskState::Waiting,
             (_, Step::Again | Step::Wait) => TaskState::Ready,

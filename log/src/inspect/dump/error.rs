@@ -1,4 +1,4 @@
-//! Errors of showing a file.
+//! Errors from dumping a file.
 
 use std::io;
 use std::path::PathBuf;

@@ -33,9 +33,9 @@ enum NextIndexItem {
 pub enum IndexItem {
     /// An entry.
     Entry {
-        /// Its number, from 0.
+        /// The entry's number, counted from 0.
         number: u64,
-        /// Its position in the file.
+        /// The entry's position in the file.
         position_bytes: u64,
         /// The decoded entry.
         entry: IndexFileEntry,

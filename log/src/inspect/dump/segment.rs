@@ -17,8 +17,8 @@ use crate::segment::continuity::{Density, FrameChain};
 
 /// The frames of one segment file, in order.
 ///
-/// Frames with a wrong checksum are reported and skipped. A single file cannot show whether entries are missing between
-/// two frames, so offsets and indexes only have to rise.
+/// Frames with a wrong checksum are reported and skipped. Offsets and indexes must increase, but gaps are accepted,
+/// because the segment file alone does not show whether it was compacted.
 #[derive(Debug)]
 pub struct SegmentDump {
     path: PathBuf,
@@ -31,9 +31,11 @@ pub struct SegmentDump {
 
 #[derive(Debug)]
 enum Pending {
-    /// The header is damaged and was derived from the file's path.
+    /// The segment header is damaged, which has yet to be reported. The dump uses a header derived from the file's
+    /// path.
     Header(SegmentHeaderError),
-    /// A frame that does not follow its predecessor. The fault has been returned, and the frame itself is next.
+    /// A frame that is inconsistent with the previous frame. The iterator has already returned the finding, and returns
+    /// the frame itself next.
     Frame(FoundFrame),
 }
 
@@ -42,7 +44,7 @@ enum Pending {
 pub enum SegmentItem {
     /// A frame with valid checksums.
     Frame {
-        /// Its position in the file.
+        /// The frame's position in the file.
         position_bytes: u64,
         /// The frame.
         frame: Frame,
@@ -51,7 +53,7 @@ pub enum SegmentItem {
     Finding(Finding),
     /// Zeros up to the end of the file: allocated but never written.
     Unwritten {
-        /// Their position in the file.
+        /// Position in the file at which the zeros start.
         position_bytes: u64,
         /// Number of zero bytes.
         bytes: u64,

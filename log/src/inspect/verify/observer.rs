@@ -14,7 +14,7 @@ pub trait Observer {
     /// Receives a frame with valid checksums.
     fn passed(&mut self, _frame: &Frame) {}
 
-    /// Receives the number of additional bytes read from segments.
+    /// Receives the number of segment bytes read since the previous call.
     fn read_bytes(&mut self, _bytes: u64) {}
 
     /// Returns whether the verification can stop.
@@ -32,11 +32,11 @@ pub struct Verified {
     pub segments: u64,
     /// Number of frames with valid checksums.
     pub frames: u64,
-    /// Number of these frames with a batch.
+    /// Number of valid frames that hold a batch.
     pub batches: u64,
-    /// Number of records in these batches.
+    /// Number of records in the valid frames.
     pub records: u64,
-    /// Size of these frames in bytes.
+    /// Total size of the valid frames in bytes.
     pub frame_bytes: u64,
     /// Log start offset; `None` if there is no valid checkpoint.
     pub log_start_offset: Option<Offset>,
@@ -46,6 +46,6 @@ pub struct Verified {
     pub end_index: RaftIndex,
     /// Number of findings that are damage.
     pub damages: u64,
-    /// Number of other findings.
+    /// Number of findings that are harmless notes.
     pub notes: u64,
 }

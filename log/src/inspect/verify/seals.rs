@@ -17,7 +17,7 @@ use crate::segment::tail::SegmentTail;
 pub(super) struct Seals {
     offsets: Seal,
     times: Seal,
-    /// Number of the next entry.
+    /// Number of the next index entry to compare with the frames.
     number: u64,
     findings: Vec<Finding>,
 }
@@ -28,7 +28,8 @@ struct Seal {
     header: Option<IndexHeader>,
     /// `None` if there are no entries to compare with the frames, or after the first wrong entry.
     file: Option<IndexFile>,
-    /// A wrong checksum of the entries. Reported only if no wrong entry explains it.
+    /// Set if the checksum over all index entries does not match. This is reported only if no individual entry turns
+    /// out to be wrong.
     wrong_checksum: Option<IndexFault>,
 }
 
@@ -113,7 +114,7 @@ impl Seal {
         seal
     }
 
-    /// Reads the file. Returns its first fault and the position.
+    /// Reads the index file. Returns the first fault found, if any, with its byte position.
     fn read(&mut self, files: &LogFiles, name: SegmentName, kind: IndexKind) -> io::Result<Option<(u64, IndexFault)>> {
         let context = &files.context;
         let mut file = IndexFile::open(context.environment.as_ref(), &self.path, kind)?;

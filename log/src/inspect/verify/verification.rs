@@ -134,16 +134,16 @@ impl<'a> Verification<'a> {
         };
         let density = match seals.summary() {
             Some(summary) => density_of(Some(&summary)),
-            // Only the index headers record whether a segment was compacted. Without them, allow gaps if it may have
-            // been.
+            // Only the index headers record whether a segment was compacted. If they are missing, allow gaps in any
+            // segment that compaction could have rewritten.
             None if may_be_compacted() => Density::Rising,
             None => Density::Dense,
         };
         self.walk(name, density, Some(seals))
     }
 
-    /// Checks the header and all frames of a segment. Returns its end if all of it is intact. Without `seals`, the
-    /// segment may have a torn tail.
+    /// Checks the header and all frames of a segment. If they are intact, returns the walk, positioned at the segment's
+    /// end. `seals` holds the index files of a sealed segment; if it is `None`, a torn tail is allowed.
     fn walk(&mut self, name: SegmentName, density: Density, seals: Option<&mut Seals>) -> Option<SegmentWalk> {
         let mut walk = self.start_walk(name, density)?;
         if let Err(error) = self.walk_frames(&mut walk, seals) {
@@ -218,9 +218,9 @@ impl<'a> Verification<'a> {
         Ok(())
     }
 
-    /// Returns whether recovery would treat a fault as a torn write. `durable_end` caches what the frames after the
-    /// first damage prove to be durable. That search reaches the end of the segment, so later damage needs no new
-    /// search.
+    /// Returns whether recovery would treat a fault as a torn write. To decide that, the frames after the first fault
+    /// are searched for evidence of which entries were durable. The search covers the rest of the segment, so its
+    /// result is cached in `durable_end` for later faults.
     fn is_torn(&self, walk: &mut SegmentWalk, fault: &Fault, durable_end: &mut Option<RaftIndex>) -> io::Result<bool> {
         let durable_end = match durable_end {
             Some(durable_end) => *durable_end,
@@ -257,7 +257,7 @@ impl<'a> Verification<'a> {
     }
 
     /// Reports a finding if the log ends before `durable_end` or before the start in its checkpoint. Returns `true`
-    /// only in the first case.
+    /// only if it ends before `durable_end`.
     fn check_reaches(&mut self, tail: &SegmentTail, durable_end: RaftIndex) -> bool {
         let end = tail.chain;
         if end.next_index < durable_end {

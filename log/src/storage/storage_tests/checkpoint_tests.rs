@@ -27,7 +27,8 @@ fn changed_log_writes_a_checkpoint_when_due_and_an_idle_one_writes_nothing() {
     assert!(tick(1) > 0, "the checkpoint");
     assert_eq!(tick(5000), 0);
 
-    // Entries below the durable end of a checkpoint are never truncated: their loss is damage, not a torn tail.
+    // Corrupt an entry that the checkpoint records as durable. Recovery must report damage instead of truncating it as
+    // a torn tail.
     let log = identity(0).dir(Path::new(DIR)).join("00000000000000000000-0.log");
     let crashed = machine.crash(1);
     crashed.flip_bit(&log, 64 + 30, 0);

@@ -61,7 +61,7 @@ enum Asked {
     Truncate {
         from: u64,
     },
-    /// Changes no entry.
+    /// A request that changes no entry.
     Other,
     AdvanceStart {
         start: u64,
@@ -131,7 +131,7 @@ impl Case {
         }
     }
 
-    /// Returns the number of acknowledged requests.
+    /// Runs the test case and returns the number of acknowledged requests.
     fn run(mut self) -> usize {
         for _ in 0..30 + self.rng.below(100) {
             if self.machine.is_down() {

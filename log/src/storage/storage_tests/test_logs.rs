@@ -95,7 +95,7 @@ impl Record {
 
 pub(super) const SEGMENT_BYTES: u64 = 1 << 20;
 
-/// Syncs every file individually and writes almost no checkpoints.
+/// Returns a configuration that disables `syncfs` and makes checkpoints very rare.
 pub(super) fn config() -> StorageConfig {
     StorageConfig { syncfs_files_min: None, checkpoint_interval_ms: 1_000_000, ..StorageConfig::default() }
 }
@@ -167,7 +167,7 @@ pub(super) fn steps(machine: &SimulatedEnvironment, count: u64) {
 pub(super) fn append_on(handle: LogHandle, index: u64, in_flight: u64) {
     let frames = frames(&handle, index..index + 1);
     let next = handle.clone();
-    // Rejected when the machine stops.
+    // Ignore a rejected append, which is expected once the machine stops.
     let _ = handle.append(frames, Durability::Synced, move |outcome| {
         if outcome.is_ok() {
             append_on(next, index + in_flight, in_flight);

@@ -143,7 +143,7 @@ fn synced_append_does_not_wait_for_the_due_checkpoint_of_a_log_far_ahead_of_the_
         let waiting = synced(&logs[1].0, 0..1);
         run_until(&machine, || waiting.try_take().is_some());
         assert_eq!(syncs_of(&machine.take_trace(), 0), 0, "seed {seed}");
-        // The log catches up and is synced after another interval.
+        // Background write-outs shrink the log's backlog, so the log is synced after one more checkpoint interval.
         machine.run_until_idle();
         interval();
         machine.run_until_idle();
@@ -156,7 +156,7 @@ fn logs_that_are_due_together_are_not_all_synced_in_one_round() {
     const LOGS: u32 = 40;
     for seed in 0..5 {
         let machine = SimulatedEnvironment::new(seed);
-        // A group commit accepts ten of these entries.
+        // Each log gets 4 entries. With this size, one group commit takes 40 such entries: the backlog of ten logs.
         let write_out_bytes = 5 * pieces().write_out_bytes;
         let config = StorageConfig { checkpoint_interval_ms: 1000, write_out_bytes, ..config() };
         let (storage, logs) = start(&machine, &config, LOGS + 1, SEGMENT_BYTES);

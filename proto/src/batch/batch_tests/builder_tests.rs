@@ -15,7 +15,8 @@ fn finish_with(producer: ProducerStamp) -> Result<(), BuildError> {
 
 #[test]
 fn a_full_batch_refuses_records_and_keeps_the_others() {
-    // Each record has 8 bytes: the length, 6 bytes of the body, and the value of one byte.
+    // Each record takes 8 bytes: 1 for its length, 1 for its value, and 6 for its other fields. The batch header takes
+    // 61.
     let mut builder = BatchBuilder::new(Compression::None).batch_bytes_max(61 + 8 + 8);
     builder.push(&of_value(b"a")).unwrap();
     let full = PushError::Full { batch_bytes: 78, batch_bytes_max: 77 };

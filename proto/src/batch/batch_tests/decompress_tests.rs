@@ -16,7 +16,8 @@ fn gzip(plain: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-/// Encodes a frame with the independent codec, which supports all options.
+/// Encodes an LZ4 frame with the encoder of `lz4_flex`, which supports frame options that this crate's encoder never
+/// writes.
 fn lz4_frame(plain: &[u8], info: FrameInfo) -> Vec<u8> {
     let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
     encoder.write_all(plain).unwrap();
@@ -95,11 +96,11 @@ fn the_limit_applies_to_plain_blocks_of_an_lz4_frame() {
 
 #[test]
 fn decompression_bombs_are_refused() {
-    // 64 MiB of zeros have about 65 kB in gzip, a ratio just above 1000.
+    // 64 MiB of zeros compress to about 65 kB with gzip, which just exceeds the ratio limit of 1000:1.
     let stored = gzip(&vec![0; 64 << 20]);
     let error = unpack(Compression::Gzip, &stored, DecodeLimits::DEFAULT).unwrap_err();
     assert_eq!(error, DecompressError::OutputLimit { output_bytes_max: stored.len() as u64 * 1000 });
-    // LZ4 does not reach that ratio, so the absolute limit applies.
+    // LZ4 cannot reach the ratio limit of 1000:1, so this input hits the absolute size limit instead.
     let stored = lz4_ours(&vec![0; (64 << 20) + 1]);
     let error = unpack(Compression::Lz4, &stored, DecodeLimits::DEFAULT).unwrap_err();
     assert_eq!(error, DecompressError::OutputLimit { output_bytes_max: 64 << 20 });
@@ -107,7 +108,8 @@ fn decompression_bombs_are_refused() {
 
 #[test]
 fn declared_sizes_do_not_determine_allocations() {
-    // A small frame that declares blocks of 4 MiB and a content of 2^60 bytes.
+    // The decoder must not allocate by the sizes that a frame declares. This tiny frame declares blocks of 4 MiB, and
+    // is later changed to declare 2^60 bytes of content.
     let mut frame = lz4_frame(b"abc", FrameInfo::new().block_size(BlockSize::Max4MB).content_size(Some(3)));
     let plain = lz4::decode(&frame, 64 << 20).unwrap();
     assert_eq!(plain, b"abc");
@@ -174,7 +176,8 @@ fn each_fault_of_an_lz4_frame_has_its_own_error() {
     assert_eq!(fault_at(9, 2), Lz4Fault::BlockBytes);
     assert_eq!(fault_at(20, !frame[20]), Lz4Fault::BlockChecksum);
     assert_eq!(fault_at(frame.len() - 1, !frame[frame.len() - 1]), Lz4Fault::ContentChecksum);
-    // A match that starts before the content, without block checksums.
+    // Build a block whose back-reference points before the start of the output. The frame has no block checksums, so
+    // only the block decoder can reject it.
     let mut block = lz4_ours(&[]);
     block.truncate(7);
     block.extend([4, 0, 0, 0, 0x10, b'a', 9, 0, 0, 0, 0, 0]);
@@ -234,7 +237,7 @@ proptest! {
     ) {
         let mut frame = lz4_ours(&plain);
         for (index, byte) in damage {
-            // After the header and the length of the first block.
+            // Corrupt a byte after the first 11, which hold the frame header and the length of the first block.
             let at = 11 + index.index(frame.len() - 11);
             frame[at] = byte;
         }

@@ -137,7 +137,7 @@ fn a_wrong_max_timestamp_is_corrected() {
 #[test]
 fn lz4_frames_with_linked_blocks_are_refused_but_readable() {
     let batch = batch_of(Compression::Lz4);
-    // The flags of a frame with one block, and the checksum of its header.
+    // Clear the LZ4 frame's "independent blocks" flag, and update the frame's header checksum to match.
     let flags = batch.bytes()[61 + 4] & !(1 << 5);
     let batch = with_field(&with_field(&batch, 61 + 4, &[flags]), 61 + 6, &[0xc0]);
     assert_eq!(batch.records(DecodeLimits::DEFAULT).unwrap().filter(Result::is_ok).count(), 2);
@@ -176,7 +176,7 @@ fn assigning_keeps_the_crc_valid() {
     assert_eq!(assigned.header().base_offset(), Offset::new(1 << 40));
     assert_eq!(assigned.header().leader_epoch(), Some(LeaderEpoch::new(9)));
     assert_eq!(assigned.verify_crc(), Ok(()));
-    // Shared bytes are copied, not changed.
+    // The other owner of the shared bytes must still see the old base offset.
     assert_eq!(shared.header().base_offset(), Offset::ZERO);
 }
 

@@ -11,7 +11,7 @@ use crate::batch::{
 };
 use crate::ids::{LeaderEpoch, Offset};
 
-/// Returns the first fault of a batch with this record, which is passed without its length field.
+/// Wraps `body`, an encoded record without its length field, in a batch. Returns the fault from decoding that record.
 fn fault_of(body: &[u8]) -> RecordFault {
     let mut record = Vec::new();
     put_varint(&mut record, i32::try_from(body.len()).unwrap());
@@ -210,7 +210,8 @@ fn every_truncation_is_an_error() {
         let bytes = batch.bytes();
         for length in 0..bytes.len() {
             assert!(RecordBatch::parse(bytes.slice(..length)).is_err(), "{codec} cut to {length}");
-            // The same with a valid length and CRC, so that only the records show the truncation.
+            // Also try the truncated batch with its length and CRC corrected, so that only decoding the records can
+            // detect the truncation.
             if length >= 61 {
                 let mut resealed = bytes[..length].to_vec();
                 reseal(&mut resealed);

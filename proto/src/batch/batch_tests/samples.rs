@@ -116,7 +116,7 @@ fn any_bytes() -> impl Strategy<Value = Option<Vec<u8>>> {
 }
 
 pub(super) fn any_samples() -> impl Strategy<Value = Vec<Sample>> {
-    // Any two of these timestamps differ by less than 2^63.
+    // Use half the range of `i64`, so that the delta between any two timestamps can be encoded.
     let timestamp = i64::MIN / 2..i64::MAX / 2;
     let headers = vec((".{0,8}", any_bytes()), 0..4);
     let sample = (timestamp, any_bytes(), any_bytes(), headers).prop_map(|(timestamp, key, value, headers)| Sample {

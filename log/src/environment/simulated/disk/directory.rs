@@ -20,7 +20,7 @@ pub(crate) struct Directory {
     abandoned: bool,
 }
 
-/// An atomic change.
+/// An atomic change to the names in a directory.
 #[derive(Clone, Debug)]
 enum NameChange {
     Add { name: String, inode: InodeId },

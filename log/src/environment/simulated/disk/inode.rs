@@ -15,7 +15,7 @@ const LENS_MAX: usize = 4;
 /// Probability that a page reached the disk before a sync failed.
 const WRITTEN_BEFORE_FAILURE_PERCENT: u64 = 25;
 
-/// A file without its name.
+/// The content and metadata of a file. Its name is stored in its directory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inode {
     /// The live content. A missing page reads as zeros.
@@ -23,7 +23,8 @@ pub(crate) struct Inode {
     /// Pages whose live state may not be on the disk. May include pages that were truncated since.
     unsynced: BTreeMap<u64, UnsyncedPage>,
     len_bytes: u64,
-    /// Earlier lengths, oldest first, starting with the durable one. Empty while the length is synced.
+    /// The file's earlier lengths, oldest first, starting with the durable length. Empty if the current length is
+    /// durable.
     earlier_lens: Vec<u64>,
     /// Allocated pages, which count against the capacity of the disk.
     blocks: Extents,
@@ -73,7 +74,7 @@ impl Inode {
         }
     }
 
-    /// Allocates blocks for a range and extends the file to its end.
+    /// Allocates blocks for a range and extends the file to the end of the range.
     pub(super) fn allocate(&mut self, range: &Range<u64>) {
         self.blocks.insert(pages_of(range));
         self.extend_to(range.end);
@@ -152,7 +153,7 @@ impl Inode {
         }
     }
 
-    /// Returns a live page for changes, after saving its previous state.
+    /// Saves the current state of a page, which a power loss may restore, and returns the page for writing.
     fn page_for_change(&mut self, page: u64) -> &mut PageState {
         let live = self.pages.entry(page).or_default();
         note_state(&mut self.unsynced, page, live.clone());

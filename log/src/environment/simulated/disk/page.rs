@@ -77,7 +77,7 @@ pub(super) fn writable(state: &mut PageState) -> &mut [u8; PAGE_BYTES] {
     Arc::make_mut(state.get_or_insert_with(|| Arc::new([0; PAGE_BYTES])))
 }
 
-/// Combines a page from sectors of several states.
+/// Builds a torn page: each sector is taken from a random one of `states`.
 fn torn(states: &[&PageState], loss: &mut PowerLoss) -> [u8; PAGE_BYTES] {
     let mut page = [0; PAGE_BYTES];
     for start in (0..PAGE_BYTES).step_by(SECTOR_BYTES) {
@@ -115,7 +115,7 @@ pub(super) fn page_parts(position_bytes: u64, len: usize) -> impl Iterator<Item 
     })
 }
 
-/// Returns the page of a byte and the position in it.
+/// Returns the number of the page that holds a byte, and the byte's position within that page.
 pub(super) fn page_and_offset(position_bytes: u64) -> (u64, usize) {
     let page_bytes = PAGE_BYTES as u64;
     #[expect(clippy::cast_possible_truncation, reason = "it is below the size of a page")]

@@ -2,15 +2,16 @@
 
 use crate::environment::simulated::rng::Rng;
 
-/// Selects for each item which of its states since the last sync survives.
+/// Decides what survives a power loss: for each page, file length and directory, it picks one of the states since the
+/// last sync.
 #[derive(Debug)]
 pub(super) struct PowerLoss {
     rng: Rng,
     outcome: Outcome,
 }
 
-/// The overall outcome of a power loss. The extremes are selected explicitly, because with many dirty pages they would
-/// almost never occur by chance.
+/// The overall outcome of a power loss. Losing everything and keeping everything are separate variants, because with
+/// many dirty pages they would almost never occur by chance.
 #[derive(Clone, Copy, Debug)]
 enum Outcome {
     /// All unsynced data is lost.
@@ -36,7 +37,8 @@ impl PowerLoss {
         Self { rng, outcome }
     }
 
-    /// Selects one of `states` states. The first is the durable one, the last the newest.
+    /// Picks which of `states` states survives, and returns its index. Index 0 is the durable state, and the last index
+    /// is the newest.
     pub(super) fn pick(&mut self, states: usize) -> usize {
         let newest = states.saturating_sub(1);
         match self.outcome {
