@@ -23,7 +23,7 @@ use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
 /// Approximate maximum length of a logged request, in bytes.
 const NOTED_BYTES: usize = 1000;
 
-/// A string that stops accepting text at its maximum length.
+/// A buffer that keeps only the beginning of a request's text: writes fail once it holds about `NOTED_BYTES`.
 struct Beginning(String);
 
 impl fmt::Write for Beginning {
@@ -40,7 +40,7 @@ pub struct AdminService {
 }
 
 impl AdminService {
-    /// Serves calls with the state of `node`.
+    /// Creates the service for the broker `node`.
     #[must_use]
     pub fn new(node: Arc<Node>) -> Self {
         Self { node }
@@ -57,7 +57,7 @@ impl AdminService {
         &self.node
     }
 
-    /// Wraps the service with its message size limits.
+    /// Wraps the service in a gRPC server that limits the size of messages.
     #[must_use]
     pub fn into_server(self) -> AdminServer<Self> {
         AdminServer::new(self).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)

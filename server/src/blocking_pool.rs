@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidelog_raft::blocking;
 use tokio::sync::Semaphore;
 
-/// A bounded number of the runtime's threads for blocking calls.
+/// Runs blocking calls on the runtime's blocking threads, and limits how many run at once.
 #[derive(Clone, Debug)]
 pub(crate) struct BlockingPool {
     tasks: Arc<Semaphore>,

@@ -46,7 +46,7 @@ pub struct Broker {
     node: Arc<Node>,
     address: SocketAddr,
     http_address: SocketAddr,
-    /// `None`: no trace collector is configured.
+    /// Exports trace spans; `None` if no trace collector is configured.
     exporter: Option<Exporter>,
 }
 
@@ -59,8 +59,8 @@ impl Broker {
         Self::start_on(Platform::default(), settings).await
     }
 
-    /// Starts a broker on a platform that may be simulated. Boxed, so that dependent crates do not compile the broker
-    /// again.
+    /// Starts a broker on a platform that may be simulated. The future is boxed, so that its code is compiled once
+    /// here, and not again in every crate that awaits it.
     ///
     /// # Errors
     /// A config is invalid, a port or the data directory cannot be used, or the cluster rejects the broker.
@@ -173,9 +173,9 @@ impl Broker {
     }
 }
 
-/// Makes one broker the only voter of the cluster metadata, after the majority of the voters is permanently lost. Its
-/// data directory must not be in use. Changes that only the lost voters had are lost, and these voters must never
-/// return. Returns the broker's ID.
+/// Makes the broker that owns `data_dir` the only voter of the metadata group, and returns its ID. Use it after a
+/// majority of the voters is permanently lost. The broker must be stopped. Metadata changes that had not reached this
+/// broker are lost, and the lost voters must never be started again.
 ///
 /// # Errors
 /// The directory is in use, does not belong to a broker, or its metadata cannot be read.

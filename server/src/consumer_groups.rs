@@ -54,7 +54,7 @@ use sessions::Sessions;
 
 use crate::data_plane::now_ms;
 
-/// Interval between two checks for expired sessions, and so the largest delay in detecting them.
+/// Interval between two checks for expired sessions. An expiry is detected at most this late.
 const TICK: Duration = Duration::from_millis(500);
 
 /// Minimum interval between two confirmations of this broker's leadership by a quorum. After one confirmation, the
@@ -67,8 +67,8 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between two runs that delete expired groups and offsets.
 const TIDY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Number of earlier snapshots of the coordinator's state that are kept to compute the progress of groups. They are
-/// cheap, as they share unchanged data.
+/// How many earlier snapshots of the coordinator's state are kept, to measure how fast each group's offsets advance.
+/// Snapshots are cheap, as they share unchanged data.
 const EARLIER_MAX: usize = 2;
 
 /// Delay before a failed change is retried.
@@ -79,12 +79,12 @@ const RETRY: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct Coordination {
     pub(crate) groups: Arc<Groups>,
-    /// Dropping the set stops the task.
+    /// Holds the coordinator's task, which is aborted when this field is dropped.
     _task: JoinSet<()>,
 }
 
 impl Coordination {
-    /// Starts the coordinator's task. It counts moved partitions in `rebalances`.
+    /// Starts the coordinator's task. The metric `rebalances` counts the partitions that move between members.
     pub(crate) fn start(
         coordinator: Coordinator,
         metadata: watch::Receiver<MetadataState>,
@@ -107,26 +107,29 @@ impl Coordination {
     }
 }
 
-/// The consumer groups of one partition.
+/// The consumer groups that are stored in one partition of `__coordinator`.
 #[derive(Debug)]
 pub(crate) struct Groups {
     coordinator: Coordinator,
     metadata: watch::Receiver<MetadataState>,
     /// How long the offsets of a group without members are kept.
     retention: Duration,
-    /// `None` while this broker does not lead. Locked briefly, and never together with the replicated state.
+    /// The members' sessions; `None` while this broker does not lead the partition. Hold this lock only briefly, and
+    /// never together with the lock of the replicated state.
     sessions: Mutex<Option<Sessions>>,
     /// The cache of compiled topic patterns. Used only by the coordinator's task.
     patterns: Mutex<Patterns>,
-    /// Wakes the task after a change of a group.
+    /// Wakes the coordinator's task when a group has changed.
     wake: Notify,
-    /// Wakes the task for a heartbeat that waits for a reply.
+    /// Wakes the coordinator's task when a heartbeat arrives. The task confirms its leadership before the heartbeat is
+    /// answered.
     heard: Notify,
-    /// The replicated states at the last two cleanup runs, the oldest first, with their times.
+    /// Snapshots of the replicated state from the last two periodic cleanups, each with its time, oldest first. They
+    /// show how fast each group's offsets advance.
     earlier: Mutex<VecDeque<(i64, CoordinatorState)>>,
     /// When this broker's leadership was last confirmed.
     confirmed: watch::Sender<Option<Instant>>,
-    /// Partitions that moved to another member.
+    /// Counts the partitions that moved from one member to another.
     rebalances: Counter,
 }
 
@@ -160,7 +163,8 @@ impl Groups {
         }
     }
 
-    /// Calls `work` with the sessions, then wakes the task; `None` if this broker does not lead.
+    /// Calls `work` with the members' sessions, then wakes the coordinator's task. Returns `None` if this broker does
+    /// not lead the partition.
     fn with_sessions<T>(&self, work: impl FnOnce(&mut Sessions) -> T) -> Option<T> {
         let done = self.sessions.lock().as_mut().map(work);
         self.wake.notify_one();
@@ -171,7 +175,7 @@ impl Groups {
         self.coordinator.change(&CoordinatorCommand { group_id: group_id.clone(), change }).await
     }
 
-    /// Rebalances groups after every change, concurrently.
+    /// Rebalances each group whenever its members or topics change. Different groups are rebalanced concurrently.
     async fn rebalance_groups(&self) {
         let (mut metadata, mut ticks) = (self.metadata.clone(), interval(TICK));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -203,7 +207,7 @@ impl Groups {
     async fn balance(&self, group_id: GroupId) -> GroupId {
         loop {
             let now = Instant::now();
-            // The plan also drops sessions of members that have left the group.
+            // As a side effect, `plan` drops the sessions of members that have left the group.
             let Plan { transfers, mut partition_counts, .. } = self.plan(&group_id, now);
             let gone =
                 self.sessions.lock().as_ref().map(|sessions| sessions.expired(&group_id, now)).unwrap_or_default();
@@ -214,8 +218,9 @@ impl Groups {
                 self.sessions.lock().iter_mut().for_each(|sessions| sessions.note_assigned(&group_id));
                 return group_id;
             } else {
-                // After the group's first assignment, record a partition count of 0 for further topics. All their
-                // partitions then count as added later, so the group reads them from the first record.
+                // A group reads a partition from its first record if the partition is beyond the recorded partition
+                // count of its topic. A topic that appears after the group's first assignment must be read from the
+                // start too, so record its count as 0.
                 if self.sessions.lock().as_ref().is_some_and(|sessions| sessions.is_assigned(&group_id)) {
                     partition_counts.values_mut().for_each(|count| *count = 0);
                 }
@@ -229,7 +234,7 @@ impl Groups {
                     tracing::warn!(group = %group_id, %error, "partitions of consumer group not assigned, will retry");
                     sleep(TICK).await;
                 }
-                // The group has changed in the meantime.
+                // The group changed after the plan was made. The next iteration plans again.
                 Err(CoordinateError::Refused(_)) => {}
                 Err(error) => {
                     tracing::debug!(group = %group_id, %error, "failed to change consumer group, will retry");
@@ -239,7 +244,8 @@ impl Groups {
         }
     }
 
-    /// Sends every member its current assignment, and returns the remaining changes.
+    /// Plans the next step of a group's rebalance, and sends every member the partitions that it may read now. Returns
+    /// the plan, whose transfers the caller must still commit.
     fn plan(&self, group_id: &GroupId, now: Instant) -> Plan {
         let metadata = self.metadata.borrow().clone();
         let group = self.coordinator.look(|groups| groups.snapshot(group_id));

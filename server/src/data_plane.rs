@@ -15,7 +15,7 @@ use crate::produce::in_flight::InFlightBudget;
 use crate::produce::plain_records::Forwarder;
 use crate::trace::SpanQueue;
 
-/// Free disk space below the reserve.
+/// The state of a disk whose free space has fallen below the configured reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskShortage {
     /// Free space as of the last check.
@@ -35,7 +35,7 @@ impl fmt::Display for DiskShortage {
     }
 }
 
-/// The partitions of a broker, and the limits of calls on them. One per process.
+/// The state that all produce and fetch calls of a broker share: its partitions, metrics and resource limits.
 #[derive(Debug)]
 pub struct DataPlane {
     /// The partitions.
@@ -91,7 +91,7 @@ impl DataPlane {
         self.metrics.to_text()
     }
 
-    /// Returns the disk shortage because of which batches are rejected, if there is one.
+    /// Returns `Some` while the broker rejects batches because its disk is nearly full.
     pub(crate) fn disk_shortage(&self) -> Option<DiskShortage> {
         self.disk_shortage.load().as_deref().copied()
     }
@@ -100,7 +100,7 @@ impl DataPlane {
         self.ending.subscribe()
     }
 
-    /// Returns the budget of unacknowledged produced bytes for a new connection.
+    /// Creates the budget that limits how many produced bytes a new connection may have in flight.
     pub(crate) fn in_flight_budget(&self) -> InFlightBudget {
         InFlightBudget::new(self.config.connection_in_flight_bytes_max, Arc::clone(&self.broker_bytes))
     }
@@ -114,7 +114,7 @@ pub(crate) async fn ended(ending: &mut watch::Receiver<bool>) {
 
 /// Returns the wall clock time in milliseconds since the Unix epoch.
 pub(crate) fn now_ms() -> i64 {
-    // Times before 1970 count as 0: the clock only limits how far ahead timestamps may be.
+    // A clock that is set to before 1970 reads as 0.
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }

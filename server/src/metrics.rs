@@ -30,14 +30,15 @@ use tonic::{Code, Status};
 
 use crate::metrics::process::ProcessMetrics;
 
-/// Maximum number of topics, and of groups, with a label of their own. Further topics share one label; further groups
-/// have no metrics.
+/// Maximum number of topic names, and separately of group names, that appear as metric labels. Further topics share one
+/// label; further groups have no metrics.
 pub(crate) const NAMES_MAX: usize = 1000;
 
 /// The label shared by all topics beyond the first `NAMES_MAX`. No topic can have this name.
 pub(crate) const OTHER_TOPICS: &str = "(others)";
 
-/// Defines the metrics from one table: field, type, first value, name and description.
+/// Defines the metrics from one table. Each row has the field, its type and initial value, and the metric's name and
+/// description.
 macro_rules! metrics {
     ($($visibility:vis $field:ident: $type:ty = $new:expr, $name:literal, $help:literal;)*) => {
         /// The metrics of one broker.
@@ -46,7 +47,7 @@ macro_rules! metrics {
             registry: Mutex<Registry>,
             /// Totals over all topics.
             traffic: Traffic,
-            /// The topics with labels of their own.
+            /// The topics whose metrics are labelled with their name, at most `NAMES_MAX`.
             topics: Mutex<BTreeSet<TopicName>>,
             $(#[doc = $help] $visibility $field: $type,)*
         }
@@ -164,7 +165,7 @@ impl TopicTraffic {
     }
 }
 
-/// Counts an open stream until it is dropped.
+/// A guard that keeps a stream counted in the gauge of open streams until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct OpenStream {
     gauge: Gauge,
@@ -186,7 +187,7 @@ impl EncodeLabelSet for Label {
     }
 }
 
-/// Escapes a label value as OpenMetrics demands: the library writes values as they are.
+/// Escapes a label value as OpenMetrics requires. The metrics library does not escape values itself.
 fn escaped(value: &str) -> Cow<'_, str> {
     if !value.contains(['\\', '"', '\n']) {
         return Cow::Borrowed(value);
@@ -201,7 +202,7 @@ impl fmt::Debug for Metrics {
 }
 
 impl Metrics {
-    /// Registers a metric of another part of the broker.
+    /// Registers a metric that another component of the broker owns and updates.
     pub fn register(&self, name: &str, help: &str, metric: impl Metric) {
         self.registry.lock().register(name, help, metric);
     }
@@ -306,7 +307,8 @@ impl Metrics {
         self.batches_refused.get_or_create(&Label("code", code)).inc();
     }
 
-    /// Counts a failed call by its Tidelog error, or by its gRPC status if it carries none.
+    /// If the headers report a failed call, counts the failure under its Tidelog error code, or under its gRPC status
+    /// if there is no such code.
     pub(crate) fn call_ended(&self, headers: &HeaderMap) {
         let Some(status) = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok) else { return };
         let error = decode_status_details(Bytes::copy_from_slice(status.details()));

@@ -28,10 +28,11 @@ pub(crate) fn lookup_error(topology: &ClusterSnapshot, error: &LookupError) -> v
 /// rarely becomes free by itself.
 const DISK_FULL_RETRY_MS: u32 = 1_000;
 
-/// When requests rejected for lack of memory may be retried, in milliseconds.
+/// How long clients should wait before they retry a request that was rejected for lack of memory, in milliseconds.
 const OVERLOADED_RETRY_MS: u32 = 100;
 
-/// Converts the error of a failed append or deletion of records. For an append, the epoch is the producer's.
+/// Converts the error of a failed append or deletion of records. `epoch` is the producer epoch of the rejected batch,
+/// if any.
 pub(crate) fn produce_error(
     topology: &ClusterSnapshot,
     leadership: Leadership,
@@ -62,7 +63,7 @@ pub(crate) fn overloaded(message: &str) -> v1::Error {
     v1::Error { retry_after_ms: Some(OVERLOADED_RETRY_MS), ..v1::Error::new(ErrorCode::Overloaded, message) }
 }
 
-/// Converts the error of an invalid batch. `record_index` counts within the batch.
+/// Converts the error of an invalid batch. The reply's `record_index` is relative to the start of the batch.
 pub(crate) fn refused_batch(error: &batch::ProduceError) -> v1::Error {
     let mut reply = v1::Error::new(error.error_code(), error.to_string());
     match *error {
@@ -83,7 +84,8 @@ pub(crate) fn refused_batch(error: &batch::ProduceError) -> v1::Error {
     reply
 }
 
-/// Converts the error of a failed read. Only the leader can state which offsets exist.
+/// Converts the error of a failed read. If the offset is out of range, the reply depends on `leadership`, because only
+/// the leader knows which offsets exist.
 pub(crate) fn read_error(
     topology: &ClusterSnapshot,
     leadership: Leadership,
@@ -130,7 +132,8 @@ pub(crate) fn leader_hint(topology: &ClusterSnapshot, leadership: Leadership) ->
     Some(v1::LeaderHint { broker_id: leader.get(), address, leader_epoch: Some(leadership.epoch.get()) })
 }
 
-/// Describes an exceeded limit. If a config sets it, the config has the same name.
+/// Describes an exceeded limit for an error reply. `is_config` means that `name` is also the key of the config that
+/// sets the limit.
 pub(crate) fn limit(name: &str, allowed: u64, actual: Option<u64>, is_config: bool) -> v1::ExceededLimit {
     let config_key = is_config.then(|| name.to_owned());
     v1::ExceededLimit { name: name.to_owned(), allowed, actual, config_key }
@@ -151,7 +154,8 @@ pub(crate) fn passed_limit(message: impl Into<String>, limit: v1::ExceededLimit)
     status(&v1::Error { limit: Some(limit), ..v1::Error::new(ErrorCode::InvalidRequest, message) })
 }
 
-/// Rejects a request with more items than allowed. `message` states their number.
+/// Rejects a request with more items than allowed. `message` builds the error text, which should say how many items the
+/// request has.
 pub(crate) fn check_limit(
     name: &str,
     allowed: usize,
@@ -164,7 +168,8 @@ pub(crate) fn check_limit(
     Err(passed_limit(message(), limit(name, allowed as u64, Some(actual as u64), false)))
 }
 
-/// Returns the status for an oversized message. gRPC libraries that split requests react to this code.
+/// Returns the status for an oversized message. It uses gRPC's usual code for that case, so that clients can recognize
+/// it and split the request.
 pub(crate) fn too_large_message(message: impl Into<String>, limit: v1::ExceededLimit) -> tonic::Status {
     let error = v1::Error { limit: Some(limit), ..v1::Error::new(ErrorCode::InvalidRequest, message) };
     status_with(tonic::Code::ResourceExhausted, &error)

@@ -1,4 +1,4 @@
-//! Test clusters, servers and logs, and what their tests share.
+//! Test support: in-process clusters, servers and logs, and shared helpers.
 
 #[cfg(feature = "test-cluster")]
 pub(crate) mod cluster;

@@ -1,4 +1,4 @@
-//! Checks of requests with several items.
+//! Validates requests that list several items, such as topics or partitions.
 
 use std::collections::HashSet;
 use std::hash::Hash;
@@ -34,13 +34,14 @@ pub(super) fn check_distinct<T: Eq + Hash>(field: &str, items: impl Iterator<Ite
     Ok(())
 }
 
-/// Returns the ID of an existing topic, so that a topic given once by ID and once by name is found to be a duplicate.
+/// Resolves a topic's name or ID to its ID; `None` if the topic does not exist. The check for duplicates compares these
+/// IDs, so it also finds a topic that a request lists once by ID and once by name.
 pub(super) fn known_id(state: &MetadataState, topic: Option<&v1::TopicRef>) -> Option<TopicId> {
     let selector = TopicSelector::from_field(topic).ok()?;
     state.select(&selector).map(|topic| topic.id)
 }
 
-/// Finds the topic of a request's item. `path` names the item in errors.
+/// Finds the topic that one item of a request refers to. `path` is the item's field path, for error messages.
 pub(super) fn find_topic(node: &Node, topic: Option<&v1::TopicRef>, path: &str) -> Result<Arc<Topic>, v1::Error> {
     let selector = TopicSelector::from_field(topic).map_err(|error| error.into_error(path))?;
     describe::topic(&node.metadata.state().borrow(), &selector).cloned()

@@ -52,8 +52,8 @@ pub(crate) fn topic<'a>(state: &'a MetadataState, selector: &TopicSelector) -> R
     })
 }
 
-/// Maximum number of partitions in a response. A cluster cannot have more, so only requests with duplicate topics
-/// exceed it.
+/// Maximum number of partitions in a response. A whole cluster cannot have more partitions, so only a request that
+/// lists a topic repeatedly can exceed this limit.
 const PARTITIONS_MAX: usize = 100_000;
 
 /// Rejects a request whose response would have too many partitions.

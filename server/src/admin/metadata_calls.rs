@@ -98,7 +98,7 @@ async fn create_coordinator(node: &Node, selectors: &[Result<TopicSelector, v1::
     }
 }
 
-/// Creates missing topics that the request names. A failure is reported as a missing topic.
+/// Creates missing topics that the request names. If a topic cannot be created, the client sees it as unknown.
 async fn create_missing(node: &Node, selectors: &[Result<TopicSelector, v1::Error>]) {
     let is_missing = |name: &&TopicName| node.metadata.state().borrow().topic_by_name(name).is_none();
     let names: Vec<TopicName> = selectors

@@ -8,7 +8,7 @@ use tidelog_proto::ids::{BrokerId, ProducerId};
 use tidelog_raft::metadata::{MetadataCommand, MetadataOutcome};
 use tidelog_raft::{MetadataGroup, ProduceError, ProposeError};
 
-/// IDs per block. A restart discards the unused IDs of a block.
+/// The number of producer IDs that a broker allocates at once. A restart discards the unused IDs.
 const BLOCK: u32 = 1000;
 
 /// The producer IDs that this broker may assign.

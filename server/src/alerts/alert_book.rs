@@ -35,9 +35,9 @@ struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Alert {
     pub(crate) rule: AlertRule,
-    /// The consumer group concerned; `None`: the broker.
+    /// The consumer group or queue that the alert is about; `None` if it is about the broker itself.
     pub(crate) group: Option<String>,
-    /// The condition as of the last check.
+    /// Describes the violation as the latest check found it.
     pub(crate) message: String,
     /// When the finding was first reported, in milliseconds since the Unix epoch.
     pub(crate) since_ms: i64,
@@ -51,8 +51,8 @@ pub(crate) struct AlertChange {
 }
 
 impl AlertBook {
-    /// Creates an empty book. An alert fires once its finding has lasted for `after`, or immediately if its rule says
-    /// so. It resolves once the finding has been gone for `after`.
+    /// Creates a book without alerts. An alert fires once a rule has been violated for the duration `after`; some rules
+    /// fire immediately instead. The alert resolves once the violation has been gone for `after`.
     pub(crate) fn new(after: Duration) -> Self {
         Self { after, known: BTreeMap::new(), left_out: 0 }
     }
@@ -120,8 +120,9 @@ mod tests {
         Finding { rule: AlertRule::DiskSpace, group: None, message: "the disk is full".to_owned() }
     }
 
-    /// Runs one check every ten seconds. In `looks`, `x` is a check with a finding. In the result, `F` means that the
-    /// alert fired, and `R` that it resolved.
+    /// Simulates one rule check every ten seconds. Each character of `looks` is one check, and `x` means that the check
+    /// finds a violation. In the result, `F` marks the check at which the alert fired, and `R` the one at which it
+    /// resolved.
     fn live(looks: &str) -> String {
         let (mut book, begun) = (AlertBook::new(AFTER), Instant::now());
         let look = |(place, look): (usize, char)| {

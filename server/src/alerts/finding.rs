@@ -1,6 +1,6 @@
 //! The content of an alert: its rule, and the values that made it fire.
 
-/// A rule that the broker checks, with an alert of its own.
+/// A condition that the broker checks periodically. Each rule raises its own kind of alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum AlertRule {
     ClockSkew,
@@ -18,7 +18,8 @@ pub(crate) enum AlertRule {
 }
 
 impl AlertRule {
-    /// Returns whether an alert fires at the first finding, because its cause does not disappear by itself.
+    /// Returns whether the rule's alert fires as soon as one check finds a violation. That is the case for problems
+    /// that do not disappear by themselves.
     pub(super) const fn fires_at_once(self) -> bool {
         matches!(self, Self::ClockSkew | Self::OpenFiles)
     }
@@ -46,7 +47,7 @@ impl AlertRule {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
     pub(crate) rule: AlertRule,
-    /// The consumer group or queue concerned; `None`: the broker.
+    /// The consumer group or queue that violates the rule; `None` if the broker itself does.
     pub(crate) group: Option<String>,
     /// Describes the violation, with the measured value and the limit.
     pub(crate) message: String,

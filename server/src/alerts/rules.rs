@@ -154,7 +154,8 @@ fn lagging_groups(node: &Node, limit_seconds: u64) -> Vec<Finding> {
             format!("group {group} committed an offset beyond the end of {}: {remedy}", name(node, partition));
         Finding { rule: AlertRule::GroupLag, group: Some(group), message }
     });
-    // If a group has both findings, the alert book keeps the last one: the offset beyond the log end.
+    // A group can both lag and have an offset beyond the log end. Its alert shows only the last finding in this list,
+    // so the finding about the offset comes last.
     behind.into_iter().map(finding).chain(lost).collect()
 }
 

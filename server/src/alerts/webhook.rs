@@ -1,4 +1,5 @@
-//! Delivery of alert changes to a webhook: one JSON object for all changes since the last request.
+//! Reports alerts to a webhook. Each request carries one JSON object with the alerts that have fired or resolved since
+//! the previous request.
 //!
 //! TLS is not supported: the mature cryptography providers of `rustls` contain C code, and those in pure Rust are not
 //! recommended for production yet.
@@ -28,7 +29,7 @@ pub(crate) const CHANGES_WAITING_MAX: usize = 1000;
 /// Maximum number of alert changes in one request.
 const CHANGES_PER_REQUEST_MAX: usize = 100;
 
-/// Timeout of one request, including the connection.
+/// Timeout of one request, including the time to connect.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Attempts per request, spread over about five minutes so that the receiver may restart.
@@ -74,16 +75,16 @@ impl WebhookUrl {
 /// An invalid webhook URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WebhookError {
-    /// It is not an HTTP URL.
+    /// The text is not an HTTP URL.
     #[error("it must be an address such as http://127.0.0.1:8080/alerts")]
     Form,
-    /// It requires TLS.
+    /// The URL uses `https`, which brokers do not support.
     #[error(
         "brokers do not support https; write the address of a proxy on this machine that adds TLS, such as \
          http://127.0.0.1:8080/alerts"
     )]
     Tls,
-    /// It contains a user name.
+    /// The URL contains a user name.
     #[error("it must not hold a user name or a password; put a token into its path or query")]
     User,
     /// The port is out of range.
@@ -97,9 +98,9 @@ pub(crate) struct Webhook {
     pub(crate) url: WebhookUrl,
     pub(crate) cluster_id: String,
     pub(crate) broker_id: BrokerId,
-    /// Counts delivered changes.
+    /// Counts the alert changes (fired or resolved) that were delivered.
     pub(crate) delivered: Counter,
-    /// Counts changes that could not be delivered.
+    /// Counts the alert changes that could not be delivered.
     pub(crate) undelivered: Counter,
 }
 
@@ -144,7 +145,7 @@ impl Webhook {
         let stream =
             TcpStream::connect((host, authority.port_u16().unwrap_or(80))).await.map_err(DeliveryError::Connect)?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(DeliveryError::Http)?;
-        // The set aborts the connection's task when this call ends.
+        // Dropping the `JoinSet` aborts the connection's task when this function returns.
         let mut connections = JoinSet::new();
         connections.spawn(connection);
         let request = Request::post(path.as_str())

@@ -9,7 +9,7 @@ use crate::replicas::Node;
 /// Tolerated difference between clocks. Heartbeats take milliseconds, and clocks without NTP drift by seconds a day.
 pub(crate) const DEVIATION_MAX_MS: u64 = 60_000;
 
-/// How long this broker's clock is ignored after it has jumped ahead.
+/// How long retention ignores a sudden forward jump of this broker's wall clock.
 const DOUBT: Duration = Duration::from_secs(10 * 60);
 
 /// Returns by how many milliseconds this broker's clock is ahead of the clocks of most brokers; negative if it is
@@ -34,9 +34,11 @@ fn deviation_of(others_ahead_ms: &[i64], brokers: usize) -> Option<i64> {
 /// minutes.
 #[derive(Debug, Default)]
 pub(crate) struct DeletionClock {
-    /// The last accepted time, and when it was read.
+    /// The last time that was accepted as correct, in milliseconds since the Unix epoch, and the monotonic time of that
+    /// reading.
     believed: Option<(i64, Instant)>,
-    /// When a jump ahead was first seen; `None` if the wall clock agrees with the elapsed time.
+    /// When a forward jump of the wall clock was first seen; `None` while the wall clock agrees with the monotonic
+    /// clock.
     ahead_since: Option<Instant>,
 }
 

@@ -12,7 +12,7 @@ use crate::data_plane::{DataPlane, DiskShortage};
 /// Interval between two checks. Any sensible reserve is much larger than the data written between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Records are accepted again once free space exceeds the reserve by `1 / MARGIN_SHARE` of the reserve.
+/// After the disk was full, the broker accepts records again once `reserve + reserve / MARGIN_SHARE` bytes are free.
 const MARGIN_SHARE: u64 = 16;
 
 /// Measures the free space of the data directory's file system once, and records the result in the data plane (`path`).

@@ -28,7 +28,7 @@ use crate::replicas::{Node, StartError};
 /// Delay between two attempts to find the cluster, or to register with it.
 pub(crate) const JOIN_RETRY: Duration = Duration::from_millis(250);
 
-/// Interval between two log lines about waiting.
+/// How often a broker logs that it is still waiting for its cluster.
 const REPEAT: Duration = Duration::from_secs(10);
 
 /// How long this broker waits for the brokers in `join` to report their cluster. After that, it starts in the cluster
@@ -38,7 +38,7 @@ const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a broker tries to register before it searches for the other brokers at new addresses.
 const SEARCH_DELAY: Duration = Duration::from_millis(500);
 
-/// Interval between two searches.
+/// Interval between two searches for brokers whose addresses have changed.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Finds the cluster of a broker, and returns how to open its data directory. A new broker waits for its cluster
@@ -93,7 +93,7 @@ fn check_id(broker_id: BrokerId, address: &Address, found: &Found) -> Result<(),
     taken_by.map_or(Ok(()), |address| Err(StartError::NumberTaken { broker_id, address: address.clone() }))
 }
 
-/// Asks brokers for their cluster.
+/// Asks each broker in `others` which cluster it belongs to.
 async fn ask_all(connector: &Connector, others: &[Address]) -> Vec<(Address, Result<Found, String>)> {
     let asked = others.iter().map(async |address| (address.clone(), connector.ask_who_is_at(address).await));
     join_all(asked).await
@@ -136,7 +136,8 @@ async fn other_cluster(connector: &Connector, others: &[Address], own: Directory
     found.into_iter().next().filter(|_| !is_own)
 }
 
-/// Empties the data directory if the broker's own cluster holds no data; returns `false` otherwise.
+/// Empties the data directory, so that the broker can join another cluster. Returns `false` and keeps the directory if
+/// the broker's current cluster holds data.
 async fn leave_empty_cluster(
     environment: &Arc<dyn Environment>,
     dir: &Path,

@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::metrics::process::open_descriptors;
 
-/// The percentage of the descriptor limit from which the process counts as running out of descriptors.
+/// The process counts as running out of file descriptors once it uses this percentage of its limit.
 const SHORT_PERCENT: u64 = 95;
 
 /// Open file descriptors of this process, connections included.
@@ -15,7 +15,7 @@ pub(crate) struct OpenFiles {
 }
 
 impl OpenFiles {
-    /// Reads both numbers; `None` if the system does not provide them.
+    /// Reads the number of open descriptors and their limit; `None` if the system does not provide them.
     pub(crate) fn read() -> Option<Self> {
         Some(Self { open: open_descriptors()?, limit: limit()? })
     }

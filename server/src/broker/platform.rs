@@ -12,7 +12,7 @@ use tidelog_raft::peers::Connector;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// Connections that the kernel queues until they are accepted.
+/// Maximum number of connections that the kernel queues until they are accepted.
 const BACKLOG: u32 = 1024;
 
 /// The disk, clocks and network that a broker uses.
@@ -27,7 +27,7 @@ pub struct Platform {
 }
 
 impl Default for Platform {
-    /// The real machine.
+    /// Returns the platform that uses this machine's real disk, clocks and network.
     fn default() -> Self {
         Self { environment: Arc::new(RealEnvironment::new()), listen, connector: Connector::default() }
     }
@@ -41,7 +41,7 @@ pub trait Port: fmt::Debug + Send + Sync + 'static {
     /// Returns the bound address.
     ///
     /// # Errors
-    /// The system cannot name the address.
+    /// The operating system fails to report the socket's address.
     fn address(&self) -> io::Result<SocketAddr>;
 }
 

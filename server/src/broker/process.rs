@@ -1,7 +1,8 @@
-//! The broker process around its partitions: ports, readiness, shutdown.
+//! Binds and serves the broker's ports, reports readiness, and shuts the servers down.
 //!
-//! The broker binds its ports first, because port 0 gets its number when it is bound. Then it opens the partitions and
-//! serves them. It closes the partitions after [`Process::shutdown`] has returned, when no call uses them any more.
+//! The broker binds its ports first, because with port 0 the actual port number is known only after binding. Then it
+//! opens the partitions and serves them. It closes the partitions after [`Process::shutdown`] has returned, when no
+//! call uses them any more.
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,7 +30,7 @@ pub struct Ports {
     pub(crate) http: Box<dyn Port>,
 }
 
-/// A serving broker.
+/// The running gRPC and HTTP servers of a broker.
 #[derive(Debug)]
 pub struct Process {
     path: Arc<DataPlane>,
@@ -48,7 +49,7 @@ pub struct Process {
 pub enum Ended {
     /// Every stream completed.
     Drained,
-    /// Open streams were cut at the timeout.
+    /// Some streams were still open at the shutdown timeout, and were aborted.
     Cut,
     /// The gRPC port had already failed.
     Failed(tonic::transport::Error),
@@ -115,8 +116,8 @@ impl Process {
         self.readiness.send_replace(Readiness::Ready);
     }
 
-    /// Shuts down: reports the process as not ready, rejects new requests, completes accepted ones, and cuts the
-    /// streams still open at the timeout. Metrics and health are served until then.
+    /// Shuts down: reports the process as not ready, rejects new requests, completes accepted ones, and aborts the
+    /// streams that are still open at the shutdown timeout. Metrics and health are served until then.
     pub async fn shutdown(mut self) -> Ended {
         self.readiness.send_replace(Readiness::Ending);
         drop(self.stop_grpc);
@@ -124,7 +125,7 @@ impl Process {
         let ended = match timeout(self.path.config.shutdown_timeout, &mut self.grpc).await {
             Ok(Ok(Ok(()))) => Ended::Drained,
             Ok(Ok(Err(error))) => Ended::Failed(error),
-            // The panic was logged where it happened.
+            // The gRPC server's task panicked. The panic has already been logged.
             Ok(Err(_)) => Ended::Cut,
             Err(_) => {
                 self.grpc.abort();

@@ -54,7 +54,7 @@ pub enum StartError {
     /// A log cannot be closed.
     #[error("failed to close a log: {0}")]
     Close(io::Error),
-    /// The broker is still referenced elsewhere.
+    /// The broker cannot close its logs, because another task still holds a reference to its state.
     #[error("the broker is still in use")]
     InUse,
     /// A task ended early.

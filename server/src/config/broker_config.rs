@@ -14,7 +14,8 @@ impl BrokerConfig {
     pub fn new(settings: &Settings) -> Result<Self, ConfigError> {
         let refused = |(key, problem)| refused(settings, key, problem);
         let mut config = Self::parse(|key| settings.get(key).map(|(text, _)| text)).map_err(refused)?;
-        // Port 0 binds a free port, known only after binding.
+        // `advertise` defaults to the port of `listen`. With port 0, the actual port is not known yet, so use the
+        // standard port.
         let port = if config.listen.port() == 0 { GRPC_PORT } else { config.listen.port() };
         let advertise = config.advertise.map(|text| advertised_address(&text, port)).transpose();
         let advertise = advertise.map_err(|problem| refused((Key::Advertise, Some(problem))))?;

@@ -27,9 +27,9 @@ pub struct IgnoredVariable {
 /// Why a variable has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IgnoredFor {
-    /// Kubernetes or Docker sets it for a service.
+    /// Kubernetes or Docker generated the variable to describe a service whose name starts with `tidelog`.
     ServiceLink,
-    /// It names a trace collector that does not use plain gRPC.
+    /// The variable names a trace collector that needs TLS or a protocol other than gRPC.
     Collector,
 }
 
@@ -48,7 +48,7 @@ pub(super) fn is_service_link(variable: &str, value: &str) -> bool {
     (1..words.len()).any(|place| match words[place..] {
         ["SERVICE", "HOST"] | ["SERVICE", "PORT", ..] | ["PORT"] | ["ENV", _, ..] => true,
         ["PORT", ref rest @ ..] => rest.first().is_some_and(is_number),
-        // Docker sets it to the path of a container.
+        // Docker sets `{NAME}_NAME` to the container's path, which starts with a slash.
         ["NAME"] => value.starts_with('/'),
         _ => false,
     })

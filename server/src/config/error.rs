@@ -26,7 +26,7 @@ pub enum ConfigError {
     },
     /// The key does not exist.
     UnknownKey {
-        /// The source that sets it.
+        /// Where the key was set.
         source: Source,
         /// The key as written.
         key: String,
@@ -35,13 +35,13 @@ pub enum ConfigError {
     },
     /// The value is malformed or out of bounds.
     Value {
-        /// The source that sets it.
+        /// Where the value was set.
         source: Source,
         /// The config.
         key: BrokerConfigKey,
         /// The value as written; shortened if it may hold a secret.
         value: String,
-        /// What is wrong with it.
+        /// What is wrong with the value.
         problem: ValueProblem,
     },
     /// The file has an unknown section.
@@ -58,9 +58,9 @@ pub enum ConfigError {
         /// The key.
         key: String,
     },
-    /// A default config of topics is invalid.
+    /// A default value for a topic config is invalid.
     Topic {
-        /// The source that sets it.
+        /// Where the config was set.
         source: Source,
         /// What is wrong.
         error: TopicConfigError,
@@ -70,7 +70,7 @@ pub enum ConfigError {
         /// The config.
         key: BrokerConfigKey,
     },
-    /// Two limits contradict each other: `low` must be large enough to hold `high`, but is not.
+    /// Two limits contradict each other: the value of the config `low` is too small for the value of the config `high`.
     Contradiction {
         /// The limit that is too low.
         low: BrokerConfigKey,

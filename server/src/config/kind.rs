@@ -7,9 +7,9 @@ use std::fmt;
 pub enum Kind {
     /// A whole number.
     Number {
-        /// Inclusive.
+        /// The smallest allowed value.
         min: u64,
-        /// Inclusive.
+        /// The largest allowed value.
         max: u64,
     },
     /// `true` or `false`.
@@ -57,7 +57,7 @@ pub(super) struct Row {
     pub(super) key: &'static str,
     /// The type and bounds of the value, and the unit of a number.
     pub(super) kind: (Kind, Option<&'static str>),
-    /// `None`: there is no default.
+    /// The default value as text; `None` if the config has no default.
     pub(super) default: Option<&'static str>,
     pub(super) description: &'static str,
 }

@@ -7,7 +7,7 @@ use super::table::BrokerConfigKey;
 /// The prefix of topic configs within the broker's configs.
 pub(super) const TOPIC_PREFIX: &str = "topic.";
 
-/// Kafka's broker configs with another name here, written with underscores.
+/// Maps the names of Kafka's broker configs, with underscores instead of dots, to the equivalent Tidelog configs.
 const ALIASES: [(&str, BrokerConfigKey); 5] = [
     ("auto_create_topics_enable", BrokerConfigKey::AutoCreateTopics),
     ("broker_id", BrokerConfigKey::NodeId),
@@ -64,7 +64,7 @@ mod tests {
         ] {
             assert_eq!(find(name), Some(expected), "{name}");
         }
-        // Topic configs need their prefix here.
+        // In the broker's configuration, a topic config is recognized only with the prefix `topic.`.
         assert_eq!(find("retention_ms"), None);
     }
 }

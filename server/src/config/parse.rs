@@ -12,14 +12,14 @@ use super::kind::{Kind, Row};
 use super::value::{self, ValueProblem};
 use crate::alerts::WebhookUrl;
 
-/// The gRPC port of addresses that name none.
+/// The default gRPC port, used if an address has no port.
 pub(super) const GRPC_PORT: u16 = 7420;
 
-/// A type of config values.
+/// A Rust type that the text of a config can be parsed to.
 pub(super) trait Parsed: Sized {
     fn parse(text: &str, row: &Row) -> Result<Self, ValueProblem>;
 
-    /// Returns the value of a config that is neither set nor has a default; `None`: it must be set.
+    /// Returns the value to use if a config is not set and has no default. `None` means that the config is required.
     fn unset() -> Option<Self> {
         None
     }
@@ -61,7 +61,8 @@ parsed! {
         Some("minutes") => Self::from_secs(60 * number),
         _ => Self::from_millis(number),
     });
-    // Used for the advertised address. It is parsed later, because its default port depends on `listen`.
+    // Only the advertised address is kept as a string. It is parsed later, because its default port depends on
+    // `listen`.
     String = |text, _| Ok(text.to_owned());
     PathBuf = |text, _| expanded_path(text);
     Rack = |text, _| Self::new(text).map_err(|_| ValueProblem::Rack);

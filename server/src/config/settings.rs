@@ -23,7 +23,7 @@ pub struct Settings {
     ignored: Vec<IgnoredVariable>,
 }
 
-/// A value as text.
+/// The unparsed value of a config, and where it was set.
 #[derive(Clone, Debug)]
 struct Set {
     text: String,
@@ -49,7 +49,7 @@ impl Settings {
     /// Reads a configuration file in UTF-8, or in UTF-16 with a byte order mark.
     ///
     /// # Errors
-    /// The file is not text, or as for [`Settings::read_file`].
+    /// The file is not text, or [`Settings::read_file`] rejects its content.
     pub fn read_file_bytes(&mut self, name: &str, bytes: &[u8]) -> Result<(), ConfigError> {
         let not_text = || ConfigError::Encoding { file: name.to_owned() };
         let utf_16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
@@ -76,7 +76,8 @@ impl Settings {
         self.read_table(&Source::File(name.to_owned()), "", table)
     }
 
-    /// Reads a table. Dotted names look like sections: `log.dirs` is `dirs` in section `log`.
+    /// Reads the configs in a TOML table. TOML parses a dotted key such as `log.dirs` as a nested table, so the
+    /// section's name is prepended to each key again.
     fn read_table(&mut self, source: &Source, section: &str, table: Table) -> Result<(), ConfigError> {
         for (key, value) in table {
             let key = format!("{section}{key}");
@@ -97,11 +98,11 @@ impl Settings {
     }
 
     /// Reads the variables that start with `TIDELOG_`: `TIDELOG_NODE_ID` is `node_id`, `TIDELOG_TOPIC_RETENTION_MS` is
-    /// `topic.retention_ms`. OpenTelemetry's variables for the trace collector are the weakest source of
-    /// `otlp_endpoint`.
+    /// `topic.retention_ms`. OpenTelemetry's variables for the trace collector set `otlp_endpoint` if no other source
+    /// does.
     ///
     /// # Errors
-    /// A variable names no config and is not set by Kubernetes or Docker for a service.
+    /// A `TIDELOG_` variable matches no config. Variables that Kubernetes or Docker generate for a service are exempt.
     pub fn read_environment(
         &mut self,
         variables: impl IntoIterator<Item = (String, String)>,
@@ -147,7 +148,7 @@ impl Settings {
         &self.ignored
     }
 
-    /// Returns the text of a config and its source, or its default.
+    /// Returns the text of a config and where it was set. If the config is not set, returns its default.
     pub(super) fn get(&self, key: BrokerConfigKey) -> Option<(&str, Source)> {
         match self.set.get(&key) {
             Some(set) => Some((set.text.trim(), set.source.clone())),
@@ -195,7 +196,8 @@ impl Settings {
                 replace_weaker(&mut self.topic, known, Set { text, source });
             }
             None => {
-                // For a Kafka topic config that has no counterpart here, report why instead of "unknown key".
+                // If the key is a Kafka topic config that Tidelog does not support, explain that instead of reporting
+                // an unknown key.
                 if let Some(topic) = key.strip_prefix(TOPIC_PREFIX)
                     && let Err(error) = TopicConfigs::default().set(topic, Some(&text))
                     && error.is_without_counterpart()
@@ -238,7 +240,7 @@ const fn rank(source: &Source) -> u8 {
     }
 }
 
-/// Converts a value of a file to text; the items of a list are joined by commas.
+/// Converts a TOML value to text. The items of a list are joined by commas.
 fn text_of(source: &Source, key: &str, value: Value) -> Result<String, ConfigError> {
     match value {
         Value::Array(items) if is_list(key) => {

@@ -34,8 +34,8 @@ const fn milliseconds(min: u64, max: u64) -> (Kind, Option<&'static str>) {
     number(min, max, "milliseconds")
 }
 
-/// Defines all configs from one table, in the order of the printed file: the variant of the key, the field of
-/// [`BrokerConfig`], the key, the allowed values, the default and the description.
+/// Defines all configs from one table, whose order is also the order of the printed `tidelog.toml`. Each row has the
+/// enum variant, the field of [`BrokerConfig`], the key, the allowed values, the default and the description.
 macro_rules! broker_configs {
     ($($name:ident $field:ident: $type:ty = $key:literal, $kind:expr, $default:expr, $description:literal;)*) => {
         /// A config of a broker.
@@ -233,13 +233,13 @@ impl BrokerConfigKey {
         self.row().key
     }
 
-    /// Returns the type and bounds of its value.
+    /// Returns the type and bounds of the config's value.
     #[must_use]
     pub const fn kind(self) -> Kind {
         self.row().kind.0
     }
 
-    /// Returns the unit of its number, or `None` if it is not a number.
+    /// Returns the unit of the config's value, or `None` if the value is not a number.
     #[must_use]
     pub const fn unit(self) -> Option<&'static str> {
         self.row().kind.1
@@ -251,7 +251,7 @@ impl BrokerConfigKey {
         self.row().default
     }
 
-    /// Returns what it does, in one or two sentences.
+    /// Returns what the config does, in one or two sentences.
     #[must_use]
     pub const fn description(self) -> &'static str {
         self.row().description

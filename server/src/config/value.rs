@@ -6,7 +6,7 @@ use tidelog_raft::metadata::{Address, AddressError, Rack};
 
 use crate::alerts::WebhookError;
 
-/// URL schemes that users copy along with an address.
+/// URL schemes that are stripped from addresses, because users often paste a whole URL.
 const URL_PREFIXES: [&str; 2] = ["http://", "grpc://"];
 
 /// Why a value is invalid.

@@ -6,12 +6,13 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::Assignor;
 use tidelog_proto::ids::TopicId;
 
-/// Members and partitions. The assignors refer to them by their index in these lists.
+/// The input of an assignor: a group's members and the partitions to distribute. The assignors refer to members and
+/// partitions by their index in these lists.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AssignmentInput<'a> {
     /// The members, in a stable order that does not depend on when they joined.
     pub(crate) members: Vec<Reader<'a>>,
-    /// Sorted by topic and number, without duplicates.
+    /// The partitions to assign, sorted by topic and partition number, without duplicates.
     pub(crate) partitions: Vec<Shared<'a>>,
 }
 
@@ -26,9 +27,9 @@ pub(crate) struct Reader<'a> {
 #[derive(Clone, Debug)]
 pub(crate) struct Shared<'a> {
     pub(crate) identity: LogIdentity,
-    /// The racks of its replicas.
+    /// The racks that hold a replica of the partition.
     pub(crate) racks: BTreeSet<&'a str>,
-    /// The member that owns it now.
+    /// The index of the member that currently owns the partition.
     pub(crate) owner: Option<usize>,
 }
 

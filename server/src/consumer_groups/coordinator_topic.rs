@@ -24,7 +24,8 @@ const PARTITIONS: u32 = 8;
 /// Replicas per partition, capped by the number of brokers.
 const REPLICAS: u32 = 3;
 
-/// Segment size. Each new segment starts with a snapshot of the state, so a start replays at most one segment.
+/// The segment size of `__coordinator`. Each new segment starts with a snapshot of the groups, so a restarting broker
+/// replays at most one segment.
 const SEGMENT_BYTES: u32 = 16 * 1024 * 1024;
 
 /// Creates the topic if it does not exist.
@@ -37,7 +38,7 @@ pub(crate) async fn create(node: &Node) -> Result<(), v1::Error> {
         internal: true,
         partition_count: PARTITIONS,
         replication_factor: REPLICAS.min(brokers),
-        // `grow` adds replicas later, in every cluster version.
+        // Not needed for this topic: the function `grow` adds replicas as brokers join, whatever the cluster version.
         replicas_wanted: None,
         configs: &configs,
         validate_only: false,
@@ -118,7 +119,7 @@ impl Node {
         }
     }
 
-    /// Rejects a new consumer group with the name of a queue.
+    /// Rejects a new consumer group if a queue already has the same name.
     pub(crate) fn check_not_queue(&self, groups: &Groups, group_id: &GroupId) -> Result<(), v1::Error> {
         let is_queue = self.metadata.state().borrow().queue(group_id).is_some();
         if is_queue && groups.coordinator.look(|state| state.group(group_id).is_none()) {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tidelog_proto::group::GroupId;
 use tokio::time::Instant;
 
-/// How long a coordinator must itself see a group idle before it trusts the wall clock for how long the group was idle
-/// earlier.
+/// A coordinator counts a group's idle time under earlier coordinators only after it has itself seen the group idle for
+/// this long. The earlier idle time comes from the wall clock, which may be wrong.
 const WATCHED_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The groups without members, as observed by one coordinator over its cleanup runs.
@@ -22,13 +22,13 @@ pub(crate) struct IdleGroups(BTreeMap<GroupId, Idle>);
 struct Idle {
     /// When the group was last active, by the wall clock of the broker that coordinated it then.
     last_active_ms: i64,
-    /// When this coordinator first saw the group idle after that activity.
+    /// When this coordinator first saw the group idle. Reset whenever `last_active_ms` changes.
     since: Instant,
 }
 
 impl IdleGroups {
-    /// Takes all groups idle at `now` with the time of their last activity, and returns those that have been idle for
-    /// `retention`. `wall_ms` is the current wall clock time.
+    /// Returns the groups that have been idle for `retention`. `idle` lists every group that is idle at `now`, with the
+    /// time of its last activity. `wall_ms` is the current wall clock time.
     pub(crate) fn expired(
         &mut self,
         idle: impl Iterator<Item = (GroupId, i64)>,

@@ -8,9 +8,9 @@ use tidelog_proto::group::GroupId;
 /// The lag of a group: the records after its committed offsets that are still in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GroupLag {
-    /// Records in all partitions of the group.
+    /// The lag in records, summed over the group's partitions.
     pub(crate) records: u64,
-    /// Age of the oldest uncommitted record.
+    /// Age of the oldest record that the group has not committed yet.
     pub(crate) age_ms: u64,
 }
 
@@ -19,7 +19,7 @@ pub(crate) struct GroupLag {
 pub(super) struct LagResult {
     /// The lag from the last measurement in which all of the group's partitions reported their offsets.
     pub(super) lag: GroupLag,
-    /// Whether the last run could compute the lag.
+    /// Whether the latest measurement succeeded. If it did not, `lag` is stale.
     pub(super) is_known: bool,
     /// A partition whose log end offset is below the group's committed offset: the group reads nothing there.
     pub(super) beyond_end: Option<LogIdentity>,
@@ -35,7 +35,7 @@ pub(crate) struct GroupLags {
 }
 
 impl GroupLags {
-    /// Returns the lag of a group as of the last run; `None` if it is unknown.
+    /// Returns the lag of a group as of the latest measurement; `None` if it is unknown.
     pub(crate) fn of(&self, group_id: &GroupId) -> Option<GroupLag> {
         self.results.get(group_id).filter(|result| result.is_known).map(|result| result.lag)
     }
@@ -44,7 +44,8 @@ impl GroupLags {
         self.results.iter().filter(|(_, result)| result.is_known).map(|(group_id, result)| (group_id, &result.lag))
     }
 
-    /// Returns the groups with a partition that did not report its offsets, each with its last known lag.
+    /// Returns the groups whose current lag is unknown because a partition did not report its offsets. Each group comes
+    /// with its last known lag.
     pub(crate) fn unknown(&self) -> impl Iterator<Item = (&GroupId, &GroupLag)> {
         self.results.iter().filter(|(_, result)| !result.is_known).map(|(group_id, result)| (group_id, &result.lag))
     }

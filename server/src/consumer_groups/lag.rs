@@ -25,8 +25,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of a request to a leader.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum number of partitions queried per run. The remaining groups follow in the next run. A group with more
-/// partitions gets a run of its own.
+/// Maximum number of partitions that one measurement of the lag queries. Groups that do not fit wait for the next
+/// measurement. A group that exceeds the limit by itself is measured alone.
 const PARTITIONS_MAX: usize = 2000;
 
 /// The lag of a group in one partition.
@@ -132,8 +132,8 @@ fn leader_of(node: &Node, partition: LogIdentity) -> Option<BrokerId> {
     here.or_else(|| node.peers().leader(partition)?.leader)
 }
 
-/// Queries the leader of these partitions for the lag at each committed offset. If the result is shorter than `places`,
-/// the lag of the remaining ones is unknown.
+/// Asks the broker `leader` for the lag at each committed offset in `places`. The result may be shorter than `places`;
+/// the lag of the missing entries is unknown.
 async fn ask(node: &Node, leader: BrokerId, places: &[Place]) -> Vec<PartitionLag> {
     let mut lags = Vec::with_capacity(places.len());
     for places in places.chunks(QUERIES_MAX) {
@@ -167,7 +167,8 @@ fn lag_between(committed: u64, start: u64, end: u64) -> Option<u64> {
     end.max(start).checked_sub(committed).map(|lag| lag.min(end.saturating_sub(start)))
 }
 
-/// Queries the log start and log end offset of each partition, and when its first uncommitted record was appended.
+/// Queries each partition's log start offset and log end offset, and the append time of the first record that the group
+/// has not committed.
 async fn list(node: &Node, leader: BrokerId, places: &[Place]) -> Result<v1::ListOffsetsResponse, tonic::Status> {
     let query = |place: &Place, named: v1::NamedOffset, reader_offset: Option<u64>| v1::ListOffsetsQuery {
         topic: Some((&TopicSelector::Id(place.partition.topic_id)).into()),

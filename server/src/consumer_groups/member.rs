@@ -24,16 +24,17 @@ use crate::reply_error;
 /// Allowed session and rebalance timeouts, in milliseconds.
 const TIMEOUT_MS: std::ops::RangeInclusive<u32> = 1_000..=1_800_000;
 
-/// Heartbeats per session timeout, so that one may be lost and another one delayed.
+/// How many heartbeats a member sends per session timeout. With three, the session survives one lost and one delayed
+/// heartbeat.
 const HEARTBEATS_PER_SESSION: u32 = 3;
 
 /// Longest interval between heartbeats, so that no connection is idle for longer.
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(3);
 
-/// Maximum number of partitions that a heartbeat may list. No cluster has more.
+/// Maximum number of partitions that a heartbeat may list. A whole cluster cannot have more partitions than this.
 const PARTITIONS_MAX: usize = 100_000;
 
-/// The responses to a member.
+/// The channel that sends responses to a group member.
 pub(crate) type Answers = mpsc::Sender<Result<v1::JoinResponse, Status>>;
 
 /// The validated subscription of a member.
@@ -105,7 +106,7 @@ pub(crate) struct Membership {
     assignments: AssignmentReceiver,
     confirmed: watch::Receiver<Option<Instant>>,
     has_left: bool,
-    /// The newest unacknowledged heartbeat, and when it arrived.
+    /// The sequence number and arrival time of the newest heartbeat that has not been answered yet.
     unanswered: Option<(u64, Instant)>,
 }
 
@@ -314,7 +315,8 @@ impl Groups {
         self.coordinator.look(|groups| groups.group(group_id).is_some_and(|group| group.member(member_id).is_some()))
     }
 
-    /// Returns why a member's stream must end: another coordinator, a newer instance, or an expired session.
+    /// Returns the error that ends a member's stream. For example, another broker may coordinate the group now, a newer
+    /// process may have taken the member's instance ID, or the member's session may have expired.
     fn not_member(&self, subscription: &Subscription) -> v1::Error {
         let Subscription { group_id, member_id, member, .. } = subscription;
         let is_late = self.sessions.lock().as_ref().map(|sessions| sessions.is_late(group_id, member_id));
@@ -341,8 +343,8 @@ impl Groups {
     }
 }
 
-/// Waits until this broker's leadership is confirmed after the pending heartbeat arrived, and returns the heartbeat's
-/// sequence. Never resolves if no heartbeat is pending.
+/// Waits until the pending heartbeat may be answered, and returns its sequence number. That requires a quorum to
+/// confirm this broker's leadership after the heartbeat arrived. Never resolves if no heartbeat is pending.
 async fn answered(confirmed: &mut watch::Receiver<Option<Instant>>, unanswered: Option<(u64, Instant)>) -> u64 {
     let Some((sequence, came)) = unanswered else { return std::future::pending().await };
     match confirmed.wait_for(|confirmed| confirmed.is_some_and(|confirmed| confirmed >= came)).await.map(drop) {
@@ -353,7 +355,7 @@ async fn answered(confirmed: &mut watch::Receiver<Option<Instant>>, unanswered: 
 }
 
 async fn send(answers: &Answers, event: v1::join_response::Event) {
-    // If the receiver is dropped, the stream ends at the next iteration.
+    // Sending fails only if the client has disconnected, which the loop in `serve` notices by itself.
     drop(answers.send(Ok(v1::JoinResponse { event: Some(event) })).await);
 }
 

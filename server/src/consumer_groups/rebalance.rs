@@ -1,4 +1,4 @@
-//! Plans the next step of a rebalance: which partitions move now, and what each member may read meanwhile. Pure.
+//! Plans the next step of a rebalance: which partitions move now, and what each member may read meanwhile. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,8 @@ use tidelog_raft::metadata::{MetadataState, Rack};
 
 use super::assignor::{AssignmentInput, Reader, Shared};
 
-/// Maximum number of partitions moved in one command. They fit into the command even with the longest member IDs.
+/// Maximum number of partitions that one replicated command moves. The command stays within its size limit even with
+/// the longest member IDs.
 const TRANSFERS_MAX: usize = 1024;
 
 /// Maximum number of topics whose partition counts are recorded in one command.
@@ -21,13 +22,13 @@ const COUNTS_MAX: usize = 10_000;
 /// Memory limit of a compiled pattern, in bytes.
 const PATTERN_BYTES_MAX: usize = 256 * 1024;
 
-/// Compiled patterns kept in the cache, which is cleared when it is full.
+/// Maximum number of compiled topic patterns in the cache. A full cache is cleared.
 const PATTERNS_MAX: usize = 64;
 
 /// The next step of a rebalance.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// Partitions that move now, as no member reads them.
+    /// The partitions that can change their owner now, because no member is reading them.
     pub(crate) transfers: Vec<Transfer>,
     /// The partition count of each topic that has partitions to move, in this step of the rebalance or a later one.
     pub(crate) partition_counts: BTreeMap<TopicId, u32>,
@@ -61,14 +62,14 @@ impl Patterns {
     }
 }
 
-/// Plans the next step. `given_up` are the revoked partitions that their members have released.
+/// Plans the next step of a rebalance. `given_up` lists the revoked partitions that their owners have already released.
 pub(crate) fn plan(
     group: &ConsumerGroup,
     metadata: &MetadataState,
     patterns: &mut Patterns,
     given_up: &BTreeSet<LogIdentity>,
 ) -> Plan {
-    // Sorted so that a restarted static member keeps its position in the list.
+    // Sort by instance ID first, so that a static member keeps its position when it restarts with a new member ID.
     let mut members: Vec<(&MemberId, &Member)> = group.members().collect();
     members.sort_by_key(|(member_id, member)| (member.instance_id.as_ref(), *member_id));
     let shares = shares(group, metadata, patterns, &members);
@@ -135,7 +136,8 @@ fn shares<'a>(
         (identity, brokers.filter_map(|broker| broker.rack.as_ref()).map(Rack::as_str).collect())
     });
     let mut partitions: BTreeMap<LogIdentity, BTreeSet<&str>> = there.collect();
-    // Include owned partitions without subscribers, so that they are revoked.
+    // Also include partitions that still have an owner although no member subscribes to their topic, so that they are
+    // revoked.
     for (partition, _) in group.owners() {
         partitions.entry(partition).or_default();
     }

@@ -24,7 +24,7 @@ use crate::replicas::Node;
 use crate::reply_error::{refused_field, status};
 use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
 
-/// Responses queued for one member.
+/// Maximum number of responses queued for one member.
 const ANSWERS_MAX: usize = 4;
 
 #[derive(Debug)]
@@ -37,14 +37,15 @@ impl GroupsService {
         Self { node }
     }
 
-    /// Wraps the service with its message size limits.
+    /// Wraps the service in a gRPC server that limits the size of messages.
     pub(crate) fn into_server(self) -> GroupsServer<Self> {
         GroupsServer::new(self)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Returns the coordinator of a group, after confirming that this broker still leads it.
+    /// Returns the coordinator of a group, after confirming that this broker still leads the group's partition of
+    /// `__coordinator`.
     async fn groups(&self, name: &str) -> Result<(Arc<Groups>, tidelog_proto::group::GroupId), Status> {
         self.node.joined().await;
         let group_id = group_id(name).map_err(|error| status(&error))?;
@@ -61,7 +62,7 @@ impl GroupsApi for GroupsService {
     async fn join(&self, request: Request<Streaming<v1::JoinRequest>>) -> Result<Response<Self::JoinStream>, Status> {
         let (answers, mut receiver) = mpsc::channel(ANSWERS_MAX);
         let (node, requests) = (Arc::clone(&self.node), request.into_inner());
-        // In its own task, so that a cancelled stream cannot interrupt a join halfway.
+        // Serve the member in a separate task, so that a cancelled stream cannot interrupt a join halfway.
         tokio::spawn(async move {
             if let Err(status) = serve(node, requests, &answers).await {
                 drop(answers.send(Err(status)).await);
@@ -164,7 +165,8 @@ async fn serve(node: Arc<Node>, mut requests: Streaming<v1::JoinRequest>, answer
         Either::Left((membership, _)) => membership?,
         Either::Right(((), _)) => return Err(crate::reply_error::shutting_down()),
     };
-    // The node can only stop once no stream holds a reference to it.
+    // Release the node before the long-lived stream is served: the broker cannot shut down while a stream holds a
+    // reference to it.
     drop(node);
     match membership {
         Some(membership) => membership.serve(requests, answers, ending).await,
@@ -172,7 +174,7 @@ async fn serve(node: Arc<Node>, mut requests: Streaming<v1::JoinRequest>, answer
     }
 }
 
-/// Describes a group, except for its coordinator.
+/// Builds the description of a group. The caller fills in which broker coordinates the group.
 fn describe(
     groups: &Groups,
     group: &ConsumerGroup,

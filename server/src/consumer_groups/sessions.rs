@@ -12,7 +12,7 @@ use tokio::time::Instant;
 /// The assignment sent to a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SentAssignment {
-    /// Number of the assignment on its stream, from 1.
+    /// The assignment's sequence number within the member's stream, starting at 1.
     pub(crate) number: u64,
     /// The group epoch with which the member must commit.
     pub(crate) epoch: GroupEpoch,
@@ -22,7 +22,7 @@ pub(crate) struct SentAssignment {
 /// The newest assignment of a stream; `None` before the first one.
 pub(crate) type AssignmentReceiver = watch::Receiver<Option<SentAssignment>>;
 
-/// The sessions by group and member. A member may have a session shortly before it joins.
+/// The sessions of the members of all groups that this coordinator serves, by group and member ID.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     groups: BTreeMap<GroupId, BTreeMap<MemberId, Session>>,
@@ -37,7 +37,7 @@ pub(crate) struct Sessions {
 struct Session {
     session_timeout: Duration,
     rebalance_timeout: Duration,
-    /// The last request or heartbeat.
+    /// When the member's last request or heartbeat arrived.
     last_heard: Instant,
     /// A request of the member is being processed, so its session must not expire.
     is_busy: bool,
@@ -50,8 +50,9 @@ struct Session {
     /// Start of the rebalance timeout: when a partition was revoked, or when the member last released one. `None`: the
     /// member has no partition to release.
     asked: Option<Instant>,
-    /// The member missed its rebalance timeout. Its stream ends, and it may read its partitions until its session
-    /// expires.
+    /// Whether the member failed to release revoked partitions within its rebalance timeout. The coordinator then ends
+    /// the member's stream, but reassigns the partitions only when the session expires, as the member may still be
+    /// reading them.
     is_late: bool,
 }
 
@@ -66,8 +67,8 @@ impl Sessions {
         for (group_id, member_id, member) in members {
             sessions.groups.entry(group_id.clone()).or_default().insert(member_id.clone(), Session::new(member, now));
             sessions.changed.insert(group_id.clone());
-            // Assume that the previous coordinator completed the group's first assignment. This is wrong only if it
-            // stopped right after the members joined.
+            // Assume that the previous coordinator completed the group's first assignment. This is wrong only if that
+            // coordinator stopped right after the members joined.
             sessions.assigned.insert(group_id.clone());
         }
         sessions
@@ -116,7 +117,8 @@ impl Sessions {
         })
     }
 
-    /// Records which partitions a member reads, as of the assignment with this number.
+    /// Records a member's report: the partitions that it is reading, and the number of the newest assignment that it
+    /// has received.
     pub(crate) fn record_reading(
         &mut self,
         group_id: &GroupId,
@@ -201,8 +203,8 @@ impl Sessions {
         members.filter(|(_, session)| session.is_expired(now)).map(|(member_id, _)| member_id.clone()).collect()
     }
 
-    /// Starts sessions for new members of a group, and ends those of members that have left, together with their
-    /// streams.
+    /// Brings a group's sessions in line with its members: starts a session for each new member, and ends the session
+    /// and stream of each member that has left.
     pub(crate) fn match_members<'a>(
         &mut self,
         group_id: &GroupId,
@@ -228,7 +230,7 @@ impl Sessions {
         }
     }
 
-    /// Returns whether the first assignment of a group is complete. Partitions assigned later are new to the group.
+    /// Returns whether the group has completed its first assignment of partitions.
     pub(crate) fn is_assigned(&self, group_id: &GroupId) -> bool {
         self.assigned.contains(group_id)
     }

@@ -19,7 +19,7 @@ struct Group {
     metadata: MetadataState,
     state: CoordinatorState,
     index: u64,
-    /// Partitions that moved to another member.
+    /// How many partitions have moved from one member to another.
     transfers: usize,
 }
 
@@ -49,7 +49,7 @@ impl Group {
     fn change(&mut self, change: GroupChange) {
         self.index += 1;
         let command = CoordinatorCommand { group_id: GroupId::new("g").unwrap(), change };
-        // Fails if the member has left already.
+        // Ignore the result: the command fails if the member has already left, which is harmless here.
         let _ = self.state.apply(RaftIndex::new(self.index), &command);
     }
 
@@ -141,7 +141,8 @@ fn pattern_matches_existing_and_new_topics() {
     assert_eq!(counts(&group.settle(&[])), [7]);
 }
 
-/// Regression: topics assigned in the second step counted as new to the group, so they were read from the first record.
+/// Regression test: a large first assignment takes several steps. Topics in the second step were mistaken for topics
+/// created later, so the group read them from the first record.
 #[test]
 fn first_assignment_counts_all_topics_in_its_first_step() {
     let mut group = Group::new();

@@ -9,7 +9,8 @@ use tidelog_proto::ids::{Offset, PartitionId};
 
 use super::stream_error::StreamError;
 
-/// A validated command. An invalid partition or position is an error of that partition, not of the stream.
+/// A validated command of a `Fetch` stream. If it names an invalid partition or position, only that partition fails,
+/// and the stream continues.
 #[derive(Debug)]
 pub(super) enum Command {
     Open { start: Start, is_paused: bool },
@@ -30,12 +31,13 @@ pub(super) struct Start {
 /// The position to read from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
-    /// The topic and partition; `None` for the partition that is already open.
+    /// The topic and partition to open; `None` for a `seek`, which stays in its partition.
     pub(super) partition: Option<(TopicSelector, PartitionId)>,
     pub(super) position: Position,
     /// Whether to read from this broker even if another one leads.
     pub(super) from_follower: bool,
-    /// The filter of batches. `None` means no filter in an `open`, and keeps the current filter in a `seek`.
+    /// Selects which batches are sent. `None` means no filter in an `open` command, and keeps the current filter in a
+    /// `seek` command.
     pub(super) filter: Option<Arc<Filter>>,
 }
 

@@ -17,7 +17,7 @@ use crate::fetch::locate::{find, find_append_time, find_timestamp, in_time, late
 use crate::partitions::hosted::HostedPartition;
 use crate::reply_error;
 
-/// Queries per call.
+/// Maximum number of queries in one call.
 const QUERIES_MAX: usize = 10_000;
 
 /// Number of queries of one call that run concurrently. A query may wait for the disk to read an index.

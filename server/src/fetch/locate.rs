@@ -95,7 +95,7 @@ pub(crate) async fn in_time<T>(
     timeout(path.config.request_timeout, lookup).await.map_err(out_of_time)?
 }
 
-/// Returns the error of requests that the shutdown interrupts.
+/// Returns the error for a request that is interrupted by the broker's shutdown.
 pub(crate) fn ending() -> Box<v1::Error> {
     Box::new(v1::Error::new(ErrorCode::StorageError, "the broker is shutting down"))
 }
@@ -125,7 +125,7 @@ async fn check_offset(path: &DataPlane, partition: &HostedPartition, offset: Off
     Err(Box::new(reply_error::out_of_range(&path.table.load(), leadership, offset, log_start_offset, known)))
 }
 
-/// Converts the error of a failed read below `limit`.
+/// Converts the error of a failed read for the response. `limit` is the end of the readable offsets.
 pub(crate) fn read_error(
     path: &DataPlane,
     partition: &HostedPartition,

@@ -22,13 +22,13 @@ use crate::partitions::hosted::HostedPartition;
 use crate::reply_error;
 use crate::transport::request_limits::sizes::{MESSAGE_BYTES_MAX, USUAL_MESSAGE_BYTES_MAX};
 
-/// Bytes of batches per read.
+/// How many bytes of batches one read requests from the log.
 const READ_BYTES: u64 = 256 * 1024;
 
 /// A response is sent once it has this size.
 const RESPONSE_BYTES: usize = 256 * 1024;
 
-/// Encoding overhead per record: tag, length, and its share of the response.
+/// Bytes added to a record's size to allow for its protobuf tag and length, and for the other fields of the response.
 const AROUND_A_RECORD_BYTES: usize = 128;
 
 /// The state of one call.
@@ -58,7 +58,7 @@ struct RecordsSession {
 struct Rest {
     records: Records,
     timestamp_type: TimestampType,
-    /// The offset after the batch. Its last records may have been compacted away.
+    /// The offset after the batch. It cannot be derived from the records, as compaction may have removed the last ones.
     next_offset: Offset,
 }
 

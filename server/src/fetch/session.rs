@@ -1,10 +1,11 @@
 //! One `Fetch` stream: executes the decisions of [`FetchState`].
 //!
-//! Pages that are in memory (`mincore`) are read on the runtime, others on blocking threads: a page fault would stall
-//! all streams of a worker, and a thread for each read costs more than the read.
+//! Data in the page cache (checked with `mincore`) is read directly on the async runtime, because a switch to another
+//! thread would cost more than the read. Other data is read on a blocking thread, because a page fault would stall
+//! every stream on the same runtime worker.
 //!
-//! The session runs only while its responses are read, like a produce session, so HTTP/2 flow control applies in
-//! addition to the client's credit. It is notified of high watermarks and never polls them, so an idle stream costs
+//! The session makes progress only while gRPC polls it for responses. So HTTP/2 flow control limits it, in addition to
+//! the byte credit that the client grants. The session sleeps until a high watermark rises, so an idle stream costs
 //! nothing.
 
 use std::collections::{HashMap, VecDeque};
@@ -47,8 +48,8 @@ pub(super) struct FetchSession<R> {
     requests: R,
     state: FetchState,
     open: HashMap<u32, OpenPartition>,
-    /// The running operations: at most one read for the whole stream, and for each partition at most one position
-    /// lookup and two watches (on its high watermark, and on its leadership or removal).
+    /// The operations in progress. The stream has at most one read. Each partition has at most one position lookup, one
+    /// wait for its high watermark to rise, and one wait for its removal or a change of leader.
     events: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
     outgoing: Outgoing,
     ending: watch::Receiver<bool>,
@@ -58,7 +59,7 @@ pub(super) struct FetchSession<R> {
 /// An open partition, with handles to cancel the futures that watch it for changes.
 struct OpenPartition {
     partition: Arc<HostedPartition>,
-    /// The filter of batches; `None`: unfiltered.
+    /// Selects which batches are sent; `None` sends all of them.
     filter: Option<Arc<Filter>>,
     /// Where the last read ended; `None` before the first one, and while a read is running.
     place: Option<ReadPlace>,
@@ -83,7 +84,7 @@ struct LocatedPartition {
     filter: Option<Arc<Filter>>,
 }
 
-/// Items to send.
+/// The items that wait to be sent in the next responses.
 #[derive(Debug, Default)]
 struct Outgoing {
     items: VecDeque<v1::FetchItem>,
@@ -149,7 +150,8 @@ where
         }
     }
 
-    /// Does everything that needs no waiting, until a response is full.
+    /// Handles completed operations and starts further reads, until a response is full or all remaining work would have
+    /// to wait.
     fn settle(&mut self) -> Result<(), StreamError> {
         while !self.outgoing.is_full() {
             if let Some(Some(event)) = self.events.next().now_or_never() {
@@ -163,7 +165,7 @@ where
         Ok(())
     }
 
-    /// Adds the credit and executes the commands of one request.
+    /// Handles one request: adds the byte credit that it grants, and executes its commands.
     fn take(&mut self, request: v1::FetchRequest) -> Result<(), StreamError> {
         self.state.grant(request.credit_bytes)?;
         if request.commands.len() > COMMANDS_MAX {
@@ -295,7 +297,7 @@ where
         }
     }
 
-    /// Reads from memory directly, and from disk on the blocking pool.
+    /// Starts a read. Cached data is read immediately; data on disk is read on the blocking pool.
     fn read(&mut self, read: Read) -> Result<(), StreamError> {
         let Read { fetch_id, token, .. } = read;
         let Some(open) = self.open.get_mut(&fetch_id) else {
@@ -367,7 +369,7 @@ fn batch_bytes(item: &v1::FetchItem) -> usize {
     }
 }
 
-/// Reads batches as slices of their segments, and skips batches without a matching record.
+/// Reads batches from the log without copying them. With a filter, skips the batches in which no record matches.
 fn read_batches(
     path: &DataPlane,
     partition: &HostedPartition,

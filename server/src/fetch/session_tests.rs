@@ -278,7 +278,7 @@ async fn plain_records_respect_range_and_maximum_count() {
     assert_eq!(server.client.fetch_records(zero).await.unwrap_err().code(), Code::InvalidArgument);
 }
 
-/// Most gRPC libraries accept at most 4 MiB by default.
+/// Clients need a limit on the response size, because most gRPC libraries reject messages above 4 MiB by default.
 #[tokio::test]
 async fn large_record_is_sent_alone_and_within_the_response_limit_of_the_client() {
     use v1::fetch_records_request::Position::Offset;

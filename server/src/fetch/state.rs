@@ -1,4 +1,5 @@
-//! Decides what a `Fetch` stream does next, without I/O: credit, turns, positions and generations.
+//! Decides what a `Fetch` stream does next, without I/O. Tracks how many bytes the client still accepts (its credit),
+//! the read position in each partition, and which partition is read next.
 //!
 //! The session reports events and executes the returned [`Decisions`]. Each event carries the [`Token`] of the position
 //! that it belongs to, so that late events are ignored.
@@ -17,13 +18,14 @@ use crate::reply_error;
 /// The most credit that a stream may hold. Credit is the number of bytes that the client allows the broker to push.
 const BALANCE_MAX: i64 = i32::MAX as i64;
 
-/// Bytes per read, unless a single batch is larger. Larger reads are not faster, and would delay other partitions.
+/// Maximum number of bytes per read, unless a single batch is larger. Larger reads are not faster, and would delay
+/// other partitions.
 pub(super) const READ_BYTES_MAX: u64 = 512 * 1024;
 
 /// The state of one stream.
 #[derive(Debug, Default)]
 pub(super) struct FetchState {
-    /// Remaining credit in bytes. The last batch may take it below 0.
+    /// How many more bytes the client allows the broker to send. Batches are sent whole, so this can become negative.
     balance: i64,
     partitions: HashMap<u32, Partition>,
     partitions_max: u32,
@@ -46,14 +48,14 @@ struct Partition {
     token: Token,
     generation: u32,
     is_paused: bool,
-    /// Whether the partition is in `turns`.
+    /// Whether the partition is queued for a read in `FetchState::turns`.
     has_turn: bool,
     phase: Phase,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// The position is being resolved. Further commands wait.
+    /// The start position is being resolved to an offset. Further commands for the partition wait in `deferred`.
     Locating {
         end: Option<Offset>,
         deferred: VecDeque<Command>,
@@ -84,7 +86,7 @@ pub(super) struct Decisions {
     pub(super) closed: Vec<u32>,
 }
 
-/// Resolves a position.
+/// An instruction to the session: resolve a start position, such as a timestamp, to an offset.
 #[derive(Debug)]
 pub(super) struct Locate {
     pub(super) fetch_id: u32,
@@ -92,7 +94,7 @@ pub(super) struct Locate {
     pub(super) target: Target,
 }
 
-/// Waits until the high watermark exceeds `above`.
+/// An instruction to the session: wait until a partition's high watermark exceeds `above`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Watch {
     pub(super) fetch_id: u32,
@@ -100,7 +102,7 @@ pub(super) struct Watch {
     pub(super) above: Offset,
 }
 
-/// Reads batches. The session reports the result to [`FetchState::read`].
+/// An instruction to the session: read batches, and report the result to [`FetchState::read`].
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Read {
     pub(super) fetch_id: u32,
@@ -138,7 +140,7 @@ impl FetchState {
         Self { partitions_max, ..Self::default() }
     }
 
-    /// Adds credit from the client.
+    /// Adds credit: the client allows the broker to send `credit_bytes` more bytes.
     pub(super) fn grant(&mut self, credit_bytes: u32) -> Result<(), StreamError> {
         let balance = self.balance + i64::from(credit_bytes);
         if balance > BALANCE_MAX {
@@ -148,7 +150,8 @@ impl FetchState {
         Ok(())
     }
 
-    /// Returns whether commands are waiting. If so, no further request is read.
+    /// Returns whether any command waits for an earlier `open` or `seek` to complete. The session reads no further
+    /// requests while one does.
     pub(super) fn has_deferred(&self) -> bool {
         self.deferred > 0
     }
@@ -179,7 +182,8 @@ impl FetchState {
         Ok(())
     }
 
-    /// Returns whether this position is still being resolved. If not, the result of the lookup is ignored.
+    /// Returns whether the partition still waits for the position lookup that `token` identifies. If not, the lookup is
+    /// stale and its result is ignored.
     pub(super) fn is_locating(&self, fetch_id: u32, token: Token) -> bool {
         let is_locating =
             |partition: &Partition| partition.token == token && matches!(partition.phase, Phase::Locating { .. });
@@ -326,7 +330,8 @@ impl FetchState {
         }
     }
 
-    /// Schedules a read, waits for records, or closes the partition at its end offset.
+    /// Decides the next step for a partition: queue it for a read, wait for new records, or close it because it has
+    /// reached the requested end offset.
     fn go_on(&mut self, fetch_id: u32, out: &mut Decisions) {
         let Some(partition) = self.partitions.get_mut(&fetch_id) else { return };
         let Phase::Reading(reading) = &partition.phase else { return };
@@ -383,7 +388,8 @@ impl FetchState {
         }
     }
 
-    /// Returns the reading state of this position; `None` if a later `open` or `seek` has replaced the position.
+    /// Returns the read state of a partition; `None` if it is not being read, or if a later `open` or `seek` has made
+    /// `token` stale.
     fn reading(&mut self, fetch_id: u32, token: Token) -> Option<&mut Reading> {
         match self.partitions.get_mut(&fetch_id) {
             Some(Partition { token: current, phase: Phase::Reading(reading), .. }) if *current == token => {

@@ -34,7 +34,7 @@ struct Model {
     state: FetchState,
     logs: BTreeMap<u32, ModelLog>,
     seen: BTreeMap<u32, Seen>,
-    /// Pending work of the session.
+    /// The position lookups that `FetchState` has requested and the test has not completed yet.
     locate: Vec<(u32, Token, Position)>,
     watch: Vec<(u32, Token, Offset)>,
     reads: VecDeque<Read>,
@@ -97,7 +97,8 @@ impl Model {
         }
     }
 
-    /// Checks credit, order and generations like a client.
+    /// Receives an item as a client would, and asserts that it is within the granted credit, in order, and of the
+    /// current generation.
     fn receive(&mut self, item: v1::FetchItem) {
         let seen = self.seen.entry(item.fetch_id).or_default();
         match item.item.expect("an item") {
@@ -237,7 +238,8 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// The client's checks run on every item. In the end, all open partitions must have been read completely.
+    /// The model client checks every item that it receives. At the end, every open partition must have been read
+    /// completely.
     #[test]
     fn credit_order_and_generations_hold_in_any_order_of_events(
         sizes in proptest::collection::vec(proptest::collection::vec(1..300_usize, 1..20), 3),
@@ -252,7 +254,8 @@ proptest! {
             let outcome = match step {
                 Step::Grant(bytes) => { model.grant(bytes); Ok(()) }
                 Step::Open(id, position) => {
-                    // Clients open only closed partitions.
+                    // A correct client never opens a partition that is already open or opening, so skip the step in
+                    // that case.
                     let is_open = model.seen.get(&id).is_some_and(|seen| seen.is_open);
                     let is_opening = model.locate.iter().any(|(locating, ..)| *locating == id);
                     if is_open || is_opening { Ok(()) } else { model.command(id, open_at(position, None, generation)) }

@@ -7,7 +7,7 @@ use crate::reply_error;
 /// The client violated the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StreamError {
-    /// A grant exceeds the maximum credit.
+    /// The client granted more bytes of credit than a stream may hold.
     Credit { balance: i64, credit_bytes: u32 },
     /// The command is missing or unknown.
     NoCommand { place: usize },

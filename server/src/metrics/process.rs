@@ -46,7 +46,8 @@ impl Collector for ProcessMetrics {
     }
 }
 
-/// Sums user and system time, the 14th and 15th field. The second field, a name in parentheses, may hold any character.
+/// Sums user and system time, fields 14 and 15 of `/proc/self/stat`. Fields are counted from the last `)`, because
+/// field 2 is the process name in parentheses and may contain spaces.
 fn cpu_seconds(stat: &str) -> Option<f64> {
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
     let mut ticks = || fields.next()?.parse::<f64>().ok();
@@ -59,8 +60,8 @@ fn bytes_of(status: &str, key: &str) -> Option<u64> {
     Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
 }
 
-/// Counts the open file descriptors. Since version 6.2, Linux reports their number as the size of the directory, which
-/// avoids listing thousands of them.
+/// Counts the open file descriptors. Since version 6.2, Linux reports their number as the size of `/proc/self/fd`,
+/// which avoids listing thousands of them.
 pub(crate) fn open_descriptors() -> Option<u64> {
     const FOLDER: &str = "/proc/self/fd";
     match fs::metadata(FOLDER).ok()?.len() {

@@ -13,10 +13,12 @@ use tidelog_proto::api::v1::QueuePartition;
 use crate::queues::Report;
 use crate::replicas::Node;
 
-/// Returns the values of a metric for one queue, each with the value of the second label.
+/// Extracts the samples of one metric from a queue's report. Each sample is a label value, such as a record state, and
+/// a number.
 type Values = fn(&Report) -> Vec<(&'static str, u64)>;
 
-/// Name, type, second label, description and values of each metric.
+/// The queue metrics. Each row has the name, the type, an optional label besides `queue`, the description, and the
+/// function that extracts the samples.
 const METRICS: [(&str, MetricType, Option<&str>, &str, Values); 7] = [
     ("queue_records", Gauge, Some("state"), "Unsettled records in partitions led by this broker.", by_state),
     ("queue_oldest_seconds", Gauge, None, "Age of the oldest unsettled record that is not delayed.", |report| {

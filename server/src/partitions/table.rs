@@ -35,7 +35,7 @@ pub struct Topic {
     pub id: TopicId,
     /// The topic's name.
     pub name: TopicName,
-    /// Clients must not write to internal topics.
+    /// Whether the topic is internal. Clients must not write to internal topics.
     pub is_internal: bool,
     /// The partitions, indexed by number.
     pub partitions: Vec<Placement>,

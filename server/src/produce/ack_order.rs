@@ -6,13 +6,13 @@ use std::collections::VecDeque;
 /// No I/O, no clock.
 #[derive(Debug)]
 pub(super) struct AckOrder<T> {
-    /// The ticket of the first slot.
+    /// The ticket number that belongs to `slots[0]`.
     first: u64,
     /// One slot per outstanding ticket; `None` until its result is known.
     slots: VecDeque<Option<T>>,
 }
 
-/// A position in the order.
+/// The sequence number of an operation, which determines when its result is returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ticket(u64);
 
@@ -70,7 +70,7 @@ mod tests {
                 order.settle(ticket, place);
                 order.settle(ticket, usize::MAX);
                 left.extend(std::iter::from_fn(|| order.pop()));
-                // Everything before the first unknown result has been returned, and nothing after it.
+                // Exactly the results that precede the first unfinished operation must have been returned.
                 let first_unknown = unsettled.iter().map(|(place, _)| *place).min().unwrap_or(count);
                 prop_assert_eq!(left.len(), first_unknown);
             }

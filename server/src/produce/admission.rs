@@ -24,8 +24,8 @@ const CHECKED_INLINE_BYTES_MAX: usize = 512 * 1024;
 /// The program that encoded a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Encoder {
-    /// Tidelog's own client. Its batch headers are trusted, so their timestamps are not compared with the compressed
-    /// records.
+    /// Tidelog's own client. The broker trusts the timestamps in its batch headers, and does not compare them with the
+    /// timestamps of the compressed records.
     Own,
     /// Any other program.
     Other,
@@ -42,15 +42,15 @@ impl Encoder {
 /// Why a batch was rejected.
 #[derive(Debug)]
 pub(crate) enum Refusal {
-    /// It violates a rule of its topic.
+    /// The batch is malformed or violates a config of its topic.
     Batch(batch::ProduceError),
-    /// The log rejected it.
+    /// The log rejected the batch.
     Log(ProduceError),
     /// Free disk space is below the reserve.
     DiskFull(DiskShortage),
     /// The batch was not committed before its deadline. It may be stored nevertheless.
     OutOfTime,
-    /// The broker stopped before validating it.
+    /// The broker stopped before it validated the batch.
     NotChecked,
 }
 

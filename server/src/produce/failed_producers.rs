@@ -1,7 +1,8 @@
 //! Tracks idempotent producers that must resend failed batches.
 //!
-//! A partition accepts any first sequence of an unknown producer. So if a producer's first batch fails, its later
-//! batches must fail too, until the producer resends a failed batch.
+//! A partition accepts any sequence number from a producer that it has not seen before. If a producer's first batch
+//! failed, the partition would thus accept the second batch without noticing the gap. So the stream fails all later
+//! batches too, until the producer resends a failed one.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -13,14 +14,16 @@ use tidelog_proto::ids::{PartitionId, ProducerEpoch, ProducerId, Sequence};
 /// Maximum number of producers with failed batches on one stream. The stream ends if there are more.
 const PRODUCERS_MAX: usize = 1024;
 
-/// Half of the sequence range. Sequences wrap around, so a larger distance means an older sequence.
+/// The largest distance at which one sequence number counts as ahead of another: half of the range. Sequence numbers
+/// wrap around, so one that seems further ahead is actually older.
 const AHEAD_MAX: u32 = Sequence::MAX.get() / 2;
 
 /// Failed batches of one stream that have not been resent. No I/O, no clock.
 ///
 /// After a failed batch, all later batches of the same producer and partition fail as well, until the producer resends
-/// one of them. Otherwise a partition that does not know the producer would accept a later batch as its first. Any
-/// failed batch may be resent first, as another leader may have stored the others meanwhile.
+/// one of them. Otherwise a partition that does not know the producer would accept a later batch as its first. The
+/// producer may resume with any of the failed batches, because another leader may have stored the earlier ones
+/// meanwhile.
 #[derive(Debug, Default)]
 pub(super) struct FailedProducers {
     failed: HashMap<Key, Failed>,
@@ -37,7 +40,7 @@ struct Failed {
     last: Sequence,
 }
 
-/// A stream has failed batches of too many producers.
+/// The error when more than `PRODUCERS_MAX` producers on one stream have failed batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TooManyProducers;
 
@@ -62,7 +65,7 @@ impl FailedProducers {
         let Entry::Occupied(failed) = self.failed.entry((topic.clone(), partition, stamp.id)) else { return false };
         let first = *failed.get();
         if first.epoch == stamp.epoch && ahead_by(first.base_sequence, base_sequence) > AHEAD_MAX {
-            // A duplicate of an older batch. The log detects it.
+            // The batch precedes the failed ones, so it is a duplicate. Let it pass: the log detects duplicates itself.
             return false;
         }
         let is_new = (1..=AHEAD_MAX).contains(&ahead_by(first.last, base_sequence));
@@ -156,7 +159,8 @@ mod tests {
         assert!(!is_behind(&mut failed, stamp(1, 0, 11)));
     }
 
-    /// The failed batches were stored by another leader before this broker became leader again.
+    /// Batches fail on this broker, and the producer stores them on another leader. When this broker leads again, it
+    /// must accept the producer although the first failed batch is never resent here.
     #[test]
     fn producer_that_continued_elsewhere_is_accepted_once_it_resends() {
         let mut failed = FailedProducers::default();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Added to the size of a batch for its acknowledgement and bookkeeping.
+/// Bytes that each batch reserves beyond its own size, to cover the memory for its acknowledgement and bookkeeping.
 const BATCH_OVERHEAD_BYTES: u32 = 512;
 
 /// Limits unacknowledged produced bytes, both for one connection and for the whole broker. Clones share the limits. A
@@ -22,8 +22,8 @@ pub(crate) struct InFlightBudget {
 /// Reserved bytes, released when dropped.
 #[derive(Debug, Default)]
 pub(crate) struct BytesInFlight {
-    /// Permits of the connection's budget and of the broker's. `None` if an earlier batch's reservation covers these
-    /// bytes.
+    /// The permits taken from the connection's budget and from the broker's budget. `None` if an earlier batch's
+    /// reservation covers these bytes.
     permits: Option<(OwnedSemaphorePermit, OwnedSemaphorePermit)>,
 }
 
@@ -33,14 +33,15 @@ impl InFlightBudget {
         Self { connection: Arc::new(Semaphore::new(connection_bytes_max as usize)), connection_bytes_max, broker }
     }
 
-    /// Waits until `bytes` are available. Requests above the connection's whole budget are capped to it.
+    /// Reserves `bytes`, waiting until they are available. An amount above the connection's limit is reduced to that
+    /// limit, as it would otherwise wait forever.
     pub(crate) async fn acquire(&self, bytes: u32) -> BytesInFlight {
         let bytes = bytes.min(self.connection_bytes_max);
         // Acquire the connection's budget first. In the other order, a connection at its own limit would hold part of
         // the broker's budget while it waits, and block other connections.
         let connection = Arc::clone(&self.connection).acquire_many_owned(bytes).await;
         let broker = Arc::clone(&self.broker).acquire_many_owned(bytes).await;
-        // The semaphores are never closed.
+        // Acquiring cannot fail, because the semaphores are never closed.
         BytesInFlight { permits: connection.ok().zip(broker.ok()) }
     }
 
@@ -51,7 +52,7 @@ impl InFlightBudget {
 }
 
 impl BytesInFlight {
-    /// Splits off `bytes`, or whatever is left.
+    /// Moves `bytes` of this reservation into a new one. If fewer bytes are left, moves all of them.
     pub(crate) fn split(&mut self, bytes: u32) -> Self {
         let Some((connection, broker)) = &mut self.permits else { return Self::default() };
         let bytes = (bytes as usize).min(connection.num_permits()).min(broker.num_permits());

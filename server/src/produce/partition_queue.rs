@@ -22,9 +22,11 @@ pub(super) struct PartitionQueue {
     partition: Arc<HostedPartition>,
     /// Batches that are not passed to the log yet, in order.
     waiting: VecDeque<(PendingBatch, Content)>,
-    /// Whether the log is accepting a batch. Two concurrent appends could change their order.
+    /// Whether an append to the log is in progress. Only one runs at a time, as concurrent appends could reorder the
+    /// batches.
     is_appending: bool,
-    /// A result is `None` if the client requested no acknowledgement.
+    /// The acknowledgements, in the order of their batches. An entry is `None` if the client requested no
+    /// acknowledgement.
     acks: AckOrder<Option<v1::ProduceAck>>,
 }
 
@@ -52,14 +54,14 @@ pub(super) struct BatchInfo {
     pub(super) partition: PartitionId,
     pub(super) stamp: Option<ProducerStamp>,
     pub(super) arrived_at: Instant,
-    /// Number of records, and bytes.
+    /// The batch's number of records and its size in bytes.
     pub(super) size: (u32, usize),
-    /// `None`: the producer does not trace the batch.
+    /// The batch's tracing state; `None` if the producer does not trace the batch.
     pub(super) trace: Option<AwaitedBatch>,
 }
 
 impl PendingBatch {
-    /// Returns the key of the batch's queue.
+    /// Returns the batch's partition, by which the session looks up its `PartitionQueue`.
     pub(super) fn key(&self) -> LogIdentity {
         self.hosted.log().identity()
     }
@@ -70,7 +72,7 @@ impl PartitionQueue {
         Self { topic, partition, waiting: VecDeque::new(), is_appending: false, acks: AckOrder::default() }
     }
 
-    /// Returns the partition, which may have left the broker in the meantime.
+    /// Returns the queue's replica, which may since have been removed from this broker.
     pub(super) fn partition(&self) -> &Arc<HostedPartition> {
         &self.partition
     }
@@ -97,7 +99,7 @@ impl PartitionQueue {
         self.waiting.push_back((batch, content));
     }
 
-    /// Takes the next batch to append, unless the log is still accepting the previous one.
+    /// Takes the next batch to append. Returns `None` while the previous append is in progress.
     pub(super) fn next(&mut self) -> Option<(PendingBatch, Content)> {
         if self.is_appending {
             return None;

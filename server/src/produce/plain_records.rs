@@ -30,7 +30,7 @@ use crate::transport::listener::Caller;
 use crate::transport::request_limits::sizes::BATCH_BYTES_CEILING;
 pub(crate) use forwarding::Forwarder;
 
-/// Partitions of one call that are forwarded concurrently.
+/// Maximum number of partitions whose records one call forwards to other brokers concurrently.
 const FORWARDED_AT_ONCE_MAX: usize = 16;
 
 /// Maximum number of records in a call, chosen so that a response with an error for each record fits into one message.
@@ -39,7 +39,7 @@ const RECORDS_MAX: usize = 10_000;
 /// Indexes into the request's records, by partition.
 type Shares = BTreeMap<u32, Vec<usize>>;
 
-/// Serves one call, which reserves its bytes in flight until it returns.
+/// Serves one `ProduceRecords` call. The request's size counts against the in-flight limits until the call returns.
 ///
 /// # Errors
 /// The request as a whole is malformed.
@@ -64,7 +64,7 @@ pub async fn produce_records(
     }
     let count = request.records.len();
     reply_error::check_limit("records_max", RECORDS_MAX, count, || format!("request has {count} records"))?;
-    // The encoded request approximates the batch size: the batch is hardly ever larger.
+    // The batches are not built yet, so reserve the size of the encoded request. The batches are rarely larger.
     let bytes = batch_cost(prost::Message::encoded_len(&request));
     let own_deadline = Instant::now() + path.config.request_timeout;
     let deadline = given_up_at.map_or(own_deadline, |given_up_at| given_up_at.min(own_deadline));
@@ -162,7 +162,7 @@ fn shares(topic: &Topic, request: &v1::ProduceRecordsRequest) -> Result<Shares, 
         let message = format!("topic {} has no partitions here yet", topic.name);
         return Err(Box::new(v1::Error::new(ErrorCode::UnknownTopicOrPartition, message)));
     }
-    // Chosen once per call, so that records without a key stay together and in order.
+    // Choose one partition for all records without a key in this call, so that they stay together and in order.
     let keyless = || keyless_partition(topic).unwrap_or(0);
     let mut chosen = None;
     for (place, record) in request.records.iter().enumerate() {
@@ -251,7 +251,7 @@ async fn forward(forwarding: &Forwarding<'_>, share: Share<'_>, error: Box<v1::E
     let Some(leader) = error.leader.as_ref().filter(|_| error.known_code() == Some(ErrorCode::NotLeader)) else {
         return Outcome::Refused(error);
     };
-    // The semaphore is never closed.
+    // Only the timeout can fail here, because the semaphore is never closed.
     let Ok(Ok(_place)) = timeout_at(deadline, forwarding.places.acquire()).await else {
         return Outcome::Refused(error);
     };

@@ -46,7 +46,8 @@ pub(super) struct ProduceSession<R> {
     /// still count towards the connection's receive budget.
     admitting: Option<BoxFuture<'static, (v1::ProduceRequest, BytesInFlight)>>,
     queues: BTreeMap<LogIdentity, PartitionQueue>,
-    /// The running operations: at most one append per partition queue, and one wait for the commit per batch in flight.
+    /// The operations in progress. Each partition has at most one append, and each appended batch has a future that
+    /// waits for its commit.
     steps: FuturesUnordered<BoxFuture<'static, Step>>,
     failed: FailedProducers,
     ready: Vec<v1::ProduceAck>,
@@ -130,7 +131,7 @@ where
         }
     }
 
-    /// Validates the request as a whole, then waits for the budget.
+    /// Validates the request as a whole, then starts to wait for room for its batches in the in-flight budget.
     fn begin_admission(&mut self, request: v1::ProduceRequest) -> Result<(), Status> {
         Acks::from_field(request.acks).map_err(|error| reply_error::refused_field(error, ""))?;
         let costs = request.batches.iter().map(|batch| batch_cost(batch.record_batch.len()));
@@ -223,7 +224,8 @@ where
         Ok(())
     }
 
-    /// Starts to append the next batch of a queue. Rejected batches are settled at once.
+    /// Starts to append the next batch that is queued for the partition `key`. Batches that must be rejected get their
+    /// error immediately.
     fn start_next(&mut self, key: LogIdentity) -> Result<(), Status> {
         while let Some((pending, content)) = self.queues.get_mut(&key).and_then(PartitionQueue::next) {
             let BatchInfo { topic, partition, stamp, .. } = &pending.info;
@@ -253,7 +255,8 @@ where
         Ok(())
     }
 
-    /// Handles a completed step, and all others that are complete by now: their acknowledgements share a response.
+    /// Handles the completed operation `first` and all others that have completed by now, so that their
+    /// acknowledgements share one response.
     fn steps_done(&mut self, first: Step) -> Result<(), Status> {
         self.step_done(first)?;
         while self.ready.len() < ACKS_PER_RESPONSE_MAX {
@@ -287,8 +290,8 @@ where
             Step::Completed(batch, completed) => {
                 match completed {
                     Ok(appended) => self.settle_appended(&batch, appended),
-                    // A timeout does not count as a failure of the producer: the batch may still be committed, so later
-                    // batches may continue.
+                    // Unlike other errors, a timeout does not make the producer's later batches fail, because this
+                    // batch may still be committed.
                     Err(Refusal::OutOfTime) => {
                         let error = Refusal::OutOfTime.to_error(&self.path, &batch.hosted, batch.info.stamp);
                         batch.info.trace.iter().for_each(|trace| trace.settled(Err(&error)));
@@ -363,7 +366,8 @@ where
         info.trace.iter().for_each(|trace| trace.settled(Err(error)));
     }
 
-    /// Moves the available acknowledgements of a queue to the next response, and removes the queue if it is done.
+    /// Moves a partition's ready acknowledgements to the next response. Removes the partition's queue once all its
+    /// batches are acknowledged.
     fn emit(&mut self, key: LogIdentity) {
         if let Some(queue) = self.queues.get_mut(&key) {
             self.ready.extend(queue.ready());

@@ -18,7 +18,7 @@ use crate::testing::streams::{
     acks, appended_of, code_of, entry, error_of, offset_of, produce_request as request, raw,
 };
 
-/// Waits until `count` batches wait to be committed.
+/// Waits until the log holds at least `count` uncommitted batches.
 async fn until_waiting(log: &LocalLog, count: usize) {
     let reached = async {
         while log.waiting() < count {
@@ -239,7 +239,7 @@ async fn connection_is_not_read_while_its_in_flight_limit_is_reached() {
     for number in 0..8 {
         requests.send(request(vec![entry(number, 0, &batch_of(&[&"x".repeat(1000)]))])).await.unwrap();
     }
-    // Each batch reserves its bytes and 512 more, so two fit.
+    // Each batch reserves its own size plus 512 bytes of overhead, so the in-flight limit admits only two batches.
     until_waiting(&server.logs[0], 2).await;
     for _ in 0..100 {
         tokio::task::yield_now().await;

@@ -1,5 +1,5 @@
-//! Limits the delivery state of each partition, and the memory of all queues on a broker. At a limit, queues read no new
-//! records, but continue with those that they have.
+//! Limits the delivery state of each partition, and the memory of all queues on a broker. At a limit, queues read no
+//! new records, but keep delivering the records that they have already read.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,24 +8,28 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tidelog_log::LogIdentity;
 
-/// The encoded size of all queues in a partition. Their state is part of the partition's snapshots, which have a
-/// maximum size.
+/// Maximum encoded size of the delivery state of all queues in one partition. The state must fit into the partition's
+/// snapshots, whose size is limited.
 const PARTITION_BYTES_MAX: usize = 20 * 1024 * 1024;
 
-/// The last fifth of each limit is divided evenly among the queues, so that a full queue does not stop the others.
+/// One fifth of each limit is reserved and divided evenly among the queues, so that one large queue cannot starve the
+/// others.
 const RESERVED_SHARE: usize = 5;
 
-/// The most that one new record adds to the state. Its content in memory is limited separately.
+/// The most bytes that one newly read record adds to a queue's delivery state. The memory for record contents is
+/// limited separately.
 const RECORD_BYTES: usize = 128;
 
-/// The bytes in use. The tasks of all queues update the counters.
+/// Counts the bytes that queues use on this broker: memory in total, and replicated state per partition. The tasks of
+/// all queues update the counters.
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
     memory: Arc<AtomicUsize>,
     partitions: Mutex<BTreeMap<LogIdentity, Weak<AtomicUsize>>>,
 }
 
-/// What one queue uses in one partition. Returned to the budget when it is dropped.
+/// The bytes of replicated state and of memory that one queue uses in one partition. Dropping this value returns them
+/// to the broker's budget.
 #[derive(Debug)]
 pub(super) struct Share {
     state: Account,
@@ -55,18 +59,19 @@ impl Budget {
 }
 
 impl Share {
-    /// Sets the size of the encoded state, and of the memory.
+    /// Records how many bytes the queue now uses for its encoded state and in memory.
     pub(super) fn set(&mut self, (state, memory): (usize, usize)) {
         self.state.set(state);
         self.memory.set(memory);
     }
 
-    /// Returns how many new records fit.
+    /// Returns how many more records the queue may read before it reaches the limit on state size or on memory.
     pub(super) fn records_free(&self) -> usize {
         self.state.free().min(self.memory.free()) / RECORD_BYTES
     }
 
-    /// Checks whether the queue can grow by less than a quarter.
+    /// Checks whether the queue is close to a limit: the bytes still free are less than a quarter of the bytes that it
+    /// uses.
     pub(super) fn is_nearly_full(&self) -> bool {
         [&self.state, &self.memory].iter().any(|account| account.free() < account.own / 4)
     }

@@ -1,4 +1,4 @@
-//! The handles to the tasks of queues, their commands, and their reports.
+//! The interface of the task that runs each queue: the commands that it accepts and the reports that it returns.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub(super) enum Command {
     },
     Settle(StreamId, v1::Settlements),
     Leave(StreamId),
-    /// The connection ended without [`Command::Leave`].
+    /// A member's connection ended without [`Command::Leave`].
     Lost(StreamId),
     Report(oneshot::Sender<Report>),
     CleanUp {
@@ -34,7 +34,8 @@ pub(super) enum Command {
         demands: CleanUp,
         is_holding_long: bool,
     },
-    /// Runs a function on a partition. Dropped if this broker does not lead the partition.
+    /// Runs a function on the queue's state in one partition. If this broker does not lead the partition, the function
+    /// is dropped without being called.
     Visit(PartitionId, Box<dyn FnOnce(&mut LedPartition) + Send>),
 }
 
@@ -44,9 +45,11 @@ pub(crate) struct Report {
     pub(crate) described: v1::DescribeQueueResponse,
     pub(crate) counters: Counters,
     pub(crate) findings: Vec<Finding>,
-    /// Whether the configs allow deliveries at least twice a minute.
+    /// Whether the queue's configs allow at least two deliveries a minute. If they do not, a lack of deliveries is no
+    /// reason for an alert.
     pub(super) should_deliver: bool,
-    /// The oldest unsettled record of each described partition, until its age is looked up.
+    /// The offset of the oldest unsettled record in each partition of `described`, with a reader for its log. The
+    /// function `report` consumes this list to look up the ages of these records.
     pub(super) oldest: Vec<(RecordReader, Offset)>,
 }
 
@@ -54,9 +57,9 @@ pub(crate) struct Report {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) delivered: u64,
-    /// By outcome.
+    /// The number of settled deliveries, by outcome.
     pub(crate) settled: BTreeMap<&'static str, u64>,
-    /// By cause.
+    /// The number of delivery failures, by cause.
     pub(crate) failures: BTreeMap<&'static str, u64>,
 }
 
@@ -65,7 +68,8 @@ pub(crate) struct Counters {
 pub(crate) struct QueueTasks {
     pub(super) running: watch::Sender<BTreeMap<GroupId, mpsc::Sender<Command>>>,
     pub(super) budget: Budget,
-    /// Replaced by the monitor every few seconds; read by metrics and alerts.
+    /// The latest report of each queue. The monitor refreshes the reports every few seconds; metrics and alerts read
+    /// them.
     pub(crate) reports: Mutex<BTreeMap<GroupId, Report>>,
 }
 

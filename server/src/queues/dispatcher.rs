@@ -1,12 +1,14 @@
-//! Decides which records of a partition a queue delivers, and what has to be committed. Pure: the caller passes the
-//! time, and the seed of the jitter.
+//! Decides which records of a partition a queue delivers, and what has to be committed. Does no I/O: the caller passes
+//! the time, and the random seed for the jitter of retry delays.
 //!
-//! Only the partition's leader has a dispatcher, which it builds from the replicated state. A decision counts once
-//! it is committed, and a record has at most one pending decision. Requests for such a record are repeated after the
-//! commit. If a commit fails, the dispatcher is discarded instead of rolled back.
+//! Only the partition's leader has a dispatcher, which it builds from the replicated state. A *decision* changes the
+//! state of one record, and takes effect once it is committed. While a record has an uncommitted decision, further
+//! requests for that record must wait and be retried. If a commit fails, the dispatcher is discarded instead of rolled
+//! back.
 //!
-//! The dispatcher *tracks* the records that are available, acquired, waiting for a retry or dead. Delayed and blocked
-//! records can be millions, so they are *parked*: only the compact maps of the replicated state list them.
+//! The dispatcher *tracks* the records that are available, acquired, waiting for a retry or dead: it keeps a full entry
+//! for each in memory. There can be millions of records that are delayed, or blocked behind an earlier record with the
+//! same key. These are *parked*: only the compact maps of the replicated state list them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -42,13 +44,16 @@ pub(crate) use operations::{Changed, CleanUp, DeadRecord};
 use tracked::{Decision, Step, Tracked};
 pub(crate) use tracked::{Holder, Notice, Now, Ticket};
 
-/// The age at which a lock is committed. The lock of a record that is settled earlier is never written to the log.
+/// How long a member's lock on a record exists only in the leader's memory before it is committed. If the member
+/// settles the record sooner, the lock is never written to the log.
 const LOCK_VOLATILE_FOR: Duration = Duration::from_millis(50);
 
-/// How long a new leader delivers nothing, so that members can report the records that they process.
+/// How long a new leader pauses deliveries, so that members can first report the records that they still hold from the
+/// previous leader.
 const ADOPTION_PAUSE: Duration = Duration::from_millis(250);
 
-/// The number of lock IDs for each leader epoch.
+/// Lock IDs are reserved in blocks of this size. Each leader epoch starts a new block, so two leaders never issue the
+/// same ID.
 const LOCK_BLOCK: u64 = 1 << 32;
 
 /// What a new dispatcher must know besides the replicated state.
@@ -56,14 +61,14 @@ const LOCK_BLOCK: u64 = 1 << 32;
 pub(crate) struct Takeover {
     pub(crate) queue: QueueNumber,
     pub(crate) epoch: LeaderEpoch,
-    /// The last lock of the previous dispatcher on this broker, or 0.
+    /// The last lock ID that the previous dispatcher on this broker issued, or 0.
     pub(crate) last_lock: u64,
     /// An earlier dispatcher may have delivered records below this offset.
     pub(crate) delivered_end: Offset,
     pub(crate) jitter_seed: u64,
 }
 
-/// The delivery of one partition's records to the members of one queue.
+/// Decides which records of one partition are delivered to the members of one queue, and tracks each delivery.
 #[derive(Debug)]
 pub(crate) struct Dispatcher {
     takeover: Takeover,
@@ -71,22 +76,26 @@ pub(crate) struct Dispatcher {
     /// The topic's `retention_ms`, if retention deletes its records.
     retention: Option<Duration>,
     jitter: fastrand::Rng,
-    /// The replicated state as of the last commit. For a tracked record, `records` is newer.
+    /// The queue's replicated state as of the last commit. If a record also has an entry in `records`, that entry is
+    /// more recent.
     committed: QueueSummary,
-    /// The first offset that was not read.
+    /// The next offset to read from the log.
     position: Offset,
     records: BTreeMap<Offset, Tracked>,
     available: Lanes,
     loaded: Loaded,
     keys: Keys,
     message_ids: MessageIds,
-    /// When committed locks expire and waits end.
+    /// The deadlines of records, earliest first: when a committed lock expires, or when a waiting record becomes
+    /// available.
     timers: BTreeSet<(Instant, Offset)>,
-    /// The time of the next parked delayed record.
+    /// When the earliest record in `committed.delayed` becomes due.
     next_delayed_ms: Option<i64>,
-    /// The last decision that made a delayed record available.
+    /// The ticket that covers the delayed records that were last made available. No further ones are woken until it is
+    /// committed.
     woken: Ticket,
-    /// Whether delayed records are due, but wait because too many records are tracked.
+    /// Whether some delayed records are due but not available yet, because the dispatcher takes only a limited number
+    /// into memory.
     has_overdue: bool,
     paused_until: Option<Instant>,
     notices: Vec<Notice>,
@@ -94,34 +103,37 @@ pub(crate) struct Dispatcher {
     /// The lock IDs that earlier dispatchers may have issued, and that no seek has made invalid.
     earlier_locks: std::ops::RangeInclusive<u64>,
     last_lock: u64,
-    /// Uncommitted locks with the time of their delivery, the oldest first. Some have ended already.
+    /// The locks that are not committed yet, as (delivery time, offset, lock ID), oldest first. Entries are removed
+    /// lazily, so some of these locks have already ended.
     volatile: VecDeque<(Instant, Offset, u64)>,
 
-    /// What is not committed yet, in the order of the decisions.
+    /// The updates of the replicated state that are not committed yet, oldest first.
     steps: VecDeque<Step>,
-    /// The last committed step.
+    /// The ticket (sequence number) of the last update that was committed.
     done: Ticket,
-    /// The number of steps in the change in flight, and when it was proposed.
+    /// The change that is being committed, if any: how many entries of `steps` it contains, and when it was proposed.
     in_flight: Option<(usize, Instant)>,
-    /// The highest frontier that a step has requested.
+    /// The highest frontier that a `Step::Pass` has requested. Below the frontier, a record counts as settled unless
+    /// the replicated state lists it.
     passed: Offset,
-    /// The target of a seek, which waits until all steps are committed.
+    /// The target offset of a requested seek. The seek is proposed once everything in `steps` is committed.
     seek: Option<Offset>,
-    /// History that the next change removes.
+    /// The old outcomes, results and message IDs that the next commit removes from the replicated state.
     forget: Forget,
 
-    /// Records that wait for the dead-letter topic, by dead-letter number.
+    /// The records that must still be copied to the dead-letter topic, keyed by their sequence number among the dead
+    /// letters.
     dead: BTreeMap<u64, Offset>,
     next_dead_number: u64,
-    /// The writer of dead letters, until it is committed.
+    /// A newly chosen producer ID and target partition for dead letters. Cleared once the choice is committed.
     new_writer: Option<DeadLetterWriter>,
     log_start: Offset,
-    /// Retention waits until the records below this offset are dead letters.
+    /// Retention wants to delete the records below this offset. The unsettled ones must be dead-lettered first.
     evict_below: Offset,
 }
 
 impl Dispatcher {
-    /// Resumes from the committed state.
+    /// Creates a dispatcher that resumes from the queue's committed state.
     pub(crate) fn new(takeover: Takeover, state: &QueueState, policy: Arc<QueuePolicy>, now: Now) -> Self {
         let first_block = u64::from(takeover.epoch.get()).saturating_add(state.lock_blocks);
         let last_lock = takeover.last_lock.max(first_block.saturating_mul(LOCK_BLOCK));
@@ -176,23 +188,23 @@ impl Dispatcher {
     /// Changes the configs of the queue and the retention of its topic. Applies to later decisions.
     pub(crate) fn configure(&mut self, policy: Arc<QueuePolicy>, retention: Option<Duration>) {
         if policy != self.policy {
-            // The terms of the records depend on the configs.
+            // Discard the cached records, because their expiry and other `Terms` were computed from the old configs.
             self.loaded.clear();
         }
         (self.policy, self.retention) = (policy, retention);
     }
 
-    /// Returns the last lock that was issued, for the next dispatcher on this broker.
+    /// Returns the last lock ID that was issued, so that the next dispatcher on this broker does not reuse it.
     pub(crate) fn last_lock(&self) -> u64 {
         self.last_lock
     }
 
-    /// Returns the first offset that was not read.
+    /// Returns the next offset to read from the log.
     pub(crate) fn position(&self) -> Offset {
         self.position
     }
 
-    /// Takes the revocations and cancellations that members must be sent.
+    /// Takes the pending notices for members. Each says that a lock was revoked or that a record was cancelled.
     pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
         std::mem::take(&mut self.notices)
     }
@@ -203,7 +215,8 @@ impl Dispatcher {
         let volatile = self.volatile.front().map(|(since, ..)| *since + LOCK_VOLATILE_FOR);
         let next = self.available.next().and_then(|offset| self.loaded.get(offset));
         let by_clock = [self.next_delayed_ms, next.and_then(|record| record.terms.expires_ms)];
-        // The wall clock may be set forward meanwhile, so it is checked once a minute.
+        // These deadlines follow the wall clock, which may jump forward. So sleep at most a minute before checking them
+        // again.
         let by_clock =
             by_clock.into_iter().flatten().filter(|ms| *ms > now.ms).map(|ms| now.at(ms.min(now.ms + 60_000)));
         [timer, volatile, self.paused_until].into_iter().flatten().chain(by_clock).min()
@@ -215,7 +228,8 @@ impl Dispatcher {
         self.records.insert(offset, Tracked::new(state));
     }
 
-    /// Starts to track a parked record. Returns `false` if the record is not parked.
+    /// Creates an entry in `records` for a delayed or blocked record that only the replicated state lists. Returns
+    /// `false` if there is no such record, or if it already has an entry.
     fn unpark(&mut self, offset: Offset) -> bool {
         if self.records.contains_key(&offset) {
             return false;
@@ -234,19 +248,21 @@ impl Dispatcher {
         self.committed.delayed.get(offset).or_else(|| self.committed.blocked.get(offset)).is_some()
     }
 
-    /// Makes the first blocked record of a key available, if no other record holds the key. Needs no commit, because
-    /// the next leader chooses the same record.
+    /// Makes the oldest record that waits for a key available, unless another record with that key is still in
+    /// progress. This needs no commit, because a new leader would choose the same record.
     fn unblock(&mut self, order: RecordOrder, now: Now) {
         if let Some(offset) = self.keys.next_blocked(order, &self.committed.blocked)
             && self.unpark(offset)
         {
             let is_reset = self.records.get(&offset).is_some_and(|record| record.state.order.is_reset());
-            // A parked record has no lock ID, so a reset makes the earlier locks invalid only now.
+            // An operator's reset must invalidate the record's earlier locks by assigning a new lock ID. A blocked
+            // record stores no lock ID, so `restart` assigns it now.
             if is_reset { self.restart(offset) } else { self.enter(offset, now) }
         }
     }
 
-    /// Sets the key and the priority of a record that was tracked before it was read.
+    /// Fills in a record's key and priority. They are unknown if a member or operator referred to the record before the
+    /// dispatcher read it from the log.
     fn learn_order(&mut self, offset: Offset, order: RecordOrder) {
         let is_unknown = |record: &&mut Tracked| record.state.order == RecordOrder::default();
         let Some(record) = self.records.get_mut(&offset).filter(is_unknown) else { return };
@@ -258,19 +274,20 @@ impl Dispatcher {
         }
     }
 
-    /// Adds a record to the list that belongs to its phase.
+    /// Adds a record to `available`, `timers` or `dead`, depending on its phase.
     fn enter(&mut self, offset: Offset, now: Now) {
         let Some(record) = self.records.get_mut(&offset) else { return };
         record.is_pending = false;
         match record.state.phase {
             RecordPhase::Available => self.available.insert(offset, record),
-            // The lock of an earlier leader ends unless its member reports it in time.
+            // An earlier leader issued this lock. It expires unless the member reconnects and reports it in time.
             RecordPhase::Locked { .. } => {
                 record.timer = Some(now.instant + self.policy.reconnect_timeout.max(ADOPTION_PAUSE));
             }
             RecordPhase::Waiting { due_ms } => record.timer = Some(now.at(due_ms)),
             RecordPhase::Dead { number, .. } => drop(self.dead.insert(number, offset)),
-            // The record was kept in case it has a key.
+            // This dead letter was kept to block its key before it was read from the log. It turns out to have no key,
+            // so settle it.
             RecordPhase::Blocking if record.state.order.key().is_none() && offset < self.position => {
                 return self.end_dead(offset);
             }
@@ -279,7 +296,7 @@ impl Dispatcher {
         self.timers.extend(record.timer.map(|due| (due, offset)));
     }
 
-    /// Removes a record from the list that belongs to its phase, and ends its lease.
+    /// Removes a record from `available`, `timers` and `dead`, and takes it away from the member that holds it, if any.
     fn leave(&mut self, offset: Offset) -> Option<&mut Tracked> {
         let record = self.records.get_mut(&offset)?;
         match record.state.phase {
@@ -297,7 +314,8 @@ impl Dispatcher {
         Some(record)
     }
 
-    /// Queues a decision for the commit. The record must be tracked, and have no pending decision.
+    /// Queues a change of a record's state, to be committed. The record must be in `records`, and must have no other
+    /// uncommitted decision.
     fn decide(&mut self, offset: Offset, decision: Decision) {
         let Some(record) = self.leave(offset) else { return };
         debug_assert!(!record.is_pending, "record {offset} has two decisions");
@@ -321,7 +339,7 @@ impl Dispatcher {
         self.decide(offset, Decision::Keep(UnsettledRecord { phase, ..record.state }, None));
     }
 
-    /// Decides that a record is dead, without counting an attempt.
+    /// Marks a record for the dead-letter topic, without counting a failed delivery attempt.
     fn kill(&mut self, offset: Offset, cause: FailureCause, reason: Option<Arc<str>>) {
         let Some(state) = self.records.get(&offset).map(|record| record.state) else { return };
         let (attempts, previous) = (state.attempts, state.last_failure);
@@ -330,7 +348,7 @@ impl Dispatcher {
         self.decide(offset, Decision::Keep(UnsettledRecord { phase, ..state }, Some(Box::new(failure))));
     }
 
-    /// Issues the next dead-letter number.
+    /// Returns the phase of a new dead letter, and assigns it the next dead-letter sequence number.
     fn dead_phase(&mut self, cause: FailureCause) -> RecordPhase {
         self.next_dead_number += 1;
         RecordPhase::Dead { number: self.next_dead_number - 1, cause }

@@ -15,7 +15,8 @@ const FAILURES_MAX: usize = 8;
 /// The maximum number of decoded entries in memory.
 const DECODED_MAX: usize = 32;
 
-/// Reads failures. Records that failed together share an entry, which is decoded once.
+/// Reads the failed deliveries of records from the log. Caches decoded log entries, because one entry can hold the
+/// failures of many records.
 pub(super) struct History<'a> {
     log: &'a LogReader,
     /// The append time and the failures of each entry.
@@ -27,7 +28,8 @@ impl<'a> History<'a> {
         Self { log, decoded: BTreeMap::new() }
     }
 
-    /// Returns the last failures of a record with their times, the newest first. Ends at a deleted entry.
+    /// Returns the last failures of a record with their times, the newest first. The list stops at the first failure
+    /// whose log entry retention has deleted.
     pub(super) fn failures(
         &mut self,
         offset: Offset,
@@ -62,11 +64,11 @@ pub(super) fn result(
     Ok(results.into_iter().flatten().find(|result| result.offset == offset).map(|result| result.value))
 }
 
-/// Returns the first committed entry from `from` on that was appended at or after `since_ms`, or the end of the
-/// committed entries.
+/// Returns the index of the first committed entry that was appended at or after `since_ms`. The search starts at
+/// `from`. If there is no such entry, returns the index after the last committed one.
 pub(super) fn first_entry_since(log: &LogReader, from: RaftIndex, since_ms: i64) -> Result<RaftIndex, ReadError> {
     let (mut low, mut high) = (from.get(), log.committed_end().get());
-    // The first entry is usually recent enough, so the search starts there.
+    // Usually the entry at `from` is already the answer, so the binary search probes it first.
     let mut probe = low;
     while low < high {
         if entry(log, RaftIndex::new(probe))?.is_some_and(|frame| frame.stamp().append_time_ms >= since_ms) {

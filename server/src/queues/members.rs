@@ -1,4 +1,5 @@
-//! The members of a queue that are connected to this broker: their credit, and their outgoing messages.
+//! The members of a queue that are connected to this broker, with their outgoing messages and their credit (the number
+//! of further records that each has asked for).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -16,13 +17,14 @@ use crate::reply_error::{overloaded, status};
 const HELD_BYTES_DEFAULT: usize = 8 * 1024 * 1024;
 const HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The size of the unread messages at which a stream is ended.
+/// The broker ends a member's stream if this many bytes of responses pile up because the member does not read them.
 const UNREAD_BYTES_MAX: usize = 2 * HELD_BYTES_MAX;
 
-/// Maximum size of the records in one message, unless it has only one. Most gRPC clients accept 4 MiB.
+/// Maximum total size of the records in one response; a larger record is sent alone. Most gRPC clients accept at most 4
+/// MiB per message.
 const RECORDS_BYTES_MAX: usize = 3 * 1024 * 1024;
 
-/// The most that a delivery adds to the size of its record.
+/// Upper bound on the encoded bytes that a delivery needs besides its record, for fields such as the lock ID.
 const DELIVERY_BYTES: usize = 48;
 
 /// The memory of one refused settlement, with its error.
@@ -32,37 +34,39 @@ const REFUSAL_BYTES: usize = 400;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct StreamId(pub(super) u64);
 
-/// Sends messages to a member. Each message has a permit for its size, which bounds the channel.
+/// The channel that sends responses to a member. Each response carries a semaphore permit for its size, so the channel
+/// is bounded in bytes.
 pub(super) type Answers = mpsc::UnboundedSender<Result<(v1::ConsumeResponse, OwnedSemaphorePermit), Status>>;
 
-/// The connected members, and those whose connection is lost. The lists may name streams that have ended.
+/// The members of a queue on this broker, including disconnected ones that may still reconnect. The lists of stream IDs
+/// are cleaned lazily, so they may contain streams that have ended.
 #[derive(Debug, Default)]
 pub(super) struct Members {
     by_stream: BTreeMap<StreamId, Member>,
     by_id: BTreeMap<Arc<str>, StreamId>,
-    /// Members with credit, in the order in which they get records.
+    /// The members that have asked for more records, in the round-robin order in which they are served.
     turns: VecDeque<StreamId>,
-    /// Members with credit that hold too many bytes for another record.
+    /// The members that have asked for more records, but already hold their maximum number of bytes.
     laden: Vec<StreamId>,
-    /// Members without credit that were not sent `has_available` yet.
+    /// The members that have no open request for records. Each is sent `has_available` once when records are waiting.
     uninformed: BTreeSet<StreamId>,
-    /// Members whose credit ends once no record is available.
+    /// The members that sent `drain_records`: their request for more records is cancelled as soon as none is available.
     draining: BTreeSet<StreamId>,
-    /// Members with an outgoing message.
+    /// The members that have a response waiting for the next `flush`.
     touched: BTreeSet<StreamId>,
-    /// When disconnected members lose their records.
+    /// The disconnected members, each with the deadline by which it must reconnect to keep its records.
     lost: BTreeSet<(Instant, StreamId)>,
 }
 
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) holder: Arc<Holder>,
-    /// `None` once the connection is lost.
+    /// The channel for responses to the member; `None` once the connection is lost.
     answers: Option<Answers>,
     unread: Arc<Semaphore>,
     /// Whether the member is in `turns` or `laden`.
     is_queued: bool,
-    /// Records granted and delivered on the stream.
+    /// How many records the member has asked for since the stream started. `delivered` is how many it has been sent.
     granted: u64,
     delivered: u64,
     bytes_max: usize,
@@ -131,7 +135,7 @@ impl Members {
         self.by_id.get(member_id).copied()
     }
 
-    /// Grants credit. `total` is the number of records that may be delivered on the stream since its start.
+    /// Records that a member asks for more records. `total` is cumulative: it counts from the start of the stream.
     pub(super) fn grant(&mut self, stream: StreamId, total: u64, drains: bool) {
         let Some(member) = self.by_stream.get_mut(&stream) else { return };
         member.granted = member.granted.max(total);
@@ -167,13 +171,14 @@ impl Members {
         self.lost.first().map(|(until, _)| *until)
     }
 
-    /// Returns members to the turns that held too many bytes. They may have settled records since.
+    /// Puts the members that were at their byte limit back into the delivery rotation, because they may have settled
+    /// records since.
     pub(super) fn recheck_laden(&mut self) {
         self.turns.extend(self.laden.drain(..));
     }
 
-    /// Calls `deliver` with the next member that can take a record, and the number of members that wait for one. Returns
-    /// `false` if there is no such member.
+    /// Calls `deliver` with the next member that can take a record. The second argument is the number of members that
+    /// wait for records. Returns `false` if no member can take one.
     pub(super) fn take_turn(&mut self, deliver: impl FnOnce(&mut Member, usize)) -> bool {
         let mut deliver = Some(deliver);
         while deliver.is_some()
@@ -195,7 +200,8 @@ impl Members {
         deliver.is_none()
     }
 
-    /// Answers `drain_records`. While `is_reading`, members that can take a record keep waiting for it.
+    /// Answers the members' `drain_records` requests by cancelling their unused credit. If a read is in progress
+    /// (`is_reading`), members that can still take a record wait for that read first.
     pub(super) fn end_drains(&mut self, is_reading: bool) {
         self.draining.retain(|stream| {
             let Some(member) = self.by_stream.get_mut(stream) else { return false };
@@ -213,7 +219,7 @@ impl Members {
     pub(super) fn announce_available(&mut self) {
         self.uninformed.retain(|stream| {
             let Some(member) = self.by_stream.get_mut(stream) else { return false };
-            // Credit is of no use to a member that holds too many bytes.
+            // Do not notify a member that is at its byte limit: it could not take a record even if it asked for one.
             let is_laden = member.holder.bytes() >= member.bytes_max;
             if !is_laden {
                 member.outgoing.has_available = true;
@@ -229,7 +235,7 @@ impl Members {
         self.touched.extend(self.by_stream.keys());
     }
 
-    /// Adds to the next message on a stream, unless the stream has ended.
+    /// Lets `change` add content to the next response on a stream. Does nothing if the stream has ended.
     pub(super) fn tell(&mut self, stream: StreamId, change: impl FnOnce(&mut v1::ConsumeResponse)) {
         if let Some(member) = self.by_stream.get_mut(&stream) {
             change(&mut member.outgoing);
@@ -254,7 +260,8 @@ impl Members {
         }
     }
 
-    /// Removes a stream from the lists that an idle queue never visits.
+    /// Removes a stream from `turns` and `uninformed`. Otherwise only deliveries clean these lists, so they would grow
+    /// without bound in an idle queue.
     fn unlist(&mut self, stream: StreamId) {
         self.turns.retain(|other| *other != stream);
         self.uninformed.remove(&stream);
@@ -262,12 +269,12 @@ impl Members {
 }
 
 impl Member {
-    /// Checks whether the member has credit, and room for another record.
+    /// Checks whether the member has asked for another record and is below its byte limit.
     pub(super) fn can_take(&self) -> bool {
         self.has_credit() && self.holder.bytes() < self.bytes_max
     }
 
-    /// Adds a record of this size to the next message.
+    /// Adds a record to the member's next response. `bytes` is the record's encoded size.
     pub(super) fn deliver(&mut self, record: v1::DeliveredRecord, bytes: usize) {
         if self.outgoing_bytes + bytes > RECORDS_BYTES_MAX {
             self.send();
@@ -283,7 +290,7 @@ impl Member {
 
     fn send(&mut self) {
         let mut message = std::mem::take(&mut self.outgoing);
-        // The size of the records is known already.
+        // Take the records out before calling `encoded_len`, because `outgoing_bytes` already has their size.
         let records = std::mem::take(&mut message.records);
         let bytes = std::mem::take(&mut self.outgoing_bytes) + message.encoded_len() + size_of_val(&message);
         let refusals: usize = message.settled.iter().map(|result| result.refused.len()).sum();

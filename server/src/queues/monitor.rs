@@ -14,7 +14,7 @@ use crate::replicas::Node;
 /// The longest interval between two reports.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Replaces the reports periodically, and sleeps while there are no queues.
+/// Periodically collects a fresh report from every queue. Sleeps while there are no queues.
 pub(super) async fn run(node: &Arc<Node>) {
     let mut running = node.queues.running.subscribe();
     loop {

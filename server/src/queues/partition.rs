@@ -14,7 +14,8 @@ use super::budget::Share;
 use super::dispatcher::{Dispatcher, Now, Ticket};
 use super::reader::RecordReader;
 
-/// A lock that is more epochs ahead of this leader is invalid.
+/// A lock ID up to this many leader epochs ahead is assumed to come from a newer leader. An ID further ahead is treated
+/// as invalid.
 const LATER_EPOCHS_MAX: u64 = 1024;
 
 /// Returns the current time.
@@ -22,12 +23,13 @@ pub(super) fn now() -> Now {
     Now { instant: tokio::time::Instant::now(), ms: crate::data_plane::now_ms() }
 }
 
-/// A partition that this broker leads.
+/// The state of one queue in a partition that this broker leads.
 #[derive(Debug)]
 pub(super) struct LedPartition {
     pub(super) group: Arc<Group>,
     pub(super) epoch: LeaderEpoch,
-    /// Counts the dispatchers of the task. Events of an earlier dispatcher are ignored.
+    /// A number that distinguishes this dispatcher from earlier ones, so that late results of their operations can be
+    /// ignored.
     pub(super) generation: u64,
     pub(super) dispatcher: Dispatcher,
     pub(super) share: Share,
@@ -39,11 +41,11 @@ pub(super) struct LedPartition {
     pub(super) retained_from: Offset,
     pub(super) activity: Activity,
     pub(super) waiters: Waiters,
-    /// Dropped with the partition, which ends the futures that wait on its behalf.
+    /// Never sends a value. Dropping it cancels the partition's operations in progress.
     pub(super) alive: watch::Sender<()>,
 }
 
-/// The operations in flight, and the problems for alerts.
+/// Which operations are in progress for a partition, and which problems alerts should report.
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     pub(super) is_reading: bool,
@@ -52,41 +54,43 @@ pub(super) struct Activity {
     pub(super) is_copying: bool,
     /// Why the last attempt to write dead letters failed.
     pub(super) copy_error: Option<String>,
-    /// Whether the queue has held back retention for half of `retention_hold_ms`.
+    /// Whether an unsettled record has kept retention from deleting data for at least half of `retention_hold_ms`.
     pub(super) is_holding_long: bool,
 }
 
-/// Everything that waits for a commit. If the dispatcher is discarded, the senders are dropped.
+/// The requests that wait for a commit in one partition. If the dispatcher is discarded, their senders are dropped, so
+/// the callers see an error.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
-    /// Ordered by ticket.
+    /// The waiting requests in commit order, each with the ticket that must be committed before it can continue.
     pub(super) by_ticket: VecDeque<(Ticket, Waiter)>,
     pub(super) by_record: BTreeMap<Offset, Vec<oneshot::Sender<()>>>,
     pub(super) seeks: Vec<oneshot::Sender<()>>,
 }
 
-/// Identifies a message with settlements within the task.
+/// Identifies one `Settlements` message from a member. Unique within the queue's task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct MessageNumber(pub(super) u64);
 
-/// Waits until a ticket is committed.
+/// A request that continues once the dispatcher's earlier decisions are committed.
 #[derive(Debug)]
 pub(super) enum Waiter {
-    /// The outcomes of these records are then durable.
+    /// A member has settled this range of offsets, and is answered after the commit.
     Settled(MessageNumber, Range<u64>),
-    /// The settlement of one record is then repeated.
+    /// A settlement that is retried after the commit, because its record had an uncommitted decision.
     Deferred(MessageNumber, v1::Settlement),
     Call(oneshot::Sender<()>),
     Transfer(TransferDelay),
 }
 
 impl LedPartition {
-    /// Returns the first offset that is not committed.
+    /// Returns the partition's high watermark.
     pub(super) fn end(&self) -> Offset {
         *self.high_watermark.borrow()
     }
 
-    /// Checks whether a later leader may have issued a lock. This broker may have been replaced without knowing it yet.
+    /// Checks whether `lock_id` appears to come from a newer leader. That is possible if this broker has lost the
+    /// leadership without noticing yet.
     pub(super) fn is_of_later_leader(&self, lock_id: u64) -> bool {
         (1..=LATER_EPOCHS_MAX).contains(&(lock_id >> 32).saturating_sub(self.dispatcher.last_lock() >> 32))
     }
@@ -96,7 +100,7 @@ impl LedPartition {
         self.dispatcher.evict(self.group.reader().log_start_offset());
     }
 
-    /// Adds a waiter for all decisions so far.
+    /// Registers a request that continues once all decisions made so far are committed.
     pub(super) fn wait(&mut self, waiter: Waiter) {
         self.waiters.by_ticket.push_back((self.dispatcher.ticket(), waiter));
     }

@@ -18,16 +18,17 @@ use crate::data_plane::now_ms;
 use crate::partitions::hosted::HostedPartition;
 use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
 
-/// Bytes of batches per read.
+/// How many bytes of batches one read requests from the log.
 const READ_BYTES: u64 = 256 * 1024;
 
-/// The size of decoded records at which a read ends.
+/// A read stops once it has decoded this many bytes of records.
 const DECODED_BYTES_MAX: usize = 1024 * 1024;
 
-/// Maximum size of a delivered record. A larger one, from a compressed batch, fits into no message.
+/// Maximum size of a record that can be delivered. A compressed batch can contain a larger record, but that would not
+/// fit into a gRPC message.
 pub(super) const RECORD_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 16 * 1024;
 
-/// Reads one partition on the terms of one queue.
+/// Reads the records of one partition, and evaluates them with the filter and configs of one queue.
 #[derive(Clone, Debug)]
 pub(crate) struct RecordReader {
     pub(super) hosted: Arc<HostedPartition>,
@@ -38,13 +39,14 @@ pub(crate) struct RecordReader {
 /// Consecutive records, and where the next read starts.
 pub(super) type NewRecords = (Vec<QueuedRecord>, ReadPlace);
 
-/// Requested offsets, each with its record unless the log no longer has it.
+/// The result of reading specific offsets: each offset with its record, or with `None` if the log no longer has the
+/// record.
 pub(super) type FoundRecords = Vec<(Offset, Option<QueuedRecord>)>;
 
 /// A batch that is being decoded.
 struct OpenBatch {
     batch: RecordBatch,
-    /// `None` if the batch is malformed.
+    /// The batch's remaining records; `None` if the batch is malformed.
     records: Option<Records>,
     /// The first offset that was not returned or skipped.
     next: Offset,
@@ -53,15 +55,15 @@ struct OpenBatch {
 }
 
 impl RecordReader {
-    /// Reads at most `count` records from `place` on, below `end`.
+    /// Reads at most `count` records, starting at `place` and stopping before the offset `end`.
     pub(super) fn read_on(&self, mut place: ReadPlace, end: Offset, count: usize) -> Result<NewRecords, ReadError> {
         let from = place.offset();
         let batches = self.batches(&mut place, end, READ_BYTES)?;
         Ok(self.decode(batches, from, place, count))
     }
 
-    /// Reads like [`RecordReader::read_on`] if that is quick enough for a runtime thread: the batches are in memory, not
-    /// compressed, and not filtered.
+    /// Reads like [`RecordReader::read_on`], but only if the read is cheap enough for an async worker thread. Returns
+    /// `None` if the batches are not in memory, are compressed, or must be filtered.
     pub(super) fn try_read_on(&self, mut place: ReadPlace, end: Offset, count: usize) -> Option<NewRecords> {
         if self.policy.filter.is_some() || !self.hosted.log().reader().has_in_memory(&place, READ_BYTES) {
             return None;
@@ -72,7 +74,8 @@ impl RecordReader {
         is_plain.then(|| self.decode(batches, from, place, count))
     }
 
-    /// Reads single committed records, in the given order. Stops early once they are large, but reads at least one.
+    /// Reads the committed records at `offsets`, in that order. Stops early once their total size reaches
+    /// `DECODED_BYTES_MAX`, but reads at least one.
     pub(super) fn read_each(&self, offsets: &[Offset]) -> Result<FoundRecords, ReadError> {
         self.read_matching(offsets, None)
     }
@@ -129,8 +132,8 @@ impl RecordReader {
         OpenBatch { records: batch.records(self.hosted.decode_limits()).ok(), batch, next, end, append_ms: None }
     }
 
-    /// Returns the next record of a batch at or above `from`, if it matches the filter. The malformed rest of a batch
-    /// counts as one record, at the batch's last offset.
+    /// Returns the next record of a batch at or above `from`, if it matches the filter. If the rest of the batch cannot
+    /// be decoded, it is returned as one defective record at the batch's last offset.
     fn next(&self, open: &mut OpenBatch, from: Offset, filter: Option<&Filter>) -> Option<QueuedRecord> {
         if open.next >= open.end {
             return None;
@@ -159,7 +162,8 @@ impl RecordReader {
     fn queued(&self, open: &mut OpenBatch, mut record: Record) -> QueuedRecord {
         let look_up = || {
             let appended = self.hosted.log().reader().append_time_ms(record.offset, open.end);
-            // Fails only if the batch was deleted or damaged after it was read.
+            // The lookup of the append time fails only if the batch was deleted or damaged after it was read. Use the
+            // current time then.
             appended.ok().flatten().unwrap_or_else(now_ms)
         };
         let mut terms =

@@ -9,8 +9,8 @@ use tidelog_proto::queue::{DELIVER_AT, DLQ_SOURCE, EXPIRES_AT, MESSAGE_ID, ONLY_
 use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::{FailureCause, RecordOrder};
 
-/// Times in headers must be after March 1973, so that seconds and durations are not mistaken for times long ago.
-/// The rule does not apply if the broker's own clock is that early.
+/// The smallest valid timestamp in a header, in March 1973. A smaller number is probably a mistake, such as seconds or
+/// a duration. The limit is not enforced if the broker's own clock is before that date.
 const TIME_MS_MIN: i64 = 100_000_000_000;
 
 /// A record that was read for a queue.
@@ -22,7 +22,8 @@ pub(crate) struct QueuedRecord {
     pub(crate) terms: Terms,
 }
 
-/// The terms on which a queue delivers a record. Times are in milliseconds since 1970.
+/// Whether, when and in which order a queue delivers a record, as derived from the record and the queue's configs.
+/// Times are in milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Terms {
     /// Whether the filter or `tidelog-only-for-queue` excludes the record.
@@ -41,7 +42,8 @@ impl Terms {
     pub(crate) fn of(record: &Record, queue: &str, policy: &QueuePolicy, mut append_ms: impl FnMut() -> i64) -> Self {
         let is_excluded = policy.filter.as_ref().is_some_and(|filter| !filter.matches(record));
         let (mut terms, mut priority) = (Self { is_excluded, ..Self::default() }, 0);
-        // A dead letter still has the headers that were meant for its first queue.
+        // Ignore the delivery headers of a dead letter, such as its expiry. They were meant for the queue in which the
+        // record failed.
         let is_dead_letter = record.headers.iter().any(|header| header.key == DLQ_SOURCE);
         for header in record.headers.iter().filter(|_| !is_dead_letter) {
             let Some(value) = header.value.filter(|value| !value.is_empty()) else { continue };

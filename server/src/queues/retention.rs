@@ -1,7 +1,7 @@
 //! Keeps retention from deleting what queues still need: unsettled records, their failures, and the results of tasks.
 //!
 //! A queue holds its unsettled records for `retention_hold_ms` beyond the topic's `retention_ms`. After that, or when
-//! the disk is nearly full, the leader moves them to the dead-letter topic, which ends the hold.
+//! the disk is nearly full, the leader copies them to the dead-letter topic, so that retention can delete them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ struct Run {
     is_disk_low: bool,
 }
 
-/// Returns what the queues of a partition hold. Also asks them to release what they have held for too long.
+/// Returns the oldest offset and log entry that the queues of a partition still need, which retention must keep. Also
+/// asks each queue to evict the records that it has kept for too long.
 pub(crate) async fn hold(node: &Node, group: &Group, config: &LogConfig, now_ms: i64) -> Hold {
     let (identity, metadata) = (group.identity(), node.metadata.state().borrow().clone());
     let queues: Vec<Arc<Queue>> =
@@ -159,7 +160,8 @@ impl Run {
         self.log.retention_start(&config, self.now_ms).unwrap_or_default()
     }
 
-    /// Returns the first entry from `from` on that is younger than `age`; `from` if the log cannot be read.
+    /// Returns the index of the first entry that is younger than `age`, searching from the index `from`. Returns `from`
+    /// if the log cannot be read.
     fn first_entry_within(&self, from: RaftIndex, age: Duration) -> RaftIndex {
         first_entry_since(&self.log, from, self.now_ms.saturating_sub(millis(age))).unwrap_or(from)
     }

@@ -31,7 +31,7 @@ const SETTLEMENTS_MAX: usize = 10_000;
 /// Maximum number of records that a member may report or settle in one message.
 const RECORDS_MAX: u64 = 100_000;
 
-/// Maximum length of a client ID, which every description of the queue contains.
+/// Maximum length of a client ID. It is limited because `DescribeQueue` responses list the client ID of every member.
 const CLIENT_ID_BYTES_MAX: usize = 1024;
 
 /// Implements `tidelog.v1.Queues`.
@@ -46,7 +46,7 @@ impl QueuesService {
         Self { node, last_stream: AtomicU64::new(0) }
     }
 
-    /// Wraps the service with its message size limits.
+    /// Wraps the service in a gRPC server that limits the size of messages.
     pub(crate) fn into_server(self) -> QueuesServer<Self> {
         QueuesServer::new(self)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -82,7 +82,8 @@ impl Queues for QueuesService {
         let (answers, mut receiver) = mpsc::unbounded_channel();
         let stream = StreamId(self.last_stream.fetch_add(1, Ordering::Relaxed) + 1);
         let (node, requests) = (Arc::clone(&self.node), request.into_inner());
-        // Runs in its own task, which also detects that the client has disconnected.
+        // Serve the stream in a separate task, which outlives the call and so can report that the client has
+        // disconnected.
         tokio::spawn(async move {
             if let Err(status) = serve(node, requests, stream, &answers).await {
                 drop(answers.send(Err(status)));
@@ -180,7 +181,8 @@ async fn serve(
         joined = joined => joined?,
         () = ended(&mut ending) => return Err(reply_error::shutting_down()),
     };
-    // The node can only stop once no stream holds a reference to it.
+    // Release the node before the long-lived stream is served: the broker cannot shut down while a stream holds a
+    // reference to it.
     drop(node);
     let outcome = forward(requests, stream, &task, &mut ending).await;
     match outcome {
@@ -190,7 +192,8 @@ async fn serve(
     if task.is_closed() && !*ending.borrow() { Err(status(&unknown(&queue))) } else { outcome.map(drop) }
 }
 
-/// Passes the requests of a member to the task of the queue. Returns whether the member has left.
+/// Passes the requests of a member to the task of the queue. Returns `true` if the member left explicitly, and `false`
+/// if the stream ended for another reason.
 async fn forward(
     mut requests: Streaming<v1::ConsumeRequest>,
     stream: StreamId,
@@ -201,7 +204,7 @@ async fn forward(
         let request = tokio::select! {
             request = requests.message() => request?,
             () = ended(ending) => return Err(reply_error::shutting_down()),
-            // The queue is deleted.
+            // The queue's task has ended, because the queue was deleted.
             () = task.closed() => return Ok(false),
         };
         let Some(request) = request else { return Ok(false) };
@@ -230,7 +233,7 @@ async fn forward(
     }
 }
 
-/// Rejects a message that names too many records, as each takes time.
+/// Rejects a message that refers to too many records, because processing them would stall the queue's task.
 fn check_count(counts: impl Iterator<Item = u32>) -> Result<(), Status> {
     let count = counts.map(|count| u64::from(count.max(1))).sum::<u64>();
     if count <= RECORDS_MAX {

@@ -1,4 +1,5 @@
-//! The task of one queue on this broker. Serves its members with the partitions that the broker leads.
+//! The task that runs one queue on this broker. It delivers records from the partitions that the broker leads to the
+//! queue's members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +40,7 @@ use rate::RateLimit;
 /// Maximum number of commands and events that are handled before the results are sent.
 const HANDLED_TOGETHER_MAX: usize = 256;
 
-/// Delay before a failed read or copy is repeated.
+/// Delay before a failed log read or dead-letter write is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// After this time without members, retention deletes the unread records of a queue instead of dead-lettering them.
@@ -49,15 +50,17 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 enum Event {
     /// The leadership of a replica has changed.
     Leadership(PartitionId),
-    /// The partition can resume from the replicated state after a failed change.
+    /// A commit failed earlier, and the partition's dispatcher can now be rebuilt from the replicated state.
     Resume(PartitionId),
-    /// An operation has ended for the dispatcher of this generation; `None` if the dispatcher was discarded first.
+    /// An operation on a partition has ended. The number is the `generation` of the dispatcher that started it. The
+    /// result is `None` if the operation was cancelled.
     Done(PartitionId, u64, Option<Done>),
 }
 
 /// A completed operation on a partition.
 enum Done {
-    /// There may be new records, or room for them.
+    /// A wait has ended, and the queue should try to read again: new records have arrived, or memory may have been
+    /// freed.
     Watched,
     Read(NewRecords),
     Reloaded(FoundRecords),
@@ -74,7 +77,7 @@ struct Unanswered {
     stream: StreamId,
     holder: Arc<Holder>,
     received: Instant,
-    /// The number of waiters for this message.
+    /// How many parts of the message still wait for a commit. The answer is sent when this reaches 0.
     remaining: usize,
     result: v1::SettlementResult,
     /// The memory of the refusals in `result`.
@@ -97,11 +100,12 @@ struct QueueTask {
     unanswered: BTreeMap<MessageNumber, Unanswered>,
     last_message: MessageNumber,
     events: FuturesUnordered<BoxFuture<'static, Event>>,
-    /// The last lock that was issued in each partition.
+    /// The last lock ID that each partition's previous dispatcher issued, so that the next one does not reuse IDs.
     last_locks: BTreeMap<PartitionId, u64>,
-    /// The epoch of the last planned transfer of each partition, and until when its dispatchers must not deliver.
+    /// For each partition, the leader epoch in which a leadership transfer last started, and until when deliveries
+    /// pause for it. Kept here so that the pause survives a replacement of the dispatcher.
     handed_over: BTreeMap<PartitionId, (LeaderEpoch, Instant)>,
-    /// The partition that delivers next.
+    /// The partition at which the next round-robin pass of deliveries starts.
     turn: PartitionId,
     rate: RateLimit,
     counters: Counters,
@@ -137,7 +141,8 @@ impl QueueTask {
         let (mut timer, mut is_armed) = (std::pin::pin!(sleep_until(Instant::now())), false);
         self.refresh();
         loop {
-            // A timer that fires too early is harmless, and cheaper than moving it in each step.
+            // Move an armed timer only to an earlier time. Waking up too early is harmless, and cheaper than resetting
+            // the timer in every iteration.
             if let Some(due) = self.step(now()).filter(|due| !is_armed || *due < timer.deadline()) {
                 timer.as_mut().reset(due);
                 is_armed = true;
@@ -219,7 +224,7 @@ impl QueueTask {
         }
     }
 
-    /// Does all work that is possible without waiting. Returns when the next timer is due.
+    /// Does all work that is possible without waiting. Returns the time at which the task must run again.
     fn step(&mut self, now: Now) -> Option<Instant> {
         if !self.members.is_empty() {
             self.last_member = now.instant;

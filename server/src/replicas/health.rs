@@ -42,7 +42,7 @@ impl PartitionHealth {
             return Self { is_led_here: false, is_led, missing: Vec::new(), entries_behind: Vec::new() };
         }
         let others = partition.group.entries_behind();
-        // Learners that are still catching up do not count.
+        // Count only the voters: learners that are still catching up are not part of the quorum.
         let voters = partition.group.voters();
         let up = voters.iter().filter(|replica| is_up(replica.broker())).count();
         let is_behind =

@@ -19,13 +19,13 @@ use crate::data_plane::DataPlane;
 use crate::metrics::cluster;
 use crate::queues;
 
-/// Interval between two log lines about waiting for the cluster.
+/// How often a broker logs that it is still waiting for its cluster.
 const JOIN_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Node {
     /// Opens the data directory and the metadata group. The caller must then start the gRPC port: other brokers have to
-    /// reach this one at `address`, or [`Node::join`] may wait forever. `described` are all configs as clients see
-    /// them.
+    /// reach this one at `address`, or [`Node::join`] may wait forever. `described` lists the broker's configs in the
+    /// form that the admin API returns.
     ///
     /// # Errors
     /// The data directory cannot be used.
@@ -63,7 +63,8 @@ impl Node {
         // This task ends by itself instead of being cancelled, as a replica must not be dropped while it is opened or
         // closed.
         self.tasks.lock().push(tokio::spawn(reconcile::run(Arc::clone(self))));
-        // This task also ends by itself, after the tasks that it has started.
+        // The queue supervisor is not cancelled at shutdown either: it must first wait for the queue tasks that it has
+        // started.
         self.tasks.lock().push(tokio::spawn(queues::supervisor::run(Arc::clone(self))));
         self.spawn(maintenance::run(Arc::clone(self)));
         self.spawn(maintenance::watch_disk(Arc::clone(self)));

@@ -21,7 +21,8 @@ use crate::replicas::rebuild::replace;
 /// Interval of checkpoints.
 const TICK: Duration = Duration::from_secs(1);
 
-/// How long a disk may stall before this broker transfers its leadership away. Some disks stall for a second or two.
+/// How long a disk may stall before this broker transfers its leadership away. It is long enough to tolerate the stalls
+/// of a second or two that some healthy disks have.
 const DISK_STALL: Duration = Duration::from_secs(5);
 
 /// Runs all periodic work that needs no task of its own.
@@ -44,7 +45,8 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Rebuilds damaged replicas: those on this broker, and those that other brokers report to this leader.
+/// Starts rebuilds of damaged replicas. Covers this broker's own replicas, and followers that have reported damage to
+/// this broker as their leader.
 async fn replace_lost(node: &Node) {
     if node.partitions().values().any(|partition| partition.group.is_lost()) {
         node.reconcile_again.notify_one();
@@ -54,8 +56,8 @@ async fn replace_lost(node: &Node) {
     }
 }
 
-/// Transfers leadership away while the disk is stalled, as other brokers can serve without it. Needs a task of its own,
-/// because all other periodic work may wait for the disk.
+/// Moves leadership to other brokers while this broker's disk is stalled. Runs in its own task, because the other
+/// periodic work may itself be stuck on the disk.
 pub(crate) async fn watch_disk(node: Arc<Node>) {
     let mut was_stalled = false;
     loop {
@@ -65,7 +67,8 @@ pub(crate) async fn watch_disk(node: Arc<Node>) {
         }
         was_stalled = is_stalled;
         if is_stalled {
-            // With fewer than three voters, an election needs this broker's vote, which the stalled disk cannot store.
+            // Transfer only groups with at least three voters. In a smaller group, the election needs this broker's
+            // vote, which the stalled disk cannot store.
             node.transfer_leadership(3).await;
         }
         sleep(TICK).await;
@@ -81,11 +84,11 @@ pub(crate) fn stalled_for(node: &Node) -> Option<Duration> {
     led.filter_map(|open| open.group.stalled_for()).chain(metadata).max()
 }
 
-/// The segments of each partition as of the last run.
+/// The segments that each partition had at the previous retention run. Used to compute how much space was freed since.
 type Known = BTreeMap<LogIdentity, Vec<SegmentInfo>>;
 
-/// Counts the space freed since the last run. Deletion may continue shortly after a run has ended, so each run counts
-/// the result of the previous one.
+/// Updates the metrics of freed space by comparing each partition's segments with those at the previous retention run.
+/// Space is counted one run late, because deletion may continue after a run has ended.
 fn count_cleaned(node: &Node, open: &[Arc<OpenPartition>], known: &mut Known) {
     let before = std::mem::take(known);
     for partition in open {

@@ -1,5 +1,6 @@
 //! Membership of Raft groups. All registered brokers are members of the metadata group, and an odd number of them are
-//! voters. The group of a partition follows its assignment in the metadata. Only leaders act, one change at a time.
+//! voters. The group of a partition follows its assignment in the metadata. Each group's leader makes the membership
+//! changes, one at a time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,25 +13,26 @@ use tokio::time::{sleep, timeout};
 use super::Node;
 use super::open_partition::OpenPartition;
 
-/// Delay before the next change, or before a retry.
+/// Delay before the next membership change, or before a retry.
 const STEP: Duration = Duration::from_millis(100);
 
-/// Timeout of a change. A group without a quorum must not block the others.
+/// Timeout of one round of membership changes, so that a Raft group without a quorum cannot block the others forever.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Interval between two checks if no event arrives.
+/// How often the membership of the Raft groups is checked while neither the metadata nor the leader changes.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Partitions that a broker moves at once, as each move sends a whole log.
+/// Maximum number of partitions whose replicas a broker moves concurrently. Each move copies a whole log.
 const MOVES_MAX: usize = 4;
 
-/// Applies membership changes.
+/// Keeps the membership of the Raft groups that this broker leads in line with the cluster metadata.
 pub(crate) async fn follow(node: Arc<Node>) {
     let (mut state, mut leadership) = (node.metadata.state(), node.metadata.leadership());
     loop {
         state.borrow_and_update();
         leadership.borrow_and_update();
-        // A change may wait for a quorum forever. Dropping it is safe: the next one resumes from the current state.
+        // A membership change may wait for a quorum forever. Cancelling it is safe, because the next attempt resumes
+        // from the group's current membership.
         let pause = timeout(STEP_TIMEOUT, step(&node)).await.unwrap_or(STEP);
         tokio::select! {
             changed = state.changed() => if changed.is_err() { break },
@@ -72,7 +74,7 @@ async fn add_wanted_replicas(node: &Node) {
     }
 }
 
-/// Advances the moves of some partitions led by this broker; returns whether moves remain.
+/// Advances the replica moves of up to `MOVES_MAX` partitions that this broker leads. Returns whether any moves remain.
 async fn move_partitions(node: &Node) -> bool {
     let moving: Vec<(Arc<OpenPartition>, Partition)> = {
         let state = node.metadata.state().borrow().clone();
@@ -84,7 +86,7 @@ async fn move_partitions(node: &Node) -> bool {
         here.collect()
     };
     let mut led: Vec<_> = moving.iter().filter(|(open, _)| open.group.leadership().borrow().is_serving).collect();
-    // A move that waits for an offline broker must not block the others.
+    // Put moves to offline brokers last, so that they do not take all `MOVES_MAX` slots.
     let is_there = |replica: ReplicaId| node.is_up(replica.broker());
     led.sort_by_key(|(_, partition)| !partition.wanted_joining().all(is_there));
     for (open, partition) in led.into_iter().take(MOVES_MAX) {
@@ -105,6 +107,7 @@ async fn move_partitions(node: &Node) -> bool {
             Err(error) => tracing::debug!(partition = %identity, %error, "failed to reassign partition, will retry"),
         }
     }
-    // Moving partitions that another broker leads count too, as this broker may become their leader at any time.
+    // Report unfinished moves even of partitions that another broker leads: this broker may become their leader at any
+    // time, and must then continue the move.
     !moving.is_empty()
 }

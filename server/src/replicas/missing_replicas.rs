@@ -8,25 +8,26 @@ use std::collections::BTreeMap;
 use tidelog_proto::ids::TopicId;
 use tidelog_raft::metadata::{MetadataState, Topic};
 
-/// Topics by ID, remembered until they have all replicas or the broker stops.
+/// The topics that still need more replicas. The list is kept only in memory, so a restart loses it.
 #[derive(Debug, Default)]
 pub(crate) struct GrowingTopics(BTreeMap<TopicId, Growing>);
 
 #[derive(Clone, Copy, Debug)]
 struct Growing {
     replicas_wanted: u32,
-    /// Replicas of all partitions together, as of the last check.
+    /// The topic's total number of replicas at the last check. A decrease shows that an administrator has removed
+    /// replicas.
     replicas_held: usize,
 }
 
 impl GrowingTopics {
-    /// Adds replicas to each partition of the topic, up to `replicas_wanted`, as brokers join.
+    /// Registers a topic whose partitions should each grow to `replicas_wanted` replicas as brokers join.
     pub(crate) fn add(&mut self, topic_id: TopicId, replicas_wanted: u32) {
         self.0.insert(topic_id, Growing { replicas_wanted, replicas_held: 0 });
     }
 
-    /// Returns the wanted number of replicas per partition of each topic. Forgets topics that are complete or deleted,
-    /// and topics whose replicas an administrator reduced.
+    /// Returns the target replication factor of each tracked topic. Stops tracking a topic once it has reached its
+    /// target, was deleted, or had replicas removed by an administrator.
     pub(crate) fn wanted(&mut self, metadata: &MetadataState) -> BTreeMap<TopicId, u32> {
         self.0.retain(|topic_id, growing| {
             let Some(topic) = metadata.topic(*topic_id) else { return false };

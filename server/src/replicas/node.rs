@@ -28,7 +28,7 @@ use crate::queues::QueueTasks;
 /// How long shutdown waits for other brokers to take over leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long calls wait for partitions without a leader.
+/// How long a call waits for partitions to elect a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running broker; one per process.
@@ -37,7 +37,7 @@ pub struct Node {
     pub(crate) config: Arc<BrokerConfig>,
     /// The advertised address.
     pub(crate) address: Address,
-    /// All configs, as clients see them.
+    /// The broker's configs, in the form that the admin API returns.
     pub(crate) described: Vec<v1::Config>,
     pub(crate) host: Host,
     pub(crate) metadata: MetadataGroup,
@@ -46,24 +46,25 @@ pub struct Node {
     pub(crate) started_ms: i64,
     /// The open replicas. Changed only by the reconciling task, and drained at shutdown.
     partitions: Mutex<BTreeMap<LogIdentity, Arc<OpenPartition>>>,
-    /// The metadata version up to which replicas were opened and closed. Sent by the reconciling task.
+    /// The latest metadata version for which the reconciling task has finished opening and closing replicas.
     pub(crate) reconciled: watch::Sender<RaftIndex>,
     /// Whether a partition failed to open for lack of file descriptors. Changed only by the reconciling task.
     pub(crate) lacks_descriptors: AtomicBool,
     /// Wakes the reconciling task without a change of the metadata.
     pub(crate) reconcile_again: Notify,
-    /// Becomes `true` once the cluster has registered this start of the broker.
+    /// Becomes `true` once the broker has registered with the cluster, which it does after every start.
     pub(crate) registered: watch::Sender<bool>,
     /// Becomes `true` once the broker is registered and its partitions are open.
     pub(super) joined: watch::Sender<bool>,
     /// Becomes `true` once the background tasks must end.
     pub(crate) stopping: watch::Sender<bool>,
     pub(super) tasks: Mutex<Vec<JoinHandle<()>>>,
-    /// Updated by the task that computes lag.
+    /// The lag of the consumer groups that this broker coordinates, as last measured.
     pub(crate) lags: Mutex<GroupLags>,
-    /// Updated by the task that checks the alert rules.
+    /// The current alerts. Updated by the task that checks the alert rules.
     pub(crate) alerts: Mutex<AlertBook>,
-    /// Updated by calls that create topics and partitions, and by the task that adds replicas.
+    /// The topics that still need more replicas. Updated by calls that create topics and partitions, and by the task
+    /// that adds replicas.
     pub(crate) growing_topics: Mutex<GrowingTopics>,
     /// The tasks of all queues.
     pub(crate) queues: QueueTasks,
@@ -126,7 +127,7 @@ impl Node {
         self.host.peers()
     }
 
-    /// Returns whether a broker is this one, or reachable.
+    /// Returns whether `broker` is reachable. This broker itself always counts as reachable.
     pub(crate) fn is_up(&self, broker: BrokerId) -> bool {
         broker == self.config.node_id || self.peers().is_up(broker)
     }
@@ -134,12 +135,12 @@ impl Node {
     /// Waits until every partition currently assigned to this broker is open or has failed to open.
     pub async fn wait_until_reconciled(&self) {
         let version = self.metadata.state().borrow().metadata_version();
-        // The sender lives as long as `self`.
+        // The wait cannot fail, because `self` holds the sender.
         drop(self.reconciled.subscribe().wait_for(|reconciled| *reconciled >= version).await);
     }
 
-    /// Waits until the partitions of these topics have a leader that accepts writes, and those assigned to this broker
-    /// are open, so that the next request does not fail. Returns after a timeout in any case.
+    /// Waits until these topics are ready for requests: every partition has a leader that accepts writes, and this
+    /// broker's replicas are open. Stops waiting after `LEADER_TIMEOUT`.
     pub(crate) async fn wait_until_led(&self, topics: &[TopicSelector]) {
         let ids: BTreeSet<TopicId> = {
             let state = self.metadata.state().borrow().clone();
@@ -185,7 +186,7 @@ impl Node {
         let mut stopping = self.stopping.subscribe();
         let proposed = tokio::select! {
             proposed = self.metadata.propose(command) => proposed,
-            // Shutdown does not wait for a quorum.
+            // Abandon the proposal at shutdown, because it may wait for a quorum forever.
             _ = stopping.wait_for(|stopping| *stopping) => return false,
         };
         match proposed {
@@ -210,8 +211,8 @@ impl Node {
             if self.metadata.voters().len() >= voters_min {
                 self.metadata.transfer_leadership().await.ok();
             }
-            // Wait for pending requests now. They complete only when the new leaders replicate their commits to this
-            // broker, which no longer happens once it shuts down.
+            // Wait for the requests still in flight. This broker can answer them only after the new leaders report the
+            // commits, and it stops receiving those reports once it shuts down.
             futures_util::future::join_all(open.iter().map(|group| group.drained())).await;
             self.metadata.drained().await;
             transferred

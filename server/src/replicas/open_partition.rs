@@ -12,10 +12,11 @@ use crate::partitions::hosted::HostedPartition;
 #[derive(Debug)]
 pub(crate) struct OpenPartition {
     pub(crate) group: Arc<Group>,
-    /// The replica as clients see it, with the configs that are applied to its log.
+    /// The handle through which produce and fetch calls use the replica. It also holds the topic configs in effect.
     pub(crate) hosted: Arc<HostedPartition>,
     /// The group coordinator, if this is a partition of `__coordinator`.
     pub(crate) coordination: Option<Coordination>,
-    /// Whether the partition had other replicas when the log's durability was last set.
+    /// Whether the partition had other replicas when its configs were last applied. A replicated partition must sync
+    /// every commit, so a change requires reconfiguring the log.
     pub(crate) has_others: AtomicBool,
 }

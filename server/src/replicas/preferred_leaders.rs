@@ -46,7 +46,7 @@ async fn check_clock(node: &Node, was_wrong: bool) -> bool {
     deviation_ms.is_some()
 }
 
-/// A group needs another voter that can take over.
+/// Leadership can be transferred only in a Raft group that has a second voter to take over.
 const VOTERS_MIN: usize = 2;
 
 /// Transfers leadership to the preferred leaders, one partition at a time, as each transfer interrupts clients briefly.

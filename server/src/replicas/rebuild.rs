@@ -40,8 +40,8 @@ pub(crate) async fn replace_own(node: &Node, identity: LogIdentity, replica: Rep
         return;
     }
     // Rebuilding is safe once another replica leads, because a leader has all committed records. With only two
-    // replicas, the other one cannot be elected while this one is closed. But every commit needed both, so it is enough
-    // that its broker is online.
+    // replicas, the other one cannot be elected while this one is closed. But every commit needed both replicas, so the
+    // other one has all committed records, and its broker only needs to be online.
     let is_other_there = open.is_none() && others.len() == 1 && node.peers().is_up(others[0]);
     if node.peers().leader(identity).is_some() || is_other_there {
         replace(node, identity, replica).await;
@@ -54,7 +54,8 @@ pub(crate) async fn replace(node: &Node, identity: LogIdentity, replica: Replica
     let command = MetadataCommand::ReplaceReplica { topic_id, partition, replica };
     let refused = node.metadata.state().borrow().validate(&command).err();
     if let Some(error) = refused {
-        // Most likely, another replica of the partition is being rebuilt.
+        // The metadata do not allow the replacement now, most likely because another replica of the partition is being
+        // rebuilt.
         tracing::debug!(partition = %identity, %replica, %error, "damaged replica cannot be rebuilt yet");
     } else if node.propose_or_log(&command).await {
         tracing::warn!(partition = %identity, %replica, "rebuilding damaged replica from healthy replicas");

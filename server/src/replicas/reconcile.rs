@@ -22,7 +22,7 @@ use crate::partitions::hosted::HostedPartition;
 use crate::partitions::table::{ClusterSnapshot, Placement, Topic};
 use crate::replicas::rebuild::{replace_lost, replace_own};
 
-/// Partitions opened or closed concurrently. Each mostly waits for the disk.
+/// Maximum number of partitions that are opened or closed concurrently. That work mostly waits for the disk.
 const AT_ONCE: usize = 16;
 
 /// Delay before failed changes are retried.
@@ -146,10 +146,10 @@ async fn close_unwanted(node: &Node, state: &MetadataState, wanted: &Wanted) {
         gone.into_iter().filter_map(|identity| open.remove(&identity)).collect()
     };
     if !unwanted.is_empty() {
-        // New requests must not find the replicas that are being closed.
+        // Update the partition table first, so that new requests cannot find the replicas that are being closed.
         node.path.table.replace(topology_of(node, state));
         let ending = unwanted.into_iter().map(|partition| async move {
-            // The files of a deleted topic are removed next, so nothing needs to be saved.
+            // If the topic was deleted, skip the clean close: its files are about to be removed anyway.
             match state.topic(partition.group.identity().topic_id) {
                 Some(_) => partition.group.close().await,
                 None => partition.group.abandon().await,
@@ -161,8 +161,9 @@ async fn close_unwanted(node: &Node, state: &MetadataState, wanted: &Wanted) {
     }
 }
 
-/// Deletes the files of replicas removed from their groups. Returns the confirmations to propose, and whether something
-/// failed. Must run before replicas are opened: a replica that was removed and added again starts empty.
+/// Deletes the files of replicas removed from their groups. Returns the metadata commands that confirm the deletions,
+/// and whether any deletion failed. Must run before replicas are opened, so that a replica that was removed and added
+/// again starts empty.
 async fn delete_removed(node: &Node, state: &MetadataState) -> (Vec<MetadataCommand>, bool) {
     let me = node.config.node_id;
     let partitions = state.topics().flat_map(|topic| topic.partitions());
@@ -295,7 +296,7 @@ async fn remove_deleted(node: &Node, state: &MetadataState) -> bool {
     has_failed
 }
 
-/// Waits for closing partitions, several at a time.
+/// Runs the futures that close partitions, several at a time, and waits for all of them.
 ///
 /// # Errors
 /// Returns the first error, after all partitions have been closed or have failed to close.

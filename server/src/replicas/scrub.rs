@@ -1,5 +1,5 @@
-//! Verifies sealed segments in the background, at a limited rate, to find disk corruption before a reader does. The
-//! replica repairs the damage.
+//! Verifies sealed segments in the background, at a limited rate, to find disk corruption before a reader does. Damage
+//! is reported to the affected replica, which repairs it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Node;
 
-/// Bytes read per step.
+/// How many bytes the scrubber verifies between two pauses for its rate limit.
 const STEP_BYTES: u64 = 1024 * 1024;
 
 /// The first scrub starts within this time after the broker starts. With a longer delay, a broker that restarts often
@@ -41,7 +41,7 @@ async fn scrub(mut scrubber: Scrubber, rate_bytes: u64) {
         let Ok((step, returned)) = read.await else { return };
         scrubber = returned;
         let bytes = match step {
-            // The scrubber has reported the damage to the log's owner.
+            // Damage needs no handling here: the scrubber has already reported it to the replica.
             Ok(ScrubStep::Read { bytes } | ScrubStep::Damaged { bytes, .. }) => bytes,
             Ok(ScrubStep::Finished(_)) => return,
             Err(error) => {

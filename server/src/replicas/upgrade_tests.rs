@@ -17,9 +17,9 @@ use crate::Broker;
 use crate::config::Settings;
 use crate::testing::metadata::registration;
 
-/// Registers broker 2 with the newest cluster version that it supports.
+/// Returns the command that registers broker 2 as supporting cluster versions up to `cluster_version_max`.
 fn other(boot_counter: u64, cluster_version_max: ClusterVersion) -> MetadataCommand {
-    // A port without a listener.
+    // Nothing listens on this port: broker 2 exists only in the metadata.
     let address = Address::new("127.0.0.1:1").unwrap();
     let first = registration(2, None);
     MetadataCommand::RegisterBroker(RegisterBroker { address, boot_counter, cluster_version_max, ..first })

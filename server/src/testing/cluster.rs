@@ -34,16 +34,17 @@ use crate::{Broker, BrokerError};
 /// How long the cluster may take to start, and a killed broker to release its data directory.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Interval between two checks.
+/// Polling interval while the test cluster waits for a condition.
 const LOOK: Duration = Duration::from_millis(10);
 
 /// Several brokers within this process, each with its own threads, on ports of the loopback interface.
 ///
-/// Dropping the cluster kills the brokers. Acknowledged records are on disk; a temporary directory is removed.
+/// Dropping the cluster kills the brokers. A temporary data directory is then removed; any other keeps all acknowledged
+/// records.
 #[derive(Debug)]
 pub struct TestCluster {
     path: PathBuf,
-    /// Removed on drop.
+    /// The data directory, if it is temporary. Dropping this field deletes it.
     _temporary: Option<TempDir>,
     configs: Vec<(String, String)>,
     brokers: BTreeMap<u32, TestBroker>,
@@ -77,8 +78,8 @@ impl Drop for TestCluster {
 }
 
 impl TestCluster {
-    /// Starts brokers 1 to `count` in a temporary directory, and waits for the voters of the metadata group: with three
-    /// or more brokers, any one may fail.
+    /// Starts brokers 1 to `count` in a temporary directory. Waits until the metadata group has all its voters, so that
+    /// a cluster of three or more survives the failure of any one broker.
     ///
     /// # Errors
     /// A broker failed to start.
@@ -175,7 +176,7 @@ impl TestCluster {
         self.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.running.as_ref()?)))
     }
 
-    /// Returns the addresses of all brokers, separated by commas, as clients take them.
+    /// Returns the comma-separated addresses of all brokers, for use as a client's bootstrap list.
     #[must_use]
     pub fn bootstrap(&self) -> String {
         let addresses: Vec<String> = self.brokers.values().map(|broker| broker.address.to_string()).collect();

@@ -11,7 +11,8 @@ use crate::testing::logs::{batch_of, settings};
 use crate::testing::server::{TestServer, topic_ref};
 use crate::testing::streams::{acks, appended_of, entry, produce_request};
 
-/// Regression: the config had no effect. Producers' timestamps were stored, and acknowledgements had none.
+/// Regression test: `timestamp_type=log_append_time` had no effect. The log kept the producer's timestamps, and
+/// acknowledgements carried no append time.
 #[tokio::test]
 async fn records_and_acks_have_the_log_append_time() {
     let mut server = TestServer::start(1).await;

@@ -81,7 +81,7 @@ impl LocalLog {
         self.state.lock().is_held = true;
     }
 
-    /// Commits all appended batches, and later ones at once.
+    /// Commits all appended batches. From now on, new batches are committed immediately.
     pub(crate) fn commit(&self) {
         let mut state = self.state.lock();
         state.is_held = false;
@@ -98,7 +98,7 @@ impl LocalLog {
         self.state.lock().refusals.push(error);
     }
 
-    /// Returns how often the high watermark was confirmed.
+    /// Returns how many times `read_barrier` was called.
     pub(crate) fn barriers(&self) -> usize {
         self.barriers.load(Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! Cluster metadata for tests of decisions without I/O.
+//! Builds cluster metadata in memory, for unit tests.
 
 use tidelog_proto::ids::{BrokerId, RaftIndex, TopicId, TopicName};
 use tidelog_raft::metadata::{
@@ -19,7 +19,7 @@ pub(crate) fn apply(metadata: &mut MetadataState, command: &MetadataCommand) {
     metadata.apply(next, command).unwrap();
 }
 
-/// Returns the first registration of a broker.
+/// Returns the registration that a broker sends at its first start.
 pub(crate) fn registration(id: u8, rack: Option<&str>) -> RegisterBroker {
     RegisterBroker {
         broker_id: BrokerId::new(id.into()),
@@ -32,7 +32,7 @@ pub(crate) fn registration(id: u8, rack: Option<&str>) -> RegisterBroker {
     }
 }
 
-/// Creates a topic; each item of `brokers` is the only replica of a partition.
+/// Creates a topic with one partition per item of `brokers`. That broker holds the partition's only replica.
 pub(crate) fn create_topic(metadata: &mut MetadataState, id: u8, name: &str, brokers: impl Iterator<Item = u32>) {
     let command = CreateTopic {
         topic_id: TopicId::new([id; 16]),

@@ -104,7 +104,8 @@ async fn health(address: std::net::SocketAddr) -> String {
     answer
 }
 
-/// Sends batches of one producer to each partition; returns base offset and duplicate flag of each.
+/// Sends batches from one producer to every partition. For each batch, returns its base offset and whether it was a
+/// duplicate.
 async fn produce(channel: &Channel, sequences: std::ops::Range<u32>) -> Vec<(u64, bool)> {
     let batch = |sequence: u32, partition: u32| {
         let batch = batch_from(5, sequence, &[&format!("{partition}/{sequence}")]);

@@ -83,7 +83,7 @@ async fn offsets_are_listed_in_the_order_of_the_queries() {
 #[tokio::test]
 async fn records_are_partitioned_by_key_and_results_keep_their_order() {
     let mut server = TestServer::start(3).await;
-    // Three partitions on this broker, and one on another.
+    // The topic has four partitions: three on this broker, and one on another.
     let keys = ["a", "b", "c", "d", "e", "f"];
     let records = keys.iter().map(|key| record(Some(key), key)).collect();
     let results = server.client.produce_records(produce(None, records)).await.unwrap().into_inner().results;
@@ -124,7 +124,8 @@ async fn any_broker_accepts_records_and_forwards_them_to_their_leader() {
     }
     assert_eq!(second.logs[1].reader_end().get(), 4);
 
-    // An error of the leader refers to the record's index in the original request.
+    // When the leader rejects a forwarded record, the error must give the record's index in the client's original
+    // request.
     let headers = vec![v1::RecordHeader { key: "h".to_owned(), value: None }; 65];
     let crowded = v1::NewRecord { headers, ..record(None, "crowded") };
     let refused = first.client.produce_records(produce(Some(1), vec![record(None, "good"), crowded])).await.unwrap();

@@ -1,7 +1,7 @@
 //! Exports spans to an OpenTelemetry collector. No request waits for the export.
 //!
-//! It uses `tonic`, which the broker has anyway. OpenTelemetry's libraries would bring ten crates, a thread, and a
-//! queue that drops spans without counting them.
+//! The exporter uses `tonic` directly, as the broker already depends on it. OpenTelemetry's libraries would add ten
+//! crates, a thread, and a queue that drops spans without counting them.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::metrics::Metrics;
 /// Maximum number of queued spans: enough for several hundred batches, about 2 MiB.
 const SPANS_WAITING_MAX: usize = 4096;
 
-/// Spans per request.
+/// Maximum number of spans in one export request.
 const SPANS_PER_REQUEST_MAX: usize = 512;
 
 /// Timeout of connecting, and of one request.
@@ -51,7 +51,8 @@ impl SpanQueue {
 /// The task that exports spans.
 #[derive(Debug)]
 pub(crate) struct Exporter {
-    /// Set once the broker has joined its cluster. Nothing is traced before.
+    /// The cluster ID that exported spans carry. Set once the broker has joined its cluster; no spans exist before
+    /// that.
     cluster_id: Arc<OnceLock<String>>,
     /// Dropping the sender makes the task export all queued spans and end.
     stop: oneshot::Sender<()>,
@@ -160,7 +161,7 @@ mod tests {
     #[tokio::test]
     async fn spans_lost_to_an_unreachable_collector_are_counted() {
         let metrics = Metrics::default();
-        // A port without a listener.
+        // Nothing listens on this port, so the collector is unreachable.
         let address = Address::new("127.0.0.1:9").unwrap();
         let (exporter, spans) = Exporter::start(&address, BrokerId::new(1), &metrics);
         for _ in 0..SPANS_WAITING_MAX + 5 {

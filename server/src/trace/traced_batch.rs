@@ -34,16 +34,16 @@ pub(crate) struct BatchLabels {
 pub(crate) struct TracedBatch {
     context: TraceContext,
     labels: BatchLabels,
-    /// `None`: no collector is configured.
+    /// The queue of spans to export; `None` if no collector is configured.
     spans: Option<SpanQueue>,
-    /// The span of the log lines; disabled if they are not logged.
+    /// The `tracing` span under which the batch's stages are logged. Disabled if the log filter excludes them.
     log: tracing::Span,
     arrived_at: Instant,
     /// The wall clock time of `arrived_at`, since the Unix epoch. Span timestamps add monotonic durations to this
     /// value, so a jump of the wall clock cannot reorder them.
     arrived: Duration,
     span_id: u64,
-    /// Counts up from a random number, so that IDs are unique within the trace.
+    /// The ID of the next span. It counts up from a random number, so that IDs are unique within the trace.
     next_span_id: AtomicU64,
     /// Whether the span of the whole request was exported.
     is_ended: AtomicBool,
@@ -131,7 +131,7 @@ impl TracedBatch {
         }
     }
 
-    /// Ends the span of the whole request, unless it has ended.
+    /// Ends the span that covers the whole request. Only the first call has an effect.
     fn end(&self, outcome: KeyValue, error: Option<&str>) {
         let Some(spans) = self.spans.as_ref().filter(|_| !self.is_ended.swap(true, Ordering::Relaxed)) else { return };
         let BatchLabels { topic, partition, stamp, records } = &self.labels;

@@ -23,7 +23,7 @@ const DIGITS_MAX: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CallDeadline(pub(crate) Instant);
 
-/// Ends calls whose response has not started at their deadline, or after `limit`.
+/// Fails a call if its response has not started by the client's deadline, or within `limit`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DeadlineLayer {
     pub(crate) limit: Duration,
@@ -134,7 +134,8 @@ mod tests {
         }
     }
 
-    /// Generated clients have a timeout of their own, so this test uses HTTP/2 directly.
+    /// A generated gRPC client would time out by itself and hide the broker's status, so this test uses HTTP/2
+    /// directly.
     #[tokio::test]
     async fn expired_deadline_is_reported_as_deadline_exceeded() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -150,7 +151,7 @@ mod tests {
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .header("grpc-timeout", "50m")
-            // One empty message.
+            // Five zero bytes are the gRPC framing of one empty message.
             .body(Full::new(bytes::Bytes::from_static(&[0; 5])))
             .unwrap();
         let response = sender.send_request(request).await.unwrap();

@@ -16,7 +16,8 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout};
 
-/// Bytes needed to detect a protocol. The first message of every protocol is longer.
+/// How many bytes are read to detect a client's protocol. Clients of every known protocol send more than this before
+/// they wait for a reply.
 pub(crate) const HEAD_BYTES: usize = 8;
 
 /// How long an HTTP/1 client may take to send its request and read the response.
@@ -25,10 +26,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Clients with the wrong protocol may reconnect endlessly, so they are logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The highest API key of Kafka, with room for later ones.
+/// The highest API key that is recognized as a Kafka request. It leaves room for APIs that Kafka may add.
 const KAFKA_API_KEY_MAX: i16 = 200;
 
-/// The highest version of a Kafka API, with room for later ones.
+/// The highest API version that is recognized as a Kafka request. It leaves room for future versions.
 const KAFKA_API_VERSION_MAX: i16 = 50;
 
 /// The shortest Kafka request: key, version, correlation ID.
@@ -100,7 +101,7 @@ impl Strangers {
     }
 }
 
-/// Counts a connection. If a log line is due, returns the number of connections since the last one.
+/// Counts a connection. If a log line is due, returns the number of connections since the previous log line.
 fn count(attempts: &Mutex<Attempts>) -> Option<u64> {
     let mut attempts = attempts.lock();
     attempts.count += 1;
@@ -121,7 +122,7 @@ pub(crate) async fn point_to_http_port(stream: impl AsyncRead + AsyncWrite + Unp
         async { Ok::<_, Infallible>(response) }
     });
     let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), answer);
-    // The connection ends in any case.
+    // Errors and the timeout are ignored, because the connection is closed afterwards anyway.
     drop(timeout(ANSWER_TIMEOUT, connection).await);
 }
 

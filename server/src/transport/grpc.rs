@@ -106,7 +106,7 @@ pub async fn serve(
         .http2_keepalive_timeout(Some(config.keepalive_timeout))
         .layer(MapRequestLayer::new(scan_requests()))
         .layer(MapResponseLayer::new(count))
-        // Applies only until the response starts: streams may stay open for as long as both sides want.
+        // The deadline applies only until the response starts, so streams may stay open indefinitely.
         .layer(DeadlineLayer { limit: config.request_timeout.saturating_add(DEADLINE_MARGIN) })
         .serve_with_incoming_shutdown(routes.prepare(), connections(port, path, http_address), stop)
         .await

@@ -77,7 +77,8 @@ impl Health for HealthService {
         let is_known = SERVICES.contains(&request.get_ref().service.as_str());
         let state = (self.readiness.clone(), None);
         Ok(Response::new(Box::pin(stream::unfold(state, move |(mut readiness, sent)| async move {
-            // The stream ends during shutdown, as an open call would delay the shutdown.
+            // `next_status` returns `None` at shutdown, which ends this stream. An open stream would delay the
+            // shutdown.
             let status = next_status(&mut readiness, is_known, sent).await?;
             Some((Ok(response(status)), (readiness, Some(status))))
         }))))

@@ -29,7 +29,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum duration of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Read buffer of a connection.
+/// Size of each connection's read buffer.
 const BUFFER_BYTES: usize = 16 * 1024;
 
 /// Maximum number of request headers.
@@ -41,7 +41,7 @@ const FORM_BYTES_MAX: usize = 256 * 1024;
 /// Pause after a failed accept, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Paths served by the port itself. All others belong to the console.
+/// The paths that this module serves. Requests for any other path go to the web console.
 const OWN_PATHS: [&str; 3] = ["/metrics", "/health/live", "/health/ready"];
 
 /// A request for a page of the console.
@@ -60,9 +60,9 @@ pub struct PageRequest {
 /// A submitted form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Form {
-    /// The page that submitted it, from the header `Origin`; empty if it is missing.
+    /// The origin of the page that submitted the form, from the `Origin` header; empty if the header is missing.
     pub origin: String,
-    /// The fields, encoded like a query.
+    /// The form's fields, URL-encoded like a query string.
     pub fields: String,
 }
 
@@ -190,7 +190,7 @@ async fn page_request(request: Request<Incoming>, is_form: bool) -> Option<PageR
     Some(PageRequest { host: header(header::HOST), path, query, form })
 }
 
-/// Responds with a page that runs only scripts from this port and is not cached.
+/// Builds the HTTP response for a console page, with headers that forbid caching and scripts from other origins.
 fn page(page: Page) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(page.body));
     *response.status_mut() = page.status;
@@ -198,7 +198,8 @@ fn page(page: Page) -> Response<Full<Bytes>> {
         (header::CONTENT_TYPE, page.content_type),
         (header::CONTENT_SECURITY_POLICY, "default-src 'self'; form-action 'self'; frame-ancestors 'none'"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        // With `no-referrer`, browsers would omit the origin of forms.
+        // The stricter `no-referrer` would make browsers hide the `Origin` of submitted forms, which the console
+        // checks.
         (header::REFERRER_POLICY, "same-origin"),
         (header::CACHE_CONTROL, "no-store"),
     ];

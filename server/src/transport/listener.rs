@@ -49,7 +49,8 @@ struct Places {
     by_ip: Mutex<HashMap<IpAddr, usize>>,
 }
 
-/// The budgets of the connection that a request arrived on. Stored in the request's extensions.
+/// The client address and memory limits of the connection that a request arrived on. Stored in the request's
+/// extensions.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub(crate) address: SocketAddr,
@@ -59,7 +60,7 @@ pub(crate) struct Caller {
     pub(crate) receive_budget: ReceiveBudget,
 }
 
-/// Counts an open connection until it is dropped.
+/// A guard that counts one connection towards the connection limits until the guard is dropped.
 #[derive(Debug)]
 struct Place {
     places: Arc<Places>,
@@ -68,7 +69,7 @@ struct Place {
 }
 
 impl Places {
-    /// Counts a connection. If a limit is reached, returns the config that sets it.
+    /// Counts a new connection from `ip`. If that would exceed a limit, fails with the name of the limit's config.
     fn take(self: &Arc<Self>, ip: IpAddr) -> Result<Place, &'static str> {
         let of_all = Arc::clone(&self.all).try_acquire_owned().map_err(|_| "connections_max")?;
         let mut by_ip = self.by_ip.lock();
@@ -93,10 +94,10 @@ impl Drop for Place {
     }
 }
 
-/// Accepts HTTP/2 connections, each with a budget of its own, until the stream is dropped. HTTP/1 clients are referred
-/// to `http_address`.
+/// Returns the stream of accepted HTTP/2 connections, each with its own memory limits. HTTP/1 clients are referred to
+/// `http_address`.
 ///
-/// A silent client does not block others.
+/// Handshakes run concurrently, so a client that connects and sends nothing does not block others.
 pub(crate) fn connections(
     port: Box<dyn Port>,
     path: Arc<DataPlane>,
@@ -196,7 +197,8 @@ fn admit(
     })
 }
 
-/// Returns whether an error affects only one connection, not the whole machine.
+/// Returns whether an error from `accept` affects only that one connection. Others, such as a lack of file descriptors,
+/// affect all.
 fn is_about_one_connection(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)

@@ -89,7 +89,8 @@ pub(crate) async fn describe_broker(
     })
 }
 
-/// Returns the partitions that are under-replicated or have no leader, and the number of those beyond [`TROUBLED_MAX`].
+/// Returns up to [`TROUBLED_MAX`] partitions that are under-replicated or have no leader, and the number of such
+/// partitions that did not fit into the list.
 fn troubled(node: &Node) -> (Vec<v1::TroubledPartition>, u32) {
     let state = node.metadata.state().borrow().clone();
     let (mut troubled, mut left_out) = (Vec::new(), 0);

@@ -29,7 +29,7 @@ async fn transfer(node: &Node, request: &v1::TransferLeadershipRequest) -> Resul
     find(&node.path, &selector, partition)?;
     let topic_id = find_topic(node, request.topic.as_ref(), "")?.id;
     let open = node.partitions().get(&LogIdentity { topic_id, partition }).cloned();
-    // The replica may have been removed since `find`.
+    // The replica may have been removed from this broker since the partition was looked up above.
     let gone = || Box::new(v1::Error::new(ErrorCode::NotLeader, "this broker holds no replica of the partition"));
     let group = &open.ok_or_else(gone)?.group;
     let to = request.to_broker_id.map(BrokerId::new);

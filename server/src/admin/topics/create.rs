@@ -95,7 +95,7 @@ pub(crate) async fn create_planned(node: &Node, plan: TopicPlan<'_>) -> Result<v
     if partition_count == 0 {
         return Err(v1::Error::new(ErrorCode::InvalidPartitions, "a topic needs at least 1 partition, not 0"));
     }
-    // Checked before memory is allocated for the partitions.
+    // Check the limit first, so that a huge partition count cannot cause a huge allocation.
     let count = usize::try_from(partition_count).unwrap_or(usize::MAX);
     MetadataLimit::PartitionsPerTopic.check(count).map_err(|passed| v1::Error::from(&passed))?;
     let assignments =

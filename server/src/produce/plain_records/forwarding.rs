@@ -1,7 +1,8 @@
 //! Forwards plain records to the leaders of their partitions, so that clients may call any broker.
 //!
 //! A call is forwarded at most once: the receiving broker rejects records of partitions that it does not lead. The
-//! forwarding broker keeps the bytes reserved, and waits no longer than the client does.
+//! records count against the forwarding broker's in-flight limits until the leader answers or the client's deadline
+//! passes.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ use tonic::{Code, Request, Status};
 
 use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
 
-/// Header of a forwarded call.
+/// The header that marks a call as forwarded by another broker.
 const FORWARDED: &str = "tidelog-forwarded";
 
 /// Connections to partition leaders.
@@ -43,7 +44,8 @@ impl Forwarder {
     /// Forwards records of one partition to its leader; returns one result per record.
     ///
     /// # Errors
-    /// The error that applies to every record. Its code states whether they may be stored.
+    /// One error that applies to every record. Its code shows whether the leader may have stored the records
+    /// nevertheless.
     pub(super) async fn forward(
         &self,
         leader: &v1::LeaderHint,

@@ -1,4 +1,5 @@
-//! Admits the records that were read: filter, deduplication, order by key, delay and expiry.
+//! Decides what happens to each record that the queue reads from the log. Applies the filter, deduplication, ordering
+//! by key, delays and expiry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,22 +11,24 @@ use tidelog_raft::queues::{Delay, Ending, FailureCause, MessageId, RecordPhase, 
 use super::{Decision, Dispatcher, Now, Step};
 use crate::queues::record::{QueuedRecord, Terms, millis};
 
-/// The number of available records below which a queue with members reads on.
+/// A queue with members reads more of the log while fewer than this many records are available for delivery.
 const READ_AHEAD: usize = 1024;
 
-/// Records per read, with and without members. Without members, the queue only looks for expired and delayed records.
+/// Maximum number of records per read: the first value if the queue has members, the second if it has none. Without
+/// members, the queue reads only to find expired and delayed records.
 const READ_RECORDS: (usize, usize) = (4096, 64);
 
-/// The number of uncommitted steps at which the dispatcher stops reading, which bounds its memory.
+/// The dispatcher stops reading the log while this many updates are uncommitted, which bounds its memory.
 const STEPS_MAX: usize = 4096;
 
-/// The number of offsets by which reading may run ahead of the frontier. Bounds the size of a change.
+/// The dispatcher commits its read position at the latest after this many offsets. That commit lists every unsettled
+/// record in between, so this limit bounds its size.
 const UNPASSED_MAX: u64 = 16_384;
 
-/// The maximum number of records that are read again together.
+/// Maximum number of records whose content is reloaded from the log in one read.
 const RELOAD_MAX: usize = 256;
 
-/// The longest delay, even without retention.
+/// The longest allowed delivery delay. It applies even if the topic keeps its records forever.
 const DELAY_MAX: Duration = Duration::from_secs(3_650 * 24 * 60 * 60);
 
 /// Why a record cannot be delivered now.
@@ -36,7 +39,8 @@ enum Obstacle {
 }
 
 impl Dispatcher {
-    /// Returns how many new records the dispatcher wants to read; 0 if it has enough, or no room.
+    /// Returns how many new records the dispatcher wants to read from the log. Returns 0 if enough records are
+    /// available, or if a limit is reached.
     pub(crate) fn wanted(&self, has_members: bool) -> usize {
         let is_short = self.available.len() < READ_AHEAD && !self.loaded.is_full();
         let reads_ahead = self.policy.has_priority || (has_members && is_short);
@@ -44,24 +48,27 @@ impl Dispatcher {
         if is_busy || !(reads_ahead || self.available.len() == 0) {
             return 0;
         }
-        // While all records are parked or skipped, small reads would take too long.
+        // The queue may have to pass many delayed, blocked or filtered records before it finds a deliverable one. Use
+        // large reads then, even without members.
         let is_scanning = !self.steps.is_empty() || self.policy.filter.is_some();
         let batch = if has_members || is_scanning { READ_RECORDS.0 } else { READ_RECORDS.1 };
-        // Near the limit, waits for more room: each read costs at least one batch.
+        // If enough records are available, wait until there is room for many more. Even a read of one record decodes a
+        // whole batch.
         let room_min = if self.available.len() < READ_AHEAD { 0 } else { READ_AHEAD / 4 };
-        // Records that are tracked before they are read must not keep the queue from reading them.
+        // Entries in `records` that have not been read from the log yet do not count against the limit. Otherwise they
+        // could prevent the very read that they need.
         let read = self.records.len() - self.records.range(self.position..).count();
         let room = self.policy.unsettled_max.saturating_sub(read);
         if room < room_min { 0 } else { batch.min(room) }
     }
 
-    /// Returns how many more records can be tracked.
+    /// Returns how many more records the dispatcher can hold before it reaches `unsettled_max`.
     pub(super) fn room(&self) -> usize {
         self.policy.unsettled_max.saturating_sub(self.records.len())
     }
 
-    /// Adds the records that were read from [`Dispatcher::position`] up to `next_offset`. Offsets without a record are
-    /// settled. Returns the number of records that are not meant for this queue.
+    /// Adds the records that were read from [`Dispatcher::position`] up to `next_offset`. Gaps in the offsets, such as
+    /// those left by compaction, count as settled. Returns the number of records that are not meant for this queue.
     pub(crate) fn admit(&mut self, records: Vec<QueuedRecord>, next_offset: Offset, now: Now) -> u64 {
         let (from, mut skipped) = (self.position, 0);
         self.position = from.max(next_offset);
@@ -108,25 +115,29 @@ impl Dispatcher {
         }
     }
 
-    /// Queues a step that raises the frontier.
+    /// Queues an update that advances the frontier: the offset below which a record counts as settled unless the
+    /// replicated state lists it.
     pub(super) fn pass(&mut self, frontier: Offset, missed: u64) {
         self.passed = self.passed.max(frontier);
         self.steps.push_back(Step::Pass { frontier, missed });
     }
 
-    /// Returns the records to read again: the next available one if its content is missing, and some that follow it.
+    /// Returns the offsets of records whose content must be reloaded from the log: the next record to deliver, and some
+    /// that follow it. Empty if the content of the next record is in memory.
     pub(crate) fn unloaded(&self) -> Vec<Offset> {
         let is_missing = |offset: &Offset| self.loaded.get(*offset).is_none();
         if self.available.next().filter(is_missing).is_none() {
             return Vec::new();
         }
         let mut offsets: Vec<Offset> = self.available.upcoming().take(RELOAD_MAX).filter(is_missing).collect();
-        // The next record stays first, because a read may stop early.
+        // Sort all but the first offset. The next record to deliver must be read first, because the read may stop
+        // early.
         offsets[1..].sort_unstable();
         offsets
     }
 
-    /// Adds the records that were read again. `None`: the log no longer has the record.
+    /// Caches the content of records that were reloaded from the log. An entry is `None` if the log no longer has the
+    /// record.
     pub(crate) fn load(&mut self, records: Vec<(Offset, Option<QueuedRecord>)>) {
         if self.loaded.is_full() {
             self.loaded.clear();
@@ -143,8 +154,8 @@ impl Dispatcher {
         }
     }
 
-    /// Returns the next available record, if its content is loaded. First sets aside the records ahead of it that
-    /// cannot be delivered now.
+    /// Returns the next record to deliver, if its content is in memory. On the way, removes records that turn out to be
+    /// undeliverable, such as expired or delayed ones.
     pub(super) fn next_deliverable(&mut self, now: Now) -> Option<Offset> {
         loop {
             let offset = self.available.next()?;
@@ -155,13 +166,15 @@ impl Dispatcher {
         }
     }
 
-    /// Makes delayed records available whose time has come. `may_grow`: whether the state is below its size limit.
+    /// Makes delayed records available once they are due. `may_grow` is false if the queue's state has reached its size
+    /// limit.
     pub(crate) fn wake(&mut self, now: Now, may_grow: bool) {
         if self.done < self.woken || self.seek.is_some() {
             return;
         }
         self.has_overdue = self.next_delayed_ms.is_some_and(|due_ms| due_ms <= now.ms);
-        // A full state shrinks only if some of its records are delivered.
+        // Wake a few records even if the queue's state is at its size limit, because only deliveries can shrink the
+        // state.
         let room =
             if may_grow { self.room() } else { READ_RECORDS.1.saturating_sub(self.records.len()).min(self.room()) };
         let is_short = self.policy.has_priority || self.available.len() < READ_AHEAD;
@@ -186,7 +199,7 @@ impl Dispatcher {
             Some((cause, reason)) => return Some(Obstacle::Dead(*cause, Some(Arc::clone(reason)))),
             None => {}
         }
-        // The limit may have been lowered since the last failure.
+        // `attempts_max` may have been lowered since the record last failed, so check it again.
         if self.policy.attempts_max.is_some_and(|attempts_max| state.attempts >= attempts_max) {
             return Some(Obstacle::Dead(FailureCause::Retry, None));
         }
@@ -210,7 +223,8 @@ impl Dispatcher {
     }
 
     fn hold_back(&mut self, offset: Offset, obstacle: Obstacle) {
-        // A parked record has no key, no lock and no failures.
+        // The compact map of delayed records stores no key, lock ID or failures. So only a record without any of these
+        // can be moved there.
         let can_park = |state: &UnsettledRecord| state.order.key().is_none() && state.lock_id == 0;
         match obstacle {
             Obstacle::Dead(cause, reason) => self.kill(offset, cause, reason),

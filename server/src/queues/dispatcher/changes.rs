@@ -1,4 +1,5 @@
-//! Collects steps into changes of the replicated state, and applies them here after the commit.
+//! Batches the dispatcher's pending updates (steps) into changes of the replicated state, and applies each change to
+//! the dispatcher once it is committed.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +11,17 @@ use tidelog_raft::queues::{
 
 use super::{Decision, Dispatcher, LOCK_BLOCK, Now, Step, Ticket, next_delayed_ms};
 
-/// The estimated size at which a change takes no further steps.
+/// Pending updates are batched into one log entry until its estimated size reaches this limit.
 const CHANGE_BYTES_MAX: usize = 256 * 1024;
 
-/// The maximum number of endings and of results. Beyond it, the oldest tenth is forgotten.
+/// How many final outcomes of records (endings), and how many task results, the state keeps. Beyond each limit, the
+/// oldest tenth is removed.
 const ENDINGS_MAX: usize = 100_000;
 const RESULTS_MAX: usize = 1_000_000;
 
 impl Dispatcher {
-    /// Returns the ticket of the last decision.
+    /// Returns a ticket that covers all decisions made so far. Pass it to `is_committed` to learn when they are
+    /// durable.
     pub(crate) fn ticket(&self) -> Ticket {
         Ticket(self.done.0 + self.steps.len() as u64)
     }
@@ -103,7 +106,7 @@ impl Dispatcher {
         }
     }
 
-    /// Adds the oldest steps to a change. Returns their number.
+    /// Adds the oldest pending updates to `change`, up to its size limit. Returns how many it added.
     fn collect_steps(&self, change: &mut QueueChange) -> usize {
         let (mut unsettled, mut settled, mut untracked) = (BTreeMap::new(), Vec::new(), Vec::new());
         let (mut taken, mut bytes) = (0, 0);
@@ -153,7 +156,8 @@ impl Dispatcher {
             }
         }
         untracked.sort_unstable();
-        // The change must list every unsettled record that the frontier passes, or the record would count as settled.
+        // A record below the frontier counts as settled unless the replicated state lists it. So the change must list
+        // every unsettled record between the old frontier and the new one.
         for (offset, record) in self.records.range(self.committed.frontier..change.frontier) {
             // A record with an ending, or a parked one, stays so until its own step is committed.
             let is_listed = || self.committed.ending(*offset).is_some() || self.is_parked(*offset);
@@ -168,7 +172,7 @@ impl Dispatcher {
         taken
     }
 
-    /// Returns the history to remove with the next change.
+    /// Returns which old outcomes, results and message IDs the next change removes from the replicated state.
     fn take_forget(&mut self, has_all_steps: bool) -> Option<Forget> {
         let excess = |map: &OffsetMap, max: usize| {
             let first_kept = map.len().checked_sub(max).and_then(|over| map.iter().nth(over + max / 10));
@@ -177,7 +181,8 @@ impl Dispatcher {
         let mut forget = std::mem::take(&mut self.forget);
         forget.endings_below = forget.endings_below.max(excess(&self.committed.endings, ENDINGS_MAX));
         forget.results_below = forget.results_below.max(excess(&self.committed.results, RESULTS_MAX));
-        // An ID must stay until its duplicates are committed, or the next leader would deliver them.
+        // Remove expired message IDs only if this change includes all pending decisions. One of them may drop a
+        // duplicate. If that decision were lost after the ID was removed, the next leader would deliver the duplicate.
         if has_all_steps {
             forget.ids_below = self.message_ids.remove_forgotten();
         }

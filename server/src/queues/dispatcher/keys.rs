@@ -1,4 +1,4 @@
-//! Order by key: which keys are in use, and how many records wait for each.
+//! State for delivery in key order: which keys have a record in progress, and how many records wait behind it.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +11,17 @@ pub(super) struct Keys(BTreeMap<KeyHash, Key>);
 
 #[derive(Debug)]
 struct Key {
-    /// The tracked records that hold the key: one, plus blocked ones that are being cancelled or dead-lettered.
+    /// The number of records with this key that are in progress. Normally one; a blocked record also counts while it is
+    /// being cancelled or dead-lettered.
     active: u64,
-    /// The blocked records, committed or not.
+    /// The number of records that wait for this key, including those whose blocked state is not committed yet.
     blocked: u64,
-    /// No blocked record of the key is below this offset.
+    /// The offset at which the search for the key's next blocked record starts. There is none below it.
     blocked_from: Offset,
 }
 
 impl Keys {
-    /// Checks whether a further record of this key must wait.
+    /// Checks whether the key has an unsettled record, in which case a new record with that key must wait.
     pub(super) fn is_busy(&self, order: RecordOrder) -> bool {
         order.key().is_some_and(|key| self.0.contains_key(&key))
     }
@@ -51,7 +52,8 @@ impl Keys {
         self.change(order, |key| key.blocked -= 1);
     }
 
-    /// Returns the first record of a key in `blocked`, unless a record holds the key.
+    /// Returns the oldest record in `blocked` that has the key of `order`. Returns `None` while another record with
+    /// that key is in progress.
     pub(super) fn next_blocked(&mut self, order: RecordOrder, blocked: &OffsetMap) -> Option<Offset> {
         let key = self.0.get_mut(&order.key()?).filter(|key| key.active == 0)?;
         let is_same = |(_, bits): &(Offset, u64)| RecordOrder::from_bits(*bits).key() == order.key();
@@ -59,7 +61,8 @@ impl Keys {
         Some(key.blocked_from)
     }
 
-    /// Notes that a blocked record is committed. After a reset, it can be older than all others of its key.
+    /// Notes that the record at `offset` is now committed as blocked. If an operator has reset the record, it can
+    /// precede the key's other blocked records, so the search for the next one may have to start earlier.
     pub(super) fn parked(&mut self, order: RecordOrder, offset: Offset) {
         self.change(order, |key| key.blocked_from = key.blocked_from.min(offset));
     }

@@ -10,10 +10,10 @@ use super::tracked::Tracked;
 /// One in this many deliveries takes the oldest record regardless of its priority, so that no record starves.
 const OLDEST_EVERY: u64 = 8;
 
-/// Records by rank and offset.
+/// The available records of one priority, in delivery order: sorted by `Tracked::rank`, then by offset.
 type Lane = BTreeSet<(i64, Offset)>;
 
-/// One lane for each priority.
+/// The records that are available for delivery, in one sorted set (lane) per priority.
 #[derive(Debug, Default)]
 pub(super) struct Lanes {
     lanes: [Lane; PRIORITY_MAX as usize + 1],
@@ -38,7 +38,7 @@ impl Lanes {
         self.next_lane()?.first().map(|(_, offset)| *offset)
     }
 
-    /// Lists the record to deliver next, and those behind it in its lane.
+    /// Lists the record to deliver next, followed by the other available records of the same priority.
     pub(super) fn upcoming(&self) -> impl Iterator<Item = Offset> {
         self.next_lane().into_iter().flatten().map(|(_, offset)| *offset)
     }

@@ -1,4 +1,5 @@
-//! The content of records that are delivered soon. All other records are read again when their turn comes.
+//! Caches the content of the records that will be delivered soon. Other records are reloaded from the log just before
+//! their delivery.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,7 @@ use tidelog_proto::ids::Offset;
 
 use crate::queues::record::QueuedRecord;
 
-/// The size from which on no further records are kept.
+/// The cache accepts no further records once it has reached this size.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Debug, Default)]
@@ -28,7 +29,7 @@ impl Loaded {
         self.records.get(&offset).map(Box::as_ref)
     }
 
-    /// Keeps a record, if there is room.
+    /// Caches a record, unless the cache is full.
     pub(super) fn offer(&mut self, record: QueuedRecord) {
         if !self.is_full() {
             self.content_bytes += record.bytes;

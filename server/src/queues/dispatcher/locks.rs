@@ -13,8 +13,8 @@ use super::tracked::Lease;
 use super::{Decision, Dispatcher, Holder, LOCK_VOLATILE_FOR, Notice, Now, Step};
 use crate::queues::record::{QueuedRecord, millis};
 
-/// How often a record can be released without a failed attempt. Further releases count as failed attempts, so that no
-/// record is redelivered forever.
+/// How many times members can release a record before a release counts as a failed attempt. The limit keeps a record
+/// from being redelivered forever.
 const RELEASES_FREE: u32 = 100;
 
 /// How long a commit may take before deliveries stop. A leader that cannot commit may have been replaced.
@@ -29,7 +29,7 @@ pub(crate) enum Outcome {
     Reject { reason: Option<Arc<str>> },
 }
 
-/// The result of a settlement.
+/// The dispatcher's answer when a member reports the outcome of a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Settled {
     /// The outcome is durable once the current [`Dispatcher::ticket`] is committed.
@@ -37,9 +37,9 @@ pub(crate) enum Settled {
         /// The time since the delivery, if the record was still locked.
         held_ms: Option<u64>,
     },
-    /// Another decision is pending. Repeat the settlement once the current ticket is committed.
+    /// An earlier decision about the record is not committed yet. The caller must retry after that commit.
     Later,
-    /// The delivery had a durable outcome before.
+    /// An outcome for this delivery has already been committed.
     Already,
     /// The lock is not valid.
     Refused,
@@ -61,7 +61,8 @@ impl Dispatcher {
         record.state.lock_id = self.last_lock;
         record.state.phase = RecordPhase::Locked { since_ms: now.ms, is_cancelled: false };
         record.lease = Some(Lease::new(holder, content.bytes, now.instant + self.policy.lock_max));
-        // The timer starts when the lock is committed. Most records are settled before that.
+        // The lock's expiry timer is registered only when the lock is committed. Most records are settled sooner and
+        // never need one.
         self.volatile.push_back((now.instant, offset, self.last_lock));
         Some((content, record.state))
     }
@@ -76,7 +77,8 @@ impl Dispatcher {
             return false;
         }
         let lease = record.lease.get_or_insert_with(|| {
-            // At least one lock duration remains, because the clocks of two leaders may differ.
+            // `since_ms` may come from an earlier leader, whose clock may differ. So allow at least one more lock
+            // duration, even if `lock_max` seems used up.
             let left = self.policy.lock_max.saturating_sub(Duration::from_millis(now.ms_since(since_ms)));
             Lease::new(holder, 0, now.instant + left.max(self.policy.lock))
         });
@@ -86,7 +88,7 @@ impl Dispatcher {
         }
         self.timers.insert((expires, offset));
         if is_cancelled {
-            // The first notice may have been lost with a stream.
+            // Notify the member of the cancellation again, as the first notice may have been lost when a stream broke.
             self.notify(offset, true);
         }
         true
@@ -159,13 +161,15 @@ impl Dispatcher {
         }
     }
 
-    /// Stops deliveries until a time, and commits all locks. The next leader then repeats no delivery.
+    /// Prepares a leadership transfer: pauses deliveries until `until` and commits all locks, so that the next leader
+    /// does not redeliver records that members hold.
     pub(crate) fn hand_over(&mut self, until: Instant) {
         self.paused_until = Some(until);
         self.commit_locks(|_| true);
     }
 
-    /// Commits locks that are old enough, and handles expired locks and waits that have ended.
+    /// Does the work that is due at `now`: commits locks older than `LOCK_VOLATILE_FOR`, ends expired locks, and makes
+    /// records available whose wait is over.
     pub(crate) fn run_timers(&mut self, now: Now) {
         self.paused_until.take_if(|until| *until <= now.instant);
         self.commit_locks(|since| since + LOCK_VOLATILE_FOR <= now.instant);
@@ -180,7 +184,8 @@ impl Dispatcher {
                 self.notify(offset, false);
                 self.fail(offset, FailureCause::Timeout, (Some(member), None), None, now);
             } else {
-                // No member has reported the lock to the new leader. A failover never counts as a failed attempt.
+                // This lock comes from an earlier leader, and no member has claimed it in time. Release the record,
+                // because a failover must not count as a failed attempt.
                 self.release(offset);
             }
         }
@@ -222,7 +227,7 @@ impl Dispatcher {
         self.policy.is_paused || self.paused_until.is_some() || self.seek.is_some() || is_overdue
     }
 
-    /// Locks a record if an earlier leader has delivered it under this lock without committing the lock.
+    /// Restores a lock that a member reports, if an earlier leader may have issued `lock_id` without committing it.
     fn adopt(&mut self, offset: Offset, lock_id: u64, now: Now) {
         if !self.earlier_locks.contains(&lock_id) || offset >= self.takeover.delivered_end {
             return;
@@ -258,7 +263,8 @@ impl Dispatcher {
         held.map(|(offset, _)| *offset).collect()
     }
 
-    /// Returns the state of a record whose delivery ends without success. Settles a cancelled record instead.
+    /// Called when a delivery ends without success. If the record was cancelled meanwhile, settles it as cancelled and
+    /// returns `None`. Otherwise returns its state.
     fn unless_cancelled(&mut self, offset: Offset) -> Option<UnsettledRecord> {
         let state = self.records.get(&offset)?.state;
         if let RecordPhase::Locked { is_cancelled: true, .. } = state.phase {

@@ -6,15 +6,17 @@ use std::ops::Range;
 use tidelog_proto::ids::Offset;
 use tidelog_raft::queues::MessageId;
 
-/// The maximum number of IDs. Beyond it, the oldest ones are forgotten before their window ends.
+/// Maximum number of message IDs kept for deduplication. Beyond it, the oldest IDs are forgotten before the
+/// deduplication window ends.
 const IDS_MAX: usize = 100_000;
 
 #[derive(Debug, Default)]
 pub(super) struct MessageIds {
-    /// Ordered by offset.
+    /// The message IDs of recent records, ordered by offset.
     recent: VecDeque<MessageId>,
     by_hash: BTreeMap<u128, Offset>,
-    /// How many of the oldest IDs no longer detect duplicates. They stay until their duplicates are committed.
+    /// How many IDs at the front of `recent` have expired and no longer detect duplicates. They are removed only once
+    /// the decisions to drop their duplicates are being committed.
     forgotten: usize,
 }
 
@@ -23,7 +25,8 @@ impl MessageIds {
         self.recent.len()
     }
 
-    /// Adds the ID of the next record. If an earlier record within the window has it, returns that record instead.
+    /// Registers a record's message ID. If an earlier record within the last `window_ms` has the same ID, registers
+    /// nothing and returns the earlier record's offset.
     pub(super) fn add(&mut self, id: MessageId, window_ms: i64) -> Option<Offset> {
         self.forget_before(id.append_ms.saturating_sub(window_ms));
         let first = self.by_hash.get(&id.hash).copied();
@@ -59,7 +62,8 @@ impl MessageIds {
         self.forgotten > 0
     }
 
-    /// Removes the forgotten IDs. Returns the offset after the last of them, or 0.
+    /// Removes the expired message IDs. Returns the offset after the last record whose ID was removed, or 0 if none
+    /// was.
     pub(super) fn remove_forgotten(&mut self) -> Offset {
         let last = self.recent.drain(..std::mem::take(&mut self.forgotten)).next_back();
         self.recent.shrink_to(2 * self.recent.len().next_power_of_two());

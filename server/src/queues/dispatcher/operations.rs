@@ -1,4 +1,4 @@
-//! Changes that no member makes: the actions of operators, dead letters and retention.
+//! Changes to a queue's records that come from operators, dead-lettering and retention rather than from members.
 
 use tidelog_proto::api::v1::RecordAction;
 use tidelog_proto::ids::{Offset, RaftIndex};
@@ -7,7 +7,8 @@ use tidelog_raft::queues::{DeadLetterWriter, Ending, FailureCause, Forget, Recor
 use super::{Decision, Dispatcher, Now};
 use crate::queues::record::{Terms, millis};
 
-/// The number of uncommitted steps and uncopied dead letters at which retention takes no further records.
+/// Eviction of records for retention pauses while uncommitted updates and unwritten dead letters together reach this
+/// number.
 const EVICTING_MAX: usize = 1024;
 
 /// How many records operators may add beyond `unsettled_max`, so that they can still repair a full queue.
@@ -23,7 +24,7 @@ pub(crate) enum Changed {
     Later,
     /// The log no longer has the record.
     Missing,
-    /// The state has no room for the record.
+    /// The queue is at its size limit, and cannot keep state for another record.
     Full,
 }
 
@@ -37,23 +38,24 @@ pub(crate) struct DeadRecord {
     pub(crate) last_failure: Option<RaftIndex>,
 }
 
-/// The demands of a run of retention.
+/// What one periodic retention check asks the dispatcher to remove.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CleanUp {
     /// Unsettled records below this offset become dead letters.
     pub(crate) evict_below: Offset,
-    /// Whether unread records below `evict_below` are counted as missed instead.
+    /// Whether the queue counts as abandoned. If so, unread records below `evict_below` are skipped and counted as
+    /// missed, instead of being dead-lettered.
     pub(crate) is_abandoned: bool,
-    /// The results in earlier entries have expired.
+    /// Task results that are stored in log entries before this index have expired.
     pub(crate) results_before: RaftIndex,
     pub(crate) high_watermark: Offset,
-    /// Whether the state has reached its size limit.
+    /// Whether the queue's delivery state has reached its size limit.
     pub(crate) is_full: bool,
 }
 
 impl Dispatcher {
-    /// Applies an action to a record below the high watermark. `terms` is `None` if the log no longer has the record.
-    /// `may_grow`: whether the state is below its size limit.
+    /// Applies an operator's action to a record below the high watermark. `terms` is `None` if the log no longer has
+    /// the record. `may_grow` is false if the queue's state has reached its size limit.
     pub(crate) fn change(
         &mut self,
         offset: Offset,
@@ -130,7 +132,9 @@ impl Dispatcher {
         }
         let Some(record) = self.records.get_mut(&offset) else { return Changed::No };
         record.state.order = record.state.order.reset();
-        // A dead letter may never have held its key: operators can dead-letter blocked records.
+        // If other records with the same key are unsettled, the reset record must wait for its turn. That includes a
+        // dead letter that blocks its key: an operator may have dead-lettered it while another record with the key was
+        // in progress.
         if matches!(phase, None | Some(RecordPhase::Blocking)) && self.keys.is_shared(record.state.order) {
             self.decide(offset, Decision::Block);
         } else {
@@ -139,9 +143,9 @@ impl Dispatcher {
         Changed::Yes
     }
 
-    /// Decides that a reset record is available, without failures.
+    /// Makes a record available again after an operator's reset, and clears its failed attempts.
     pub(super) fn restart(&mut self, offset: Offset) {
-        // A lock ID that no member has makes the outcomes of all earlier deliveries invalid.
+        // Assign a fresh lock ID that no member holds, so that late outcomes of earlier deliveries are rejected.
         self.last_lock += 1;
         let state = UnsettledRecord { lock_id: self.last_lock, ..UnsettledRecord::default() };
         self.decide(offset, Decision::Keep(state, None));
@@ -184,7 +188,8 @@ impl Dispatcher {
         self.end(offset, Ending::Dead { last_failure: last_failure.unwrap_or_default() });
     }
 
-    /// Returns the committed writer of dead letters; `None` while another one waits for its commit.
+    /// Returns the committed producer ID and target partition for dead letters. Returns `None` if there are none yet,
+    /// or while a replacement is being committed.
     pub(crate) fn writer(&self) -> Option<DeadLetterWriter> {
         self.committed.dead_letter_writer.filter(|_| self.new_writer.is_none())
     }
@@ -215,7 +220,8 @@ impl Dispatcher {
         if demands.is_abandoned {
             self.miss_below(demands.evict_below);
         }
-        // Records that are not read yet may still be duplicates of old ones.
+        // Expire message IDs by the clock only if the queue has read the whole log, or needs the space. Otherwise an
+        // unread record may still be a duplicate of an old ID.
         if self.position >= demands.high_watermark || demands.is_full {
             self.message_ids.forget_before(now.ms.saturating_sub(millis(self.policy.dedup_window)));
         }
@@ -235,8 +241,9 @@ impl Dispatcher {
         }
     }
 
-    /// Settles some of the records below the log start as missed, and dead-letters some that retention waits for.
-    /// Acquired records may still be finished.
+    /// Evicts old unsettled records, a limited number per call. Records below `log_start` are already deleted, and are
+    /// settled as missed. Other records below `evict_below` are dead-lettered. Records that a member holds are left
+    /// alone.
     pub(crate) fn evict(&mut self, log_start: Offset) {
         self.log_start = log_start;
         self.miss_below(log_start);

@@ -1,4 +1,5 @@
-//! Reports the state of records and of the whole partition. Pending decisions are not visible.
+//! Reports the state of records and of the whole partition. The reports do not reflect decisions that are still
+//! uncommitted.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,12 +12,14 @@ use tidelog_raft::queues::{Delay, Ending, OffsetMap, RecordPhase};
 use super::{Dispatcher, Now, Tracked};
 use crate::queues::record::Terms;
 
-/// Upper bounds for one tracked record and one message ID: encoded, and in memory.
+/// Upper bounds on the size of the state for one record and for one message ID, each as (encoded bytes, bytes in
+/// memory).
 const RECORD_BYTES: (usize, usize) = (64, 384);
 const MESSAGE_ID_BYTES: (usize, usize) = (40, 128);
 
 impl Dispatcher {
-    /// Returns upper bounds for the encoded state once all tracked records are committed, and for the memory.
+    /// Returns upper bounds on the size of the queue's state, as (encoded bytes, bytes in memory). The encoded size
+    /// includes the records that are not committed yet.
     pub(crate) fn bytes(&self) -> (usize, usize) {
         let (maps, records, ids) = (self.committed.bytes(), self.records.len(), self.message_ids.len());
         let encoded = maps + records * RECORD_BYTES.0 + ids * MESSAGE_ID_BYTES.0;
@@ -82,19 +85,20 @@ impl Dispatcher {
         self.committed.results.get(offset).map(RaftIndex::new)
     }
 
-    /// Returns the record of which this one is a duplicate.
+    /// If the record at `offset` was dropped as a duplicate, returns the offset of the original.
     pub(crate) fn original(&self, offset: Offset) -> Option<Offset> {
         let Ending::Duplicate { distance } = self.committed.ending(offset)? else { return None };
         offset.get().checked_sub(distance).map(Offset::new).filter(|original| *original < offset)
     }
 
-    /// Checks whether a record is dead, and blocks its key.
+    /// Checks whether a record is a dead letter that holds back later records with the same key.
     pub(crate) fn is_blocking(&self, offset: Offset) -> bool {
         self.records.get(&offset).is_some_and(|record| record.state.phase == RecordPhase::Blocking)
     }
 
-    /// Returns the first `count` offsets of a range that may be in a wanted state, so that a listing reads no others.
-    /// With `member`, returns only the records of the member with this member ID or client ID.
+    /// Returns the first `count` offsets in `range` whose records may be in one of `states`, so that a listing needs to
+    /// read only these from the log. If `member` is set, returns only records held by the member with that member ID or
+    /// client ID.
     pub(crate) fn candidates(
         &self,
         range: Range<Offset>,
@@ -139,7 +143,8 @@ impl Dispatcher {
         })
     }
 
-    /// Returns the oldest unsettled record that is not delayed, or the position if there is none.
+    /// Returns the offset of the oldest unsettled record that is not delayed, or the next offset to read if there is
+    /// none.
     pub(crate) fn oldest(&self) -> Offset {
         let tracked = self.records.iter().find(|(_, record)| state_of(record) != RecordState::Delayed);
         tracked.map_or(self.position, |(offset, _)| self.position.min(*offset))
@@ -186,7 +191,7 @@ impl Dispatcher {
         v1::QueuePartition { dead_letters: totals.dead.saturating_sub(counts.dead), ..counts }
     }
 
-    /// Counts the offsets from the position up to `end` that have no delivery state.
+    /// Counts the offsets from the read position up to `end` for which the queue has no delivery state yet.
     pub(super) fn unread(&self, end: Offset) -> u64 {
         let listed = [&self.committed.endings, &self.committed.blocked]
             .into_iter()

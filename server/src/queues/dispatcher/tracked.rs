@@ -1,4 +1,4 @@
-//! What the dispatcher knows about a record, and its decisions until they are committed.
+//! The dispatcher's in-memory state of a record, and the types of its uncommitted decisions.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,32 +13,34 @@ use tokio::time::Instant;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Now {
     pub(crate) instant: Instant,
-    /// Milliseconds since 1970.
+    /// The wall clock time, in milliseconds since the Unix epoch.
     pub(crate) ms: i64,
 }
 
 impl Now {
-    /// Converts a time of the wall clock. A time in the past becomes now.
+    /// Converts a wall clock time to a monotonic `Instant`. Returns the current instant for a time in the past.
     pub(crate) fn at(self, ms: i64) -> Instant {
         self.instant + Duration::from_millis(u64::try_from(ms.saturating_sub(self.ms)).unwrap_or(0))
     }
 
-    /// Returns the milliseconds since a time of the wall clock; 0 for a time in the future.
+    /// Returns the milliseconds elapsed since the wall clock time `ms`, or 0 if `ms` is in the future.
     pub(crate) fn ms_since(self, ms: i64) -> u64 {
         u64::try_from(self.ms.saturating_sub(ms)).unwrap_or(0)
     }
 }
 
-/// Numbers the steps of a dispatcher, which are committed in order.
+/// The sequence number of a dispatcher's update. Updates are committed in order, so a committed ticket implies that all
+/// earlier ones are committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket(pub(super) u64);
 
-/// A member, as the holder of locks.
+/// Identifies a queue member that holds locks on records, and counts the size of these records.
 #[derive(Debug)]
 pub(crate) struct Holder {
     pub(crate) member_id: Arc<str>,
     pub(crate) client_id: String,
-    /// The size of its records in all partitions. Atomic because the dispatchers of a task share it.
+    /// The total size of the records that the member holds. Atomic because the dispatchers of all partitions of the
+    /// queue update it.
     bytes: AtomicUsize,
 }
 
@@ -53,7 +55,8 @@ impl Holder {
     }
 }
 
-/// A member's hold on a locked record. Counts towards [`Holder::bytes`] until it is dropped.
+/// Links a locked record to the member that holds it. The record's size counts towards [`Holder::bytes`] until the
+/// lease is dropped.
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) holder: Arc<Holder>,
@@ -84,17 +87,20 @@ pub(crate) struct Notice {
     pub(crate) is_cancellation: bool,
 }
 
-/// An unsettled record that is not parked.
+/// The dispatcher's in-memory entry for an unsettled record. Most delayed and blocked records have none, to save
+/// memory.
 #[derive(Debug)]
 pub(super) struct Tracked {
-    /// The state before the pending decision, if there is one.
+    /// The record's current state. An uncommitted decision is not reflected here yet.
     pub(super) state: UnsettledRecord,
     pub(super) is_pending: bool,
-    /// Lower ranks are delivered first. A delayed record has its due time; all others have the highest rank.
+    /// The sort key for delivery, lowest first. For a delayed record it is the due time. All other records have the
+    /// maximum value, so due records go first.
     pub(super) rank: i64,
-    /// The record's entry in the dispatcher's timers.
+    /// The deadline under which the record is listed in `Dispatcher::timers`, if it is.
     pub(super) timer: Option<Instant>,
-    /// `None` unless the record is locked, and its member is known to this dispatcher.
+    /// The member that holds the record. `None` if the record is not locked, or if an earlier leader issued the lock
+    /// and no member has claimed it yet.
     pub(super) lease: Option<Lease>,
 }
 
@@ -108,29 +114,31 @@ impl Tracked {
     }
 }
 
-/// Something to commit.
+/// One update of the queue's replicated state that waits to be committed.
 #[derive(Debug)]
 pub(super) enum Step {
     Record {
         offset: Offset,
-        /// Whether the record had been read at the time of the decision. Only then may the frontier pass it.
+        /// Whether the dispatcher had read the record from the log when it made the decision. Only then may this update
+        /// advance the committed read position (the frontier) past the record.
         is_read: bool,
-        /// `None` commits the record's lock.
+        /// What happens to the record. `None` means that only its current lock is committed.
         decision: Option<Decision>,
     },
-    /// Raises the frontier, and counts records that retention deleted before they were read.
+    /// Advances the committed read position to `frontier`. `missed` counts the records that were lost to retention
+    /// before the queue read them.
     Pass { frontier: Offset, missed: u64 },
 }
 
 /// What happens to a record.
 #[derive(Debug)]
 pub(super) enum Decision {
-    /// It is settled, with the result of its task.
+    /// The record is settled. The bytes are the result that the member reported, if any.
     End(Ending, Option<Bytes>),
-    /// It stays tracked in a new state, with the failure that led to it.
+    /// The record stays unsettled and gets a new state. If a failure caused the change, it is stored too.
     Keep(UnsettledRecord, Option<Box<Failure>>),
-    /// It is parked until this time.
+    /// The record is delayed until this wall clock time, in milliseconds.
     Delay(i64),
-    /// It is parked until its key is free.
+    /// The record waits until the earlier records with the same key are settled.
     Block,
 }

@@ -1,4 +1,4 @@
-//! `PutQueue`, `DeleteQueue` and `ListQueues`: the queues of the cluster, as the metadata define them.
+//! `PutQueue`, `DeleteQueue` and `ListQueues`: the calls that manage the definitions of queues in the cluster metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ const METADATA_LAG_MAX: Duration = Duration::from_secs(1);
 /// How long dead letters are kept by default, in milliseconds.
 const DEAD_LETTER_RETENTION_MS: &str = "2592000000";
 
-/// The largest allowed `batch_bytes_max`.
+/// The `batch_bytes_max` of a new dead-letter topic: the largest value that the config allows.
 const DEAD_LETTER_BYTES_MAX: &str = "8323072";
 
 /// Returns a queue and its task.
@@ -64,7 +64,7 @@ pub(super) async fn put_queue(node: &Node, request: v1::PutQueueRequest) -> Resu
     let configs =
         request.configs.iter().map(|change| canonical_queue_config(&change.key, change.value.clone())).collect();
     let mut command = PutQueue { name, topic_id: topic.id, starts: Vec::new(), dead_letter_topic: None, configs };
-    // Fails early for invalid configs, before a topic is created.
+    // Validate first, so that a request with invalid configs does not leave a dead-letter topic behind.
     state.validate(&MetadataCommand::PutQueue(command.clone())).map_err(|error| v1::Error::from(&error))?;
     if created {
         check_new_name(node, &command.name).await?;
@@ -143,7 +143,7 @@ fn invalid(field: &str, message: impl Into<String>) -> v1::Error {
     v1::Error { field: Some(field.to_owned()), ..v1::Error::new(ErrorCode::InvalidRequest, message) }
 }
 
-/// Rejects the names of dead-letter queues and of consumer groups.
+/// Rejects a name for a new queue if it ends in `.dlq` or belongs to a consumer group.
 async fn check_new_name(node: &Node, name: &GroupId) -> Result<(), v1::Error> {
     if name.as_str().ends_with(DLQ_SUFFIX) {
         return Err(invalid_name(name.as_str(), "the suffix .dlq is reserved for the queues of dead letters"));
@@ -160,7 +160,8 @@ pub(super) fn unknown(name: &str) -> v1::Error {
     v1::Error::new(ErrorCode::GroupIdNotFound, message)
 }
 
-/// Checks whether dead letters in the topic `from` can reach the topic `to` through the queues that read them.
+/// Checks whether a record in the topic `from` can end up in the topic `to` by being dead-lettered from queue to queue.
+/// Used to reject cycles.
 fn leads_to(state: &MetadataState, from: TopicId, to: TopicId) -> bool {
     let (mut seen, mut left) = (BTreeSet::from([from]), vec![from]);
     while let Some(topic_id) = left.pop() {
@@ -183,7 +184,8 @@ async fn dead_letter_topic(node: &Node, name: &str, source: &Topic) -> Result<To
         }
         return Ok(topic_id);
     }
-    // Dead letters are not compressed, so they can be larger than the batches of their records.
+    // Allow the largest batches: a dead letter is stored uncompressed, so it can be larger than the batch that it came
+    // from.
     let configs = [
         ("retention_ms", DEAD_LETTER_RETENTION_MS),
         ("batch_bytes_max", DEAD_LETTER_BYTES_MAX),
@@ -199,12 +201,13 @@ async fn dead_letter_topic(node: &Node, name: &str, source: &Topic) -> Result<To
     };
     match create(node, &topic, false).await {
         Ok(created) => api::topic_id("topic_id", &created.topic_id).map_err(|error| error.into_error("")),
-        // Another call has created it meanwhile.
+        // Ignore the error if a concurrent call has created the topic meanwhile.
         Err(error) => known(node).ok_or(error),
     }
 }
 
-/// Returns the first offset of a new queue in each partition, and the number of existing offsets before them.
+/// Returns the offset at which a new queue starts in each partition, and the total number of existing offsets that the
+/// queue thereby skips.
 async fn starts(node: &Node, topic: &Topic, request: &v1::PutQueueRequest) -> Result<(Vec<Offset>, u64), v1::Error> {
     let (count, given) = (topic.partitions.len(), request.start_offsets.len());
     if given != 0 && given != count {
@@ -228,7 +231,7 @@ async fn starts(node: &Node, topic: &Topic, request: &v1::PutQueueRequest) -> Re
     Ok((starts, skipped))
 }
 
-/// Asks the leaders of a topic for one offset of each partition.
+/// Asks the leader of each partition of a topic for the offset that `place` names, such as the earliest or the latest.
 async fn offsets(node: &Node, topic: &Topic, place: v1::NamedOffset) -> Result<Vec<Offset>, v1::Error> {
     let mut by_leader: BTreeMap<BrokerId, Vec<PartitionId>> = BTreeMap::new();
     for (identity, _) in topic.partitions() {

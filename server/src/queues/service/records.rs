@@ -30,7 +30,7 @@ const PAGE_RECORDS: usize = 100;
 /// The longest wait of `AwaitRecord`.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// A call's access to a queue in a partition that this broker leads.
+/// A handle through which an API call reaches a queue's state in one partition that this broker leads.
 struct Access<'a> {
     node: &'a Node,
     task: mpsc::Sender<Command>,
@@ -178,7 +178,7 @@ pub(super) async fn wait(node: &Node, request: v1::AwaitRecordRequest) -> Result
     }
 }
 
-/// Adds the cause of the last failure to a status, and the last reason that was reported.
+/// Completes a record's status with the cause of its last failure and the most recent reason given for a failure.
 fn explain(
     mut status: v1::RecordStatus,
     offset: Offset,
@@ -202,7 +202,8 @@ fn check_below(offset: Offset, limit: Offset, high_watermark: Offset) -> Result<
 }
 
 impl<'a> Access<'a> {
-    /// Confirms that this broker leads the partition. Also returns its high watermark.
+    /// Confirms that this broker leads the partition. Returns a handle to the queue's state there, and the partition's
+    /// high watermark.
     async fn open(node: &'a Node, queue: &str, partition: u32) -> Result<(Self, Offset), Status> {
         let (queue, task) = task(node, queue).await?;
         let count = node.metadata.state().borrow().topic(queue.topic_id).map_or(0, |topic| topic.partition_count());
@@ -231,7 +232,7 @@ impl<'a> Access<'a> {
         result.await.map_err(|_| self.not_leader())
     }
 
-    /// Runs a function that reads the log on a thread that may block.
+    /// Runs `read` on the blocking pool, with a reader of the partition's log.
     async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&RecordReader) -> Result<T, ReadError> + Send + 'static,
@@ -241,7 +242,8 @@ impl<'a> Access<'a> {
         result.map_err(|error| status(&v1::Error::new(ErrorCode::CorruptLog, error.to_string())))
     }
 
-    /// Reads the terms of records; `None` for a record that the log no longer has.
+    /// Reads the records at `offsets`, and returns the delivery properties (`Terms`) of each; `None` for a record that
+    /// the log no longer has.
     async fn terms(&self, offsets: Vec<Offset>) -> Result<Vec<(Offset, Option<Terms>)>, Status> {
         let read_all = move |reader: &RecordReader| {
             let mut all = Vec::new();

@@ -16,7 +16,7 @@ use crate::queues::partition::now;
 const COPIES_MAX: usize = 64;
 
 impl QueueTask {
-    /// Proposes the next change of a partition.
+    /// Proposes a partition's pending decisions to Raft, unless an earlier proposal is still in flight.
     pub(super) fn commit(&mut self, number: PartitionId, now: Now) {
         let Some(led) = self.led.get_mut(&number) else { return };
         let Some(change) = led.dispatcher.next_change(now).map(Box::new) else { return };
@@ -36,7 +36,8 @@ impl QueueTask {
     ) {
         let Some(led) = self.led.get_mut(&number) else { return };
         let summary = led.group.look_at_queues(|queues| queues.get(change.queue).map(|state| state.summary.clone()));
-        // With another version, a later leader has changed the state already.
+        // The state's version must be exactly one higher than before the change. Any other version means that the
+        // change failed, or that a newer leader has changed the state since.
         let summary = summary.filter(|summary| summary.version == change.version + 1);
         let (Ok(index), Some(summary)) = (&outcome, summary) else {
             tracing::debug!(queue = %self.queue.name, partition = %number, ?outcome, "queue change failed");

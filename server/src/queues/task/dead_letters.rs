@@ -1,8 +1,8 @@
 //! Copies dead records to the queue's dead-letter topic, each exactly once.
 //!
-//! Each partition of a queue writes its dead letters as an idempotent producer, one in each batch. The sequence number
-//! is the record's dead-letter number, which is committed before the copy. A new leader that repeats the copy uses the
-//! same number, so the dead-letter topic detects the duplicate.
+//! Each partition of a queue writes its dead letters as an idempotent producer, with one dead letter per batch. The
+//! sequence number is the record's dead-letter number, which is committed before the copy. A new leader that repeats
+//! the copy uses the same number, so the dead-letter topic detects the duplicate.
 
 use std::fmt;
 use std::time::Duration;
@@ -29,16 +29,16 @@ use crate::queues::reader::{RECORD_BYTES_MAX, RecordReader};
 use crate::replicas::Node;
 use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
 
-/// How long dead letters may take to be written before they are written again.
+/// Timeout of one attempt to write dead letters. After it, the attempt is retried.
 const COPY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of an attempt to copy dead records.
 pub(super) enum Copied {
-    /// Nothing is copied yet, because this writer must be committed first.
+    /// A producer ID and a target partition were chosen. They must be committed before any record is copied.
     Writer(DeadLetterWriter),
-    /// All dead letters with a lower number are in the topic.
+    /// All dead letters with a sequence number below this value are now in the dead-letter topic.
     Below(u64),
-    /// The first dead letter may or may not be in the topic.
+    /// The attempt failed with this message. The first dead letter may have been written nevertheless.
     Failed(String),
 }
 
@@ -60,7 +60,7 @@ struct Letter {
     added: Vec<(&'static str, String)>,
 }
 
-/// Copies the first of these records, and as many of the following as it can.
+/// Copies the records in `dead` to the dead-letter topic, in order. May copy only a prefix of them.
 pub(super) async fn copy(
     node: &Node,
     reader: &RecordReader,
@@ -82,7 +82,8 @@ pub(super) async fn copy(
         let letters = node.path.blocking.run(move || letters(&reader, &topic.unwrap_or_default(), &dead)).await;
         let letters = letters.ok_or_else(|| unavailable("the broker is shutting down"))?.map_err(unavailable)?;
         match write_letters(node, letters, topic_id, writer).await {
-            // The topic has lost earlier dead letters, for example in a recovery, and would reject this writer forever.
+            // The dead-letter topic has lost earlier dead letters, for example in a recovery. It would reject this
+            // producer's sequence numbers forever, so switch to a new producer ID.
             Err(error) if error.known_code() == Some(ErrorCode::OutOfOrderSequence) => new_writer.await,
             written => written.map(Copied::Below),
         }
@@ -91,7 +92,7 @@ pub(super) async fn copy(
     copied.unwrap_or_else(|error| Copied::Failed(error.message))
 }
 
-/// Reads dead records and their failures. Blocks.
+/// Builds dead letters by reading the dead records and their failures from the log. May block on disk reads.
 fn letters(reader: &RecordReader, topic: &str, dead: &[DeadRecord]) -> Result<Vec<Letter>, tidelog_log::ReadError> {
     let (source, mut history) = (reader.hosted.log().identity(), History::new(reader.hosted.log().reader()));
     let records = reader.read_each(&dead.iter().map(|dead| dead.offset).collect::<Vec<Offset>>())?;
@@ -121,7 +122,7 @@ fn letters(reader: &RecordReader, topic: &str, dead: &[DeadRecord]) -> Result<Ve
     letters.collect()
 }
 
-/// Writes dead letters in order. Returns the number after the last one that is in the topic.
+/// Writes dead letters in order. Returns the sequence number that follows the last dead letter written.
 async fn write_letters(
     node: &Node,
     letters: Vec<Letter>,
@@ -147,14 +148,15 @@ async fn write_letters(
     }
     let rest: Vec<RecordBatch> = letters.map_while(|letter| letter.batch(writer.producer).ok()).collect();
     if !rest.is_empty() {
-        // A letter that fails here is the first one of the next attempt.
+        // Ignore errors: `end` counts only the stored dead letters, so the next attempt starts with the one that
+        // failed.
         drop(write(node, topic_id, writer.partition, rest, &mut end).await);
     }
     Ok(end)
 }
 
-/// Writes batches to their partition, here or on another broker. Adds one to `stored` for each batch before the first
-/// that fails.
+/// Writes batches to a partition, whether this broker or another one leads it. Increments `stored` for each stored
+/// batch, and stops at the first failure.
 async fn write(
     node: &Node,
     topic_id: TopicId,
@@ -225,7 +227,8 @@ async fn send(
 }
 
 impl Letter {
-    /// Replaces the record by an empty one. Its key is the source, because a compacted topic requires a key.
+    /// Replaces the dead letter's record with an empty one. Its key is the original's topic, partition and offset,
+    /// because a compacted topic requires a key.
     fn without_content(mut self, why: &str) -> Self {
         let key =
             self.added.iter().find(|(name, _)| *name == queue::DLQ_SOURCE).map(|(_, source)| source.clone().into());
@@ -238,7 +241,7 @@ impl Letter {
 
     fn batch(&self, id: ProducerId) -> Result<RecordBatch, v1::Error> {
         let Self { number, record, added } = self;
-        // If the record is a dead letter itself, the new description replaces the old one.
+        // If the record was dead-lettered before, drop its old dead-letter headers. The new ones replace them.
         let own = record.headers.iter().filter(|header| !header.key.starts_with(queue::DLQ_PREFIX));
         let own = own.map(|header| RecordHeader { key: &header.key, value: header.value.as_deref() });
         let added = added.iter().map(|(key, text)| RecordHeader { key, value: Some(text.as_bytes()) });

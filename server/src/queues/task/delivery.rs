@@ -1,4 +1,4 @@
-//! Delivers available records to members with credit.
+//! Delivers available records to the members that have asked for more.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,12 +12,14 @@ use crate::metrics::Metrics;
 use crate::queues::dispatcher::{Notice, Now};
 use crate::queues::record::QueuedRecord;
 
-/// The maximum number of consecutive records for a member in one turn. Consecutive records are settled as one item.
+/// Maximum number of records that one member receives before the next member's turn. Members get runs of records
+/// because they can settle consecutive offsets with a single item.
 const TURN_RECORDS_MAX: usize = 128;
 
 impl QueueTask {
-    /// Delivers records while there is credit. Partitions and members take turns. Returns whether records wait only for
-    /// credit, and when the rate limit allows the next delivery if they wait for that.
+    /// Delivers available records, round-robin over partitions and members. The first result is true if records are
+    /// left because no member can take them. The second is set if the rate limit stopped the deliveries, and is the
+    /// time at which they can resume.
     pub(super) fn deliver(&mut self, now: Now) -> (bool, Option<Instant>) {
         let share = self.led.len() as f64 / f64::from(self.partition_count.max(1));
         self.rate.fill(self.policy.rate.map(|rate| rate * share), now.instant);

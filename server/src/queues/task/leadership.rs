@@ -18,7 +18,8 @@ use crate::queues::partition::{Activity, LedPartition, Waiter, Waiters, now};
 use crate::queues::reader::RecordReader;
 use crate::replicas::open_partition::OpenPartition;
 
-/// How long deliveries pause for a planned transfer. If this broker still leads then, the transfer has failed.
+/// How long deliveries pause for a planned leadership transfer. If this broker still leads after that time, the
+/// transfer counts as failed and deliveries resume.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(4);
 
 impl QueueTask {
@@ -35,7 +36,8 @@ impl QueueTask {
         }
         let count = metadata.topic(self.queue.topic_id).map_or(0, |topic| topic.partition_count());
         if std::mem::replace(&mut self.partition_count, count) != count {
-            // The leader of a new partition may be a broker to which the members have no stream.
+            // The topic has new partitions. Notify the members, because they may have to connect to the brokers that
+            // lead these partitions.
             self.members.announce_leadership();
         }
         for number in (0..count).map(PartitionId::new) {
@@ -50,11 +52,11 @@ impl QueueTask {
         LogIdentity { topic_id: self.queue.topic_id, partition }
     }
 
-    /// Follows the leadership of a replica on this broker.
+    /// Starts or stops serving a partition according to its current leader, and watches for the next change of leader.
     pub(super) fn follow(&mut self, number: PartitionId) {
         let open = self.node.partitions().get(&self.identity(number)).cloned();
         let (Some(now), Some(open)) = (self.update(number), open) else {
-            // The replica was closed. A new one is watched after the next reconciliation.
+            // The replica was closed. If this broker opens it again, `refresh` starts a new watch.
             self.watched.remove(&number);
             return;
         };
@@ -62,7 +64,7 @@ impl QueueTask {
         let changed = move |later: &Leadership| later.is_serving != now.is_serving || later.epoch != now.epoch;
         let watch = async move {
             if leadership.wait_for(changed).await.is_err() {
-                // The replica has stopped and will be closed soon.
+                // The replica has stopped and will be closed soon. Sleep, to avoid a busy loop until then.
                 tokio::time::sleep(RETRY).await;
             }
             Event::Leadership(number)
@@ -92,7 +94,8 @@ impl QueueTask {
         let (queue, high_watermark) = (self.queue.number, open.group.high_watermark());
         let state = open.group.look_at_queues(|queues| queues.get(queue).cloned());
         let delivered_end = *high_watermark.borrow();
-        // After a recovery with loss of data, the log can end before the start of the queue.
+        // A queue without state begins at its configured start offset. Cap that at the high watermark, because a
+        // recovery that lost data can leave the log shorter.
         let state = state.unwrap_or_else(|| Arc::new(QueueState::new(self.queue.start(number).min(delivered_end))));
         let last_lock = self.last_locks.get(&number).copied().unwrap_or(0);
         let takeover =
@@ -153,7 +156,8 @@ impl QueueTask {
         self.members.announce_leadership();
     }
 
-    /// Resumes from the replicated state later, if this broker still leads the partition.
+    /// After a failed commit, schedules a rebuild of the partition's dispatcher from the replicated state. The rebuild
+    /// happens only if this broker still leads the partition.
     pub(super) fn resume_later(&mut self, number: PartitionId) {
         let Some(open) = self.node.partitions().get(&self.identity(number)).cloned() else { return };
         let group = Arc::clone(&open.group);
@@ -167,7 +171,7 @@ impl QueueTask {
     }
 }
 
-/// Returns after which time retention deletes the records of a partition.
+/// Returns the topic's retention time; `None` if records are not deleted by age.
 fn retention(hosted: &HostedPartition) -> Option<Duration> {
     let settings = hosted.settings();
     settings.retention_ms.filter(|_| settings.cleanup_policy.deletes()).map(Duration::from_millis)

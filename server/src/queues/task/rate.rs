@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The bucket holds one token more than this time produces, which makes up for late timers.
+/// The bucket's capacity is one token plus the tokens that accrue in this time. The extra tokens keep the rate up when
+/// timers fire late.
 const BURST: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]

@@ -44,10 +44,11 @@ impl QueueTask {
             let mut high_watermark = led.high_watermark.clone();
             self.start(number, async move {
                 if position < end {
-                    // The budget is used up. Other queues free it without notice.
+                    // There are unread records, but the queues' shared size limit is reached. No event signals that
+                    // another queue has freed space, so poll.
                     sleep(RETRY).await;
                 }
-                // Fails once the replica is closed.
+                // The wait fails only if the replica is closed.
                 high_watermark.wait_for(|end| *end > position).await.is_ok().then_some(Done::Watched)
             });
         }
@@ -57,7 +58,8 @@ impl QueueTask {
     pub(super) fn admit(&mut self, number: PartitionId, (mut records, place): NewRecords) {
         let Some(led) = self.led.get_mut(&number) else { return };
         led.activity.is_reading = false;
-        // Other queues may have used the budget during the read.
+        // Other queues may have used up the shared size limit during the read. Keep only the records that still fit;
+        // the rest are read again later.
         let free = led.share.records_free();
         led.place = records.get(free).map_or(place, |excess| ReadPlace::at(Offset::new(excess.content.offset)));
         records.truncate(free);
@@ -66,7 +68,7 @@ impl QueueTask {
         led.share.set(led.dispatcher.bytes());
     }
 
-    /// Lets a partition read again after a pause.
+    /// Logs a failed read of a partition, and schedules a retry.
     pub(super) fn read_later(&mut self, number: PartitionId, error: &ReadError) {
         tracing::warn!(queue = %self.queue.name, partition = %number, %error, "queue failed to read records, will retry");
         self.members.end_drains(false);

@@ -17,14 +17,16 @@ use crate::queues::members::{Answers, StreamId};
 use crate::queues::partition::{MessageNumber, Waiter, now};
 use crate::reply_error::overloaded;
 
-/// The maximum length of a stored reason in bytes.
+/// Maximum length, in bytes, of the reason that a member gives for a failure. Longer reasons are truncated.
 const REASON_BYTES_MAX: usize = 256;
 
-/// The number of waiters in a partition from which on settlements are refused instead of deferred.
+/// Once this many requests wait for commits in a partition, a settlement that would have to be retried after a commit
+/// is rejected instead.
 const WAITERS_MAX: usize = 4096;
 
 impl QueueTask {
-    /// Adds a member. It keeps the records that it reports, and releases all others.
+    /// Adds a member, or reconnects it. The member keeps the records that it lists in `open`. Any other records that it
+    /// held are released.
     pub(super) fn join(&mut self, stream: StreamId, open: &v1::ConsumeOpen, answers: Answers) {
         let is_back = self.members.stream_of(&open.member_id).is_some();
         let Some(holder) = self.members.join(stream, open, answers) else { return };
@@ -85,7 +87,8 @@ impl QueueTask {
         }
     }
 
-    /// Refuses a waiting settlement whose dispatcher is discarded. The member repeats it at the next leader.
+    /// Fails a waiting settlement with `NotLeader`, because the partition's dispatcher was discarded. The member sends
+    /// the settlement again to the current leader.
     pub(super) fn abandon(&mut self, number: PartitionId, waiter: Waiter) {
         let (message, offsets): (_, Range<u64>) = match waiter {
             Waiter::Settled(message, offsets) => (message, offsets),
@@ -155,7 +158,8 @@ impl QueueTask {
         }
     }
 
-    /// Notes that one part of a message is done. After the last part, answers the message and returns when it arrived.
+    /// Notes that one part of a `Settlements` message is done. After the last part, answers the member and returns the
+    /// message's arrival time.
     fn answer(&mut self, message: MessageNumber) -> Option<tokio::time::Instant> {
         let unanswered = self.unanswered.get_mut(&message)?;
         unanswered.remaining -= 1;
@@ -166,7 +170,8 @@ impl QueueTask {
         let has_refusals = !result.refused.is_empty();
         self.members.tell(stream, |outgoing| outgoing.settled.push(result));
         if has_refusals {
-            // The refusals of several answers could exceed the maximum size of a message.
+            // Send now: if the refusals of several answers were combined, the response could exceed the maximum message
+            // size.
             self.members.flush();
         }
         Some(received)
@@ -184,7 +189,7 @@ fn deliveries(offset: u64, count: u32, lock_id: u64) -> impl Iterator<Item = (u6
     (0..u64::from(count.max(1))).map(move |place| (offset.saturating_add(place), lock_id.saturating_add(place)))
 }
 
-/// Validates the outcome of a settlement; `None` for a renewal.
+/// Validates and converts the outcome of a settlement. Returns `None` if the member only renews its lock.
 fn outcome(item: &v1::Settlement) -> Result<Option<Outcome>, v1::Error> {
     use v1::settlement::Outcome::{Accept, Reject, Release, Renew, Retry};
     let invalid = |message: &str| Err(v1::Error::new(ErrorCode::InvalidRequest, message));
@@ -196,7 +201,7 @@ fn outcome(item: &v1::Settlement) -> Result<Option<Outcome>, v1::Error> {
             invalid("the result is larger than 64 KiB")
         }
         Some(Retry(retry)) if delay(retry) > Some(RETRY_DELAY_MAX) => invalid("the delay is longer than 7 days"),
-        // The copy lets the buffer of the request go.
+        // Copy the result, so that it does not keep the whole request buffer in memory.
         Some(Accept(accept)) => {
             Ok(Some(Outcome::Accept { result: accept.result.as_deref().map(Bytes::copy_from_slice) }))
         }
@@ -207,7 +212,7 @@ fn outcome(item: &v1::Settlement) -> Result<Option<Outcome>, v1::Error> {
     }
 }
 
-/// Returns the beginning of a reason; `None` if it is empty.
+/// Truncates a member's failure reason to `REASON_BYTES_MAX`; returns `None` if it is empty.
 fn reason(text: &str) -> Option<Arc<str>> {
     Some(&text[..text.floor_char_boundary(REASON_BYTES_MAX)]).filter(|text| !text.is_empty()).map(Arc::from)
 }

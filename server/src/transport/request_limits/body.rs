@@ -1,5 +1,5 @@
-//! Checks the messages of a request body against the limits, and delays them while the connection exceeds its memory
-//! for unprocessed messages.
+//! Checks the messages of a request body against the size limits. Also pauses reading while the connection has too many
+//! bytes of unprocessed messages.
 
 use std::fmt;
 use std::mem;
@@ -29,7 +29,8 @@ use crate::transport::request_limits::sizes::{ELEMENTS_MAX, MESSAGE_BYTES_MAX, P
 struct ScannedBody {
     body: Body,
     scan: MessageScan,
-    /// `None` for requests of other brokers, which are not counted.
+    /// The connection's limit on received but unprocessed bytes. `None` for requests from other brokers, which are
+    /// exempt.
     budget: Option<ReceiveBudget>,
     /// Reserves the current message's size in the receive budget. It is released when the session polls for the next
     /// message. By then, the session has processed this message or charged its batches to the in-flight budget.
@@ -97,7 +98,8 @@ impl http_body::Body for ScannedBody {
                     Err(too_much) => return Poll::Ready(Some(Err(refusal(too_much)))),
                 }
                 if !may_hold(bytes.len(), holds_bytes) {
-                    // Copied, so that a kept message does not keep the rest of its frame in memory.
+                    // Copy the message out of its HTTP/2 frame. As a slice, it would keep the whole frame in memory for
+                    // as long as it lives.
                     *bytes = Bytes::copy_from_slice(bytes);
                 }
             }
@@ -145,7 +147,7 @@ mod tests {
     use super::*;
     use crate::testing::server::{config, data_plane};
 
-    /// Returns the client of a new connection.
+    /// Returns the `Caller` of a new connection, with unused budgets.
     fn caller() -> Caller {
         let address = ([127, 0, 0, 1], 1).into();
         Caller { address, budget: data_plane(config()).in_flight_budget(), receive_budget: ReceiveBudget::new() }
@@ -165,7 +167,7 @@ mod tests {
         scan_requests()(request)
     }
 
-    /// Starts a message of this length.
+    /// Returns a request that announces a message of `length` bytes, but contains only its gRPC prefix.
     fn begun(connection: &Caller, length: usize) -> Request<Body> {
         produce(connection, prefix(length))
     }
@@ -174,7 +176,7 @@ mod tests {
         call.body_mut().frame().now_or_never().is_some()
     }
 
-    /// Returns the next part of the body, which must be there.
+    /// Returns the next chunk of the request's body. Panics if none is ready.
     fn next(call: &mut Request<Body>) -> Bytes {
         call.body_mut().frame().now_or_never().unwrap().unwrap().unwrap().into_data().unwrap()
     }
@@ -189,7 +191,7 @@ mod tests {
         assert!(arrives(&mut begun(&connection, 64 * 1024)));
         assert!(arrives(&mut begun(&caller(), MESSAGE_BYTES_MAX)), "another connection has its own memory");
 
-        // The session has processed the first message, and asks for the next one.
+        // Polling for the next message releases the first message's memory, so the waiting request can now proceed.
         assert!(whole.body_mut().frame().now_or_never().unwrap().is_none());
         assert!(arrives(&mut others[1]));
     }

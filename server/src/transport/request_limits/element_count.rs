@@ -1,4 +1,4 @@
-//! Counts the elements of request messages before they are decoded.
+//! Counts the elements (nested messages and list items) of requests before they are decoded.
 //!
 //! An empty element takes 2 bytes on the wire and about 100 in memory: a message of 8 MiB could need 400 MiB before its
 //! size can be checked. The bytes are scanned as they arrive, in parts, and are not buffered.
@@ -16,7 +16,8 @@ const DEPTH_MAX: usize = 16;
 /// The longest varint, in bytes.
 const VARINT_BYTES_MAX: u32 = 10;
 
-/// The scan of a call's request stream. No I/O.
+/// Incrementally scans the request bytes of one call, and checks each message's size and number of elements. Does no
+/// I/O.
 #[derive(Debug)]
 pub(crate) struct MessageScan {
     shapes: Arc<MessageShapes>,
@@ -28,27 +29,27 @@ pub(crate) struct MessageScan {
     /// The enclosing messages, the innermost last, each with its remaining bytes.
     open: Vec<(ShapeId, usize)>,
     elements: usize,
-    /// Length of the message that started last, until [`MessageScan::take_begun`] returns it.
+    /// The length of the most recently started message. [`MessageScan::take_begun`] takes and clears it.
     begun: Option<usize>,
 }
 
-/// The meaning of the next byte.
+/// The scanner's state: which part of the encoding the next byte belongs to.
 #[derive(Debug)]
 enum At {
     Prefix {
         bytes: [u8; PREFIX_BYTES],
         count: usize,
     },
-    /// Part of a field's number and wire type.
+    /// The byte belongs to a field's tag, which holds its number and wire type.
     Tag(Varint),
-    /// Part of a field's length.
+    /// The byte belongs to the length of a length-delimited field.
     Length {
         number: u32,
         length: Varint,
     },
-    /// Part of a number, which is skipped.
+    /// The byte belongs to a varint value, which is skipped.
     Number,
-    /// Part of a value that is skipped.
+    /// The byte belongs to a value of known length, of which `left` more bytes are skipped.
     Skip {
         left: usize,
     },
@@ -301,7 +302,7 @@ mod tests {
             }
             prop_assert_eq!(scan.elements, counts.len() + counts.iter().sum::<usize>());
             prop_assert!(scan.is_between_messages());
-            // Bytes after the second message are not scanned.
+            // Append a stray byte: `feed` must stop at the end of the second message, and leave that byte unscanned.
             bytes.push(0);
             prop_assert_eq!(scan.feed(&bytes[first..]), Ok(first));
             prop_assert_eq!(scan.elements, counts.len() + counts.iter().sum::<usize>());

@@ -6,15 +6,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
 
-/// Two messages of the maximum size.
+/// How many received but unprocessed bytes a connection may have: enough for two messages of the maximum size.
 const CONNECTION_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX;
 
 /// Messages up to this size bypass the budget, so that fetch commands and credit grants never wait behind large
 /// batches.
 const UNCOUNTED_BYTES_MAX: usize = 64 * 1024;
 
-/// The budget of one connection, shared by its clones. A client that declares large messages and never sends them
-/// blocks only itself.
+/// Limits the received but unprocessed bytes of one connection; clones share the limit. As the limit is per connection,
+/// a client that announces large messages and never sends them blocks only itself.
 #[derive(Clone, Debug)]
 pub(crate) struct ReceiveBudget {
     bytes: Arc<Semaphore>,
@@ -31,7 +31,7 @@ impl ReceiveBudget {
             return None;
         }
         let bytes = u32::try_from(message_bytes.min(CONNECTION_BYTES_MAX)).unwrap_or(u32::MAX);
-        // The semaphore is never closed.
+        // Acquiring cannot fail, because the semaphore is never closed.
         self.bytes.acquire_many_owned(bytes).await.ok()
     }
 }

@@ -34,7 +34,7 @@ pub(crate) enum Field {
 }
 
 impl MessageShapes {
-    /// Reads the descriptors of some packages.
+    /// Builds the table from encoded protobuf descriptor sets, one per package.
     ///
     /// # Panics
     /// Never: the descriptors are built into this program, and a test reads them.

@@ -6,7 +6,8 @@ pub const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The largest message that the gRPC libraries of most languages accept by default.
 pub const USUAL_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Maximum overhead of a message with one batch: topic, numbers, lengths.
+/// Upper bound on the bytes that a message needs besides its one batch, for the topic name, numeric fields and length
+/// prefixes.
 const AROUND_A_BATCH_BYTES: u32 = 1024;
 
 /// The largest batch that fits into a message, even if its topic allows larger ones.
@@ -15,7 +16,7 @@ pub const BATCH_BYTES_CEILING: u32 = 8 * 1024 * 1024 - AROUND_A_BATCH_BYTES;
 const _: () = assert!(BATCH_BYTES_CEILING as usize + AROUND_A_BATCH_BYTES as usize == MESSAGE_BYTES_MAX);
 
 /// Maximum number of elements in a message: nested messages and list items. Each takes about 100 bytes in memory, so
-/// all together take less than the largest message.
+/// this many elements need less memory than `MESSAGE_BYTES_MAX`.
 pub const ELEMENTS_MAX: usize = 65_536;
 
 /// Maximum number of elements in a message between brokers. Such a message may list all partitions that a broker leads,

@@ -1,4 +1,4 @@
-//! The meaning of record headers.
+//! Tests how record headers control delivery.
 
 use tidelog_proto::queue::{DELIVER_AT, DLQ_SOURCE, EXPIRES_AT, MESSAGE_ID, ONLY_FOR_QUEUE, PRIORITY};
 use tidelog_raft::queues::FailureCause;
@@ -52,7 +52,7 @@ fn a_record_for_one_queue_passes_its_filter_and_is_skipped_by_others() {
     assert!(terms("", &[(ONLY_FOR_QUEUE, "other")]).is_excluded);
 }
 
-/// The replicated state contains these hashes.
+/// These hashes are stored in the replicated state, so they must never change between releases.
 #[test]
 fn the_hashes_of_keys_and_message_ids_are_stable() {
     let Terms { order, message_id, .. } = terms("order=key", &[(MESSAGE_ID, "7")]);

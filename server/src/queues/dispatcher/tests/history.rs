@@ -17,10 +17,10 @@ use crate::queues::dispatcher::{CleanUp, Outcome};
 
 const STEPS: usize = 300;
 
-/// An event, given the queue to which it happens.
+/// A function that applies one random event to the queue with the given index.
 type Event = fn(&mut History, usize);
 
-/// The events of every history, with their weights.
+/// The events that occur in every test run, each with its relative frequency.
 const ROUTINE: [(usize, Event); 9] = [
     (4, History::produce),
     (8, History::read),
@@ -33,7 +33,7 @@ const ROUTINE: [(usize, Event); 9] = [
     (3, |history, queue| history.queues[queue].copy_dead(history.rng.usize(1..4), history.rng.u8(..4) > 0)),
 ];
 
-/// Each history has a random half of these events, because some of them hide the effects of others.
+/// Each test run enables a random half of these events, because some events would hide bugs that others expose.
 const OPTIONAL: [(usize, Event); 16] = [
     (4, History::work_until_idle),
     (1, History::fail_over),
@@ -74,14 +74,14 @@ const CONFIGS: [(&str, &[&str]); 15] = [
 struct History {
     rng: Rng,
     queues: [Model; 2],
-    /// The deliveries that members still know, whether their locks are valid or not.
+    /// For each queue, the deliveries that members believe they hold. Their locks may have ended.
     deliveries: [Vec<Delivery>; 2],
     /// A replica that applies the encoded changes of both queues, and restarts from snapshots.
     follower: PartitionQueues,
     /// The true time, from which the clock of a leader may differ.
     true_ms: i64,
     keys: u8,
-    /// One in this many records has each of the delivery headers.
+    /// Each header that controls delivery is set on about one in this many records.
     header_rarity: u8,
 }
 
@@ -160,7 +160,7 @@ impl History {
         let with_delay = Outcome::Retry { delay: Some(Duration::from_millis(30)), reason: Some("busy".into()) };
         let outcome = pick(&mut self.rng, &[ACCEPT, ACCEPT, with_result, RETRY, with_delay, Outcome::Release, REJECT]);
         self.queues[queue].settle(delivery, outcome);
-        // If the response is lost, the member settles the record again.
+        // One time in three, keep the delivery as if the response had been lost, so that the member settles it again.
         if self.rng.u8(..3) > 0 {
             self.deliveries[queue].retain(|known| *known != delivery);
         }
@@ -187,7 +187,8 @@ impl History {
         true
     }
 
-    /// Makes later decisions go into another change, as the size limit of a change does.
+    /// Forces later decisions into a separate commit, as if the size limit of a change had been reached. `set_writer`
+    /// has that side effect.
     fn end_change(&mut self, queue: usize) {
         let writer = DeadLetterWriter { producer: ProducerId::new(1), partition: PartitionId::new(0) };
         self.queues[queue].leader.dispatcher.set_writer(writer);
@@ -224,7 +225,8 @@ impl History {
                 self.renew(queue);
             }
         }
-        // Otherwise, histories with many leaders would consist of their pauses.
+        // A new leader pauses deliveries for 250 ms. Skip the pause half of the time, or runs with many failovers would
+        // hardly deliver anything.
         if self.rng.bool() {
             self.advance(250);
         }

@@ -1,4 +1,4 @@
-//! A dispatcher with everything around it: a log, the replicated state and a clock.
+//! A test harness that gives a dispatcher a simulated log, replicated state and clock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub(super) const ACCEPT: Outcome = Outcome::Accept { result: None };
 pub(super) const RETRY: Outcome = Outcome::Retry { delay: None, reason: None };
 pub(super) const REJECT: Outcome = Outcome::Reject { reason: None };
 
-/// A record as its member knows it.
+/// A delivered record, as the member that received it sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Delivery {
     pub(super) offset: u64,
@@ -40,7 +40,7 @@ pub(super) struct Delivery {
 /// The leader of a partition with one queue.
 pub(super) struct Leader {
     pub(super) dispatcher: Dispatcher,
-    /// The timestamp of each record is its append time.
+    /// The partition's records by offset. Each record's timestamp also serves as its append time.
     pub(super) log: BTreeMap<u64, Record>,
     pub(super) log_start: u64,
     pub(super) log_end: u64,
@@ -62,7 +62,7 @@ pub(super) fn policy(configs: &str) -> Arc<QueuePolicy> {
     Arc::new(QueueConfigs::default().altered(&changes).unwrap().policy())
 }
 
-/// Creates a record. An empty key means none.
+/// Creates a record. If `key` is empty, the record has no key.
 pub(super) fn record(key: &str, headers: &[(&str, impl ToString)]) -> Record {
     let texts: Vec<_> = headers.iter().map(|(key, value)| (*key, value.to_string())).collect();
     let headers = texts.iter().map(|(key, value)| RecordHeader { key, value: Some(value.as_bytes()) }).collect();
@@ -71,7 +71,7 @@ pub(super) fn record(key: &str, headers: &[(&str, impl ToString)]) -> Record {
 }
 
 impl Leader {
-    /// Creates the first leader of a log with one record for each key.
+    /// Creates a partition's first leader, and produces one record for each of `keys`.
     pub(super) fn new(configs: &str, keys: &[&str]) -> Self {
         let mut leader = Self::of(QueueNumber::new(1), policy(configs));
         keys.iter().for_each(|key| leader.produce(key, &[]));
@@ -121,7 +121,7 @@ impl Leader {
         Some(QueuedRecord { content: v1::Record { offset, ..v1::Record::default() }, bytes: RECORD_BYTES, terms })
     }
 
-    /// Runs the parts of a step that need no I/O.
+    /// Runs the dispatcher's periodic work that needs no I/O: timers, eviction, and waking delayed records.
     pub(super) fn step(&mut self) {
         self.dispatcher.run_timers(self.now);
         self.dispatcher.evict(at(self.log_start));
@@ -145,7 +145,7 @@ impl Leader {
         from < end
     }
 
-    /// Steps and reads until the dispatcher waits for a commit, a member or a timer.
+    /// Runs timers and reads the log until the dispatcher wants no more records.
     pub(super) fn read_all(&mut self) {
         self.step();
         while self.read(usize::MAX) {
@@ -278,7 +278,7 @@ impl Leader {
         dead
     }
 
-    /// Takes the notices, as offsets and whether they are cancellations.
+    /// Takes the pending notices for members, each as (offset, whether it is a cancellation rather than a revocation).
     pub(super) fn notices(&mut self) -> Vec<(u64, bool)> {
         self.dispatcher.take_notices().iter().map(|notice| (notice.offset.get(), notice.is_cancellation)).collect()
     }

@@ -1,4 +1,5 @@
-//! A naive model of a queue: one entry for every offset, without a frontier, lanes or timers.
+//! A naive reference model of a queue. It keeps one entry for every offset, and has none of the dispatcher's
+//! optimizations.
 //!
 //! The model follows what members and operators do. The queue may settle a record on its own only for a reason that the
 //! model confirms. The messages of failed checks name these rules:
@@ -36,10 +37,10 @@ use super::leader::{Delivery, Leader, UNDECODABLE, at, record};
 use crate::queues::dispatcher::{Changed, CleanUp, Outcome, Settled, Ticket};
 use crate::queues::record::millis;
 
-/// The filter of queues that have one.
+/// The filter expression that all filtered queues in these tests use.
 pub(super) const FILTER: &str = r#"key!="0""#;
 
-/// A record as its producer means it.
+/// The properties that the test gave a record when it produced it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Produced {
     pub(super) append_ms: i64,
@@ -68,7 +69,7 @@ enum Fate {
 #[derive(Clone, Debug, Default)]
 struct Entry {
     offset: u64,
-    /// Without the parts that the queue's configs disable.
+    /// The produced record, without the properties that this queue's configs disable.
     record: Produced,
     is_duplicate: bool,
     fate: Fate,
@@ -76,19 +77,20 @@ struct Entry {
     backoff_ms: Option<RangeInclusive<i64>>,
     is_reset: bool,
     is_cancelled: bool,
-    /// Whether a leader has taken a lock before it could know the record's key.
+    /// Whether a new leader accepted a member's earlier lock on the record before reading the record, and so without
+    /// knowing its key.
     was_adopted_unread: bool,
-    /// Whether the record is a dead letter that must stop its key.
+    /// Whether the record is a dead letter that must hold back later records with the same key.
     is_blocking: bool,
-    /// Whether a seek has passed the record.
+    /// Whether a seek has moved the queue past the record.
     is_passed: bool,
     lock: Option<Lock>,
     /// The time until which a member can report its lock to a new leader.
     reserved_until: Option<Instant>,
     last_lock: u64,
-    /// Locks up to this one have had their outcome.
+    /// Deliveries with a lock ID up to this one already have an outcome.
     ended_lock: u64,
-    /// Locks up to this one are from before a seek or a reset.
+    /// Lock IDs up to this one were issued before a seek or a reset, and are invalid.
     fenced_lock: u64,
 }
 
@@ -112,14 +114,15 @@ enum Effect {
     Copied { blocks: bool },
 }
 
-/// A leader, and what is expected of it.
+/// The leader under test, together with the state that the model expects it to have.
 pub(super) struct Model {
     pub(super) leader: Leader,
-    /// Cleared by events that may make the queue lose a message ID: deletion, compaction, seeks and clock offsets.
+    /// Whether the queue must still detect every duplicate. Cleared by events that may make it lose a message ID:
+    /// deletion, compaction, seeks and clock skew.
     pub(super) knows_all_ids: bool,
     entries: Vec<Entry>,
     pending: VecDeque<(Ticket, u64, Effect)>,
-    /// The dead letters as they were committed, and how many of them the dead-letter topic has.
+    /// The dead letters in commit order. The first `written` of them are in the dead-letter topic.
     deaths: Vec<(u64, FailureCause)>,
     written: usize,
     accepted: u64,
@@ -276,7 +279,7 @@ impl Model {
         self.expect(offset, effect);
     }
 
-    /// Writes some dead letters to a topic that detects repeated numbers.
+    /// Writes up to `count` dead letters to a simulated dead-letter topic, which deduplicates them by sequence number.
     pub(super) fn copy_dead(&mut self, count: usize, is_answered: bool) {
         let letters: Vec<_> = self.leader.dispatcher.dead().take(count).collect();
         for dead in &letters {
@@ -320,7 +323,8 @@ impl Model {
         for entry in &mut self.entries {
             entry.reserved_until = entry.lock.take().map(|_| self.may_pause_until);
         }
-        // An action without an answer may have left its mark in an earlier change.
+        // An action that was never acknowledged may still have taken effect as part of an earlier commit. Take such
+        // effects from the replicated state.
         let stored = self.leader.stored();
         for (_, offset, effect) in self.pending.drain(..) {
             let (Some(record), entry) = (stored.unsettled.get(&at(offset)), &mut self.entries[place(offset)]) else {

@@ -55,7 +55,8 @@ fn a_dead_letter_blocks_its_key_until_it_is_redriven_or_settled() {
     }
 }
 
-/// Regression: the key of an unread record is unknown, so the dead letter was settled as if it had none.
+/// Regression test: a new leader does not know a record's key until it has read the record. It settled such a dead
+/// letter as if it had no key, instead of blocking the key.
 #[test]
 fn a_dead_letter_blocks_its_key_although_the_new_leader_has_not_read_it() {
     let mut leader = Leader::new("order=key on_dead_letter=block unsettled_max=10", &[""; 9]);
@@ -71,7 +72,8 @@ fn a_dead_letter_blocks_its_key_although_the_new_leader_has_not_read_it() {
     assert!(leader.stored().unsettled.keys().eq([&at(9)]));
 }
 
-/// Regression: a blocking dead letter became available at once, although another record held its key.
+/// Regression test: a redriven dead letter became available immediately, although another record with the same key was
+/// in progress.
 #[test]
 fn a_redriven_record_waits_for_the_record_that_holds_its_key() {
     let mut leader = Leader::new("order=key on_dead_letter=block", &["k"; 3]);
@@ -86,7 +88,8 @@ fn a_redriven_record_waits_for_the_record_that_holds_its_key() {
     assert_eq!(leader.drain(), [1, 2]);
 }
 
-/// Regression: a parked record has no lock ID, so a new leader adopted a lock from before the reset.
+/// Regression test: a reset record stores no lock ID while it waits for its key. So a new leader accepted a lock from
+/// before the reset, and a repeated accept undid the reset.
 #[test]
 fn a_repeated_accept_does_not_undo_a_reset_that_waited_for_its_key() {
     let mut leader = Leader::new("order=key", &["k"; 2]);
@@ -148,14 +151,15 @@ fn a_message_id_is_delivered_once_within_its_window_also_over_a_failover() {
     assert!(leader.stored().message_ids.is_empty());
 }
 
-/// Regression: reading beyond the window dropped an ID before it was committed, so the next leader lacked it.
+/// Regression test: a message ID expired from the deduplication window before it was committed. The next leader then
+/// lacked the ID, and could not detect the duplicate.
 #[test]
 fn a_message_id_is_committed_while_its_duplicate_is_pending() {
     let mut leader = Leader::new("dedup_window_ms=1s", &[]);
     leader.produce("", &[(MESSAGE_ID, 7)]);
     let first = leader.deliver(0).unwrap();
     leader.settle(first, ACCEPT);
-    // A new writer ends the change.
+    // `set_writer` is called only to force the following decisions into a separate commit.
     leader.dispatcher.set_writer(DeadLetterWriter { producer: ProducerId::new(1), partition: PartitionId::new(0) });
     for id in [7, 8] {
         leader.produce("", &[(MESSAGE_ID, id)]);

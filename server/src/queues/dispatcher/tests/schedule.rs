@@ -76,7 +76,7 @@ fn a_record_that_is_delayed_beyond_retention_is_dead_at_once() {
     assert_eq!(leader.copy_dead(), [1, 2].map(|offset| (offset, FailureCause::Retention)));
 }
 
-/// `TIDELOG_QUEUE_DELAYED` sets the number of records.
+/// The environment variable `TIDELOG_QUEUE_DELAYED` sets how many delayed records the test creates.
 #[test]
 fn a_delayed_record_takes_less_than_16_bytes() {
     let count = std::env::var("TIDELOG_QUEUE_DELAYED").map_or(50_000, |count| count.parse().unwrap());

@@ -39,7 +39,8 @@ fn an_accepted_record_is_durable_after_the_commit_and_never_delivered_again() {
     assert_eq!(leader.run(), [1]);
     assert!(leader.dispatcher.is_committed(ticket));
 
-    // The frontier has passed the first record, so its lock was committed too.
+    // Committing the outcome of the second record also committed the lock on the first, so that lock must survive the
+    // failover.
     leader.fail_over();
     assert_eq!(leader.states(), [RecordState::Acquired, RecordState::Done]);
     leader.finish(first, ACCEPT);

@@ -24,7 +24,8 @@ impl Model {
             assert!(!(entry.is_duplicate && self.knows_all_ids), "Q1: a duplicate: {entry:?}");
         }
         for other in self.same_key(entry).filter(|other| !self.may_be_skipped(other)) {
-            // A reset cannot wait for a record whose key the leader does not know yet.
+            // Two records with the same key may be held at once in one case: an operator reset one while a new leader
+            // had not read the other yet, and so did not know its key.
             let is_reset = entry.is_reset || other.is_reset;
             let may_overlap = is_reset && self.same_key(entry).any(|any| any.was_adopted_unread);
             assert!(other.lock.is_none() || may_overlap, "Q5: {entry:?} together with {other:?}");
@@ -86,7 +87,8 @@ impl Model {
         assert!(is_right, "{changed:?} for {action:?} of {entry:?}");
     }
 
-    /// Compares every record after a commit, and takes over the decisions that the queue has made on its own.
+    /// Compares every record with the model after a commit. Decisions that the queue has made on its own, such as an
+    /// expiry, are copied into the model.
     pub(super) fn check_stored(&mut self, change: &QueueChange) {
         let (stored, mut deaths) = (self.leader.stored(), Vec::new());
         for index in 0..self.entries.len() {
@@ -142,7 +144,7 @@ impl Model {
         assert!(listed <= dispatcher.records.len(), "Q11: lists have entries without a record");
     }
 
-    /// Checks that all locks of a minimum age are committed.
+    /// Checks that every lock that is at least `age` old is committed.
     pub(crate) fn check_stored_locks(&self, age: Duration) {
         let stored = self.leader.stored();
         for held in self.held(|lock| lock.since + age <= self.leader.now.instant) {
@@ -180,7 +182,7 @@ impl Model {
         }
     }
 
-    /// Checks that every record is settled, and that nothing is left of it.
+    /// Checks that every record is settled, and that the queue keeps no leftover state.
     pub(crate) fn check_drained(&self) {
         let left = self.entries.iter().find(|entry| matches!(entry.fate, Fate::Open | Fate::Dying(_)));
         assert!(left.is_none(), "Q8: never settled: {left:?}");
@@ -218,7 +220,8 @@ fn stored_fate(stored: &QueueState, entry: &Entry, ending: Option<Ending>) -> Fa
         (Some(RecordPhase::Blocking), _) => Fate::Dead,
         (Some(_), _) => Fate::Open,
         (None, None) if is_parked || offset >= summary.frontier => Fate::Open,
-        // A seek keeps the endings below its target.
+        // A dropped record stays dropped, even if the state still lists an outcome for it: a seek keeps the stored
+        // outcomes below its target offset.
         _ if entry.fate == Fate::Dropped => Fate::Dropped,
         (None, Some(Ending::Accepted)) => Fate::Accepted,
         (None, Some(Ending::Cancelled)) => Fate::Cancelled,
