@@ -53,7 +53,7 @@ async fn acknowledged_records_are_the_same_on_all_replicas() {
     assert_eq!(leading, Some(BrokerId::new(1)), "the preferred replica");
 }
 
-/// Numbers brokers or replicas by their broker ids.
+/// Keys brokers or replicas by broker ID, counting from 1.
 fn by_id<T>(all: impl IntoIterator<Item = T>) -> BTreeMap<u32, T> {
     (1..).zip(all).collect()
 }
@@ -138,12 +138,12 @@ async fn leader_with_a_stalled_disk_transfers_leadership() {
         reaches(group, 3).await;
         assert_eq!(values(group), ["before", "on two others", "after"]);
     }
-    // The outcome does not matter: a producer would retry.
+    // The test accepts either outcome of this append, because a producer would retry a failed one.
     drop(taken);
 }
 
-/// Readers that want the leader are redirected to it. Readers that accept a follower stay until the replica can get no
-/// new records.
+/// A reader that must read from the leader is redirected when its replica stops leading. A reader that accepts a
+/// follower is redirected only when its replica can no longer receive new records.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_are_redirected_to_where_new_records_arrive() {
     let (_machines, brokers, groups) = three_replicas().await;
@@ -193,7 +193,7 @@ async fn idle_group_fails_over_quickly_and_keeps_the_new_leader_when_the_old_one
 
     let broker = machines.start(1, Some(cluster));
     let returned = broker.open(&replicas(1..=3)).await;
-    // The leader reports the committed offset although it has nothing to replicate.
+    // The restarted replica must learn the committed offset from the leader, even though no new records arrive.
     reaches(&returned, 2).await;
     stays_quiet(&returned).await;
     assert_ne!(returned.leadership().borrow().leader, Some(BrokerId::new(1)), "no preemption");
@@ -201,7 +201,7 @@ async fn idle_group_fails_over_quickly_and_keeps_the_new_leader_when_the_old_one
     reaches(&returned, 3).await;
 }
 
-/// The leader itself is replaced, after a period without writes.
+/// The replica that is replaced is the leader, and the group has had no writes for a while.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_moves_to_another_broker_without_a_long_loss_of_leadership() {
     let machines = Machines::new(4).await;
@@ -225,7 +225,7 @@ async fn group_moves_to_another_broker_without_a_long_loss_of_leadership() {
     }
 }
 
-/// Any live replica can take over, but one on a failed broker cannot.
+/// Leadership can be transferred to any live replica, but not to a replica on a failed broker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_transferred_only_to_a_live_replica() {
     let (_machines, mut brokers, groups) = three_replicas().await;
@@ -295,7 +295,7 @@ async fn brokers_join_and_metadata_survive_the_loss_of_the_founder() {
         }
         sleep(Duration::from_millis(10)).await;
     };
-    // Later brokers get the outcome of their registration once they are learners.
+    // A joining broker learns the outcome of its registration only after it has become a learner of the metadata group.
     let joined = async {
         for place in [1, 2] {
             let outcome = metadata[place].propose(&register(&brokers[place])).await;
@@ -333,7 +333,8 @@ async fn brokers_join_and_metadata_survive_the_loss_of_the_founder() {
     let refused = timeout(PATIENCE, group.propose(&register(&older))).await.expect("it is answered");
     let message = refused.expect_err("the directory is an older copy").to_string();
     assert!(message.contains("older copy") && message.contains("cluster replace 1"), "{message}");
-    // A rejected start is not counted, so restarting the old copy never makes its boot counter catch up.
+    // A rejected start must not increase the boot counter. Otherwise repeated restarts would raise the counter of the
+    // outdated directory until the cluster accepts it.
     let counted = older.host.me().boot_counter;
     older.host.note_refused().expect("it is written");
     drop((group, older));

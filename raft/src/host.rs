@@ -51,7 +51,7 @@ pub struct HostConfig {
     pub reassignment_rate_bytes: Option<u64>,
     /// Cluster that a new data directory joins; `None` creates a new cluster.
     pub cluster_id: Option<ClusterId>,
-    /// Addresses of brokers in that cluster, used until the address book has them.
+    /// Addresses of brokers in the cluster to join. Each is used until the address book has an entry for that broker.
     pub known_brokers: BTreeMap<BrokerId, Address>,
     /// Connects to the other brokers.
     pub connector: Connector,
@@ -199,7 +199,8 @@ impl Host {
             match Group::open(parts, kind).await {
                 Ok(group) => Ok(group),
                 Err(error) => {
-                    // Close the log now: if it is opened again, a later close would affect the new writer's files.
+                    // Close the log before returning the error. A delayed close could run after the caller has reopened
+                    // the log, and would then touch the new writer's files.
                     drop(end_log(&handle, Request::Close).await);
                     Err(HostError::Group { identity, error })
                 }
@@ -272,9 +273,11 @@ impl Host {
         })
     }
 
-    /// Moves the files of a damaged replica into a directory next to the partition's, and removes everything else of
-    /// the replica, so that it can be rebuilt. Returns that directory. Its files may be the last copy of some records:
-    /// they are kept until the topic is deleted, or until the next quarantine of this partition replaces them.
+    /// Quarantines a damaged replica so that it can be rebuilt. Moves its files to a quarantine directory next to the
+    /// partition's directory, and deletes the rest of its state. Returns the quarantine directory.
+    ///
+    /// The files may hold the last copy of some records. They are kept until the topic is deleted, or until the next
+    /// quarantine of this partition replaces them.
     ///
     /// # Errors
     /// Fails if a file cannot be moved or the journal has failed.
@@ -317,7 +320,7 @@ impl Host {
                 remove_directory(environment.as_ref(), &state_dir(&dir))?;
                 remove_directory(environment.as_ref(), &dir)?;
                 match dir.parent().map(|topic_dir| environment.remove_dir(topic_dir)) {
-                    // The topic has other partitions on this broker.
+                    // The topic's directory stays if it still holds other partitions.
                     Some(Err(error)) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
                     Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
                     _ => Ok(()),
@@ -367,8 +370,8 @@ impl Host {
         self.journal.tick();
     }
 
-    /// Completes all accepted requests, closes the remaining logs, and waits for both. Blocks on the disk. Close the
-    /// groups first.
+    /// Completes all accepted requests and closes the remaining logs. Blocks until that is done. The caller must close
+    /// the groups first.
     ///
     /// # Errors
     /// Fails if a log or the journal cannot be closed.
@@ -399,11 +402,13 @@ fn remove_directory(environment: &dyn Environment, dir: &Path) -> io::Result<()>
     environment.remove_dir(dir)
 }
 
-/// Initializes a new data directory. The journal is created first, so that a directory with an identity always has one.
+/// Initializes a new data directory. Creates the journal before the identity file, so that every directory with an
+/// identity also has a journal.
 fn begin_directory(environment: &dyn Environment, path: &Path, identity: &DirectoryIdentity) -> Result<(), HostError> {
     let io_error = |error| HostError::Io { path: path.to_owned(), error };
     match journal::create(environment, path) {
-        // An earlier initialization stopped before it wrote the identity, so the journal is still empty.
+        // An interrupted initialization created the journal but not the identity file. That journal is still empty, so
+        // it can be reused.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         outcome => outcome.map_err(io_error)?,
     }

@@ -71,18 +71,18 @@ use shared::Shared;
 use task::JournalTask;
 use writer::JournalWriter;
 
-/// Minimum size of each file, preallocated: enough for sixteen thousand votes before the switch to the other file, and
-/// a reserve for the journal on a full disk.
+/// Minimum size of each of the two journal files, enough for about sixteen thousand votes. The space is preallocated,
+/// so that the journal can still write on a full disk.
 const FILE_BYTES_MIN: u64 = 1024 * 1024;
 
-/// Maximum number of pending requests, excluding the group commit in progress: one vote for each group of a large
-/// broker, about a megabyte.
+/// Maximum number of pending requests, excluding the group commit in progress. It allows one vote for each Raft group
+/// of a large broker, which takes about a megabyte.
 const REQUESTS_MAX: usize = 16 * 1024;
 
 /// Extension of the temporary name under which the first file is created.
 const TEMPORARY_ENDING: &str = "tmp";
 
-/// Limits that tests reduce.
+/// Size limits of the journal. They are parameters so that tests can lower them.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
     file_bytes_min: u64,
@@ -162,8 +162,11 @@ impl Journal {
         JournalHandle { shared: Arc::clone(&self.shared) }
     }
 
-    /// Writes pending committed indexes; syncs only if the file is full. Call it about every second. It also writes
-    /// down which records are durable, so that recovery can distinguish damage to the last records from a torn tail.
+    /// Triggers a write of the pending committed indexes. Call it about every second. The write is synced only if it
+    /// causes a switch to the other journal file.
+    ///
+    /// The write also stores which records are durable, so that recovery can tell damage to those records from a torn
+    /// write.
     pub fn tick(&self) {
         self.shared.tick();
     }
@@ -218,7 +221,7 @@ impl JournalHandle {
         self.shared.submit(Entry::Vote(group, vote), Box::new(completion))
     }
 
-    /// Saves the purge mark of a group's log, replacing the previous one.
+    /// Saves a group's purge mark (the last entry purged from its log), replacing the previous mark.
     ///
     /// # Errors
     /// Fails if the request is rejected.

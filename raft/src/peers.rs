@@ -88,7 +88,7 @@ struct Shared {
     me: BrokerStart,
     addresses: AddressBook,
     connector: Connector,
-    /// Opened on first use, and kept.
+    /// The link to each other broker. A link is opened on first use and then kept.
     links: Mutex<BTreeMap<BrokerId, Arc<Link>>>,
     groups: Groups,
     cuts: Cuts,
@@ -97,12 +97,12 @@ struct Shared {
     metadata: Mutex<Option<Arc<dyn MetadataReplica>>>,
     /// Set to `true` once, to end the streams that other brokers opened here.
     ending: watch::Sender<bool>,
-    /// Counts the requests that any broker can answer, to distribute them over the brokers.
+    /// A round-robin counter that spreads requests over the other brokers, when any of them can answer.
     turn: AtomicUsize,
     liveness: Heartbeats,
     /// The groups that this broker leads.
     led: watch::Sender<LedGroups>,
-    /// Started with the first replica.
+    /// The failure detector task. It starts when this broker opens its first replica.
     failure_detector: OnceLock<AbortHandle>,
     metrics: ReplicationMetrics,
 }
@@ -121,7 +121,8 @@ impl Peers {
             metadata: Mutex::default(),
             ending: watch::Sender::new(false),
             turn: AtomicUsize::new(0),
-            // The boot counter in the high bits makes the version higher than any that was sent before this restart.
+            // Put the boot counter in the high bits, so that the version of the list of led groups keeps increasing
+            // across restarts.
             led: watch::Sender::new(LedGroups { version: me.boot_counter << 32, groups: Vec::new() }),
             failure_detector: OnceLock::new(),
             metrics: ReplicationMetrics::new(),
@@ -157,7 +158,7 @@ impl Peers {
         *self.0.metadata.lock() = metadata;
     }
 
-    /// Returns a different number on each call.
+    /// Returns the next value of a counter, for choosing a broker round-robin.
     pub(crate) fn turn(&self) -> usize {
         self.0.turn.fetch_add(1, Ordering::Relaxed)
     }
@@ -176,7 +177,8 @@ impl Peers {
         }
     }
 
-    /// Drops all messages to these brokers from now on, and delivers to all others again. For fault injection.
+    /// For fault injection: drops all future messages to the brokers in `to`. Replaces the previous set of blocked
+    /// brokers.
     pub fn set_cuts(&self, to: BTreeSet<BrokerId>) {
         self.cuts().set(to);
     }
@@ -217,8 +219,7 @@ impl Peers {
         &self.0.metrics
     }
 
-    /// Returns the leader of a group according to its own heartbeats; `None` if no other broker that is up claims to
-    /// lead.
+    /// Returns the leader of a group according to broker heartbeats; `None` if no other live broker claims to lead it.
     #[must_use]
     pub fn leader(&self, group: LogIdentity) -> Option<Leadership> {
         let claim = self.0.liveness.heard().leader(group)?;
@@ -272,7 +273,7 @@ impl Peers {
         self.0.connector.connect(&address).await
     }
 
-    /// Returns the handshake of this broker for broker `to`.
+    /// Returns the handshake with which this broker identifies itself to broker `to`.
     pub(crate) fn introduction(&self, to: BrokerId) -> peer::Introduction {
         self.0.me.introduction(to, self.known_metadata().as_ref())
     }

@@ -72,11 +72,11 @@ pub(crate) struct ReplicaParts {
 /// How a replica joins its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// The replica is one of the initial voters. All of them get the same list.
+    /// The replica is one of the group's initial voters. All initial voters must be given the same voter list.
     Member {
         /// All initial voters, including this replica.
         initial_voters: BTreeSet<ReplicaId>,
-        /// Starts an election at once, while the other voters wait.
+        /// Whether this replica is the preferred leader. If so, it starts an election without waiting.
         is_preferred: bool,
     },
     /// The group exists already. The replica takes part once the leader adds it.
@@ -98,9 +98,9 @@ pub(crate) struct Replica {
     pub(crate) log: Arc<ReplicaLog>,
     pub(crate) raft: RaftHandle,
     pub(crate) leadership: watch::Receiver<Leadership>,
-    /// The term in which this replica transfers its leadership. It accepts no more proposals in that term.
+    /// The latest term in which this replica started a leadership transfer. It rejects proposals in that term.
     pub(crate) given_up: Arc<AtomicU64>,
-    /// Sent by the failure detector, as [`Open::is_cut_off`].
+    /// Whether the replica has lost contact with its group. Shared with [`Open::is_cut_off`].
     pub(crate) is_cut_off: Arc<watch::Sender<bool>>,
     pub(crate) peers: Peers,
     pub(crate) recent_ends: Mutex<RecentEnds>,
@@ -142,7 +142,7 @@ pub(crate) async fn force_single_member(parts: ReplicaParts) -> io::Result<()> {
 }
 
 impl Drop for Replica {
-    /// Removes the references that keep the group running, which stops it.
+    /// Stops the Raft group by removing the references that keep it running.
     fn drop(&mut self) {
         self.peers.groups().remove_closed(&self.log);
         self.follower.abort();
@@ -152,9 +152,9 @@ impl Drop for Replica {
 /// Which of the oldest segments to delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Release {
-    /// Those below the log start offset.
+    /// The segments below the log start offset.
     BelowLogStart,
-    /// All that a persisted snapshot covers.
+    /// All segments that a persisted snapshot covers.
     Applied,
 }
 
@@ -177,8 +177,8 @@ impl Replica {
         if let Some(stored) = &stored {
             let applied_end = RaftIndex::new(stored.applied.index() + 1);
             log.note_restart(applied_end, stored.content.next_offset());
-            // Mark the snapshot's entries as committed now, since an idle group would never do so. The log scrubs, and
-            // copies to other replicas, only entries that it knows to be committed.
+            // Mark the snapshot's entries as committed now, because an idle group would never do so. Only entries
+            // marked as committed are checked for corruption and can be copied to other replicas.
             log.reader.advance_committed(applied_end).map_err(|error| OpenGroupError::Io(io::Error::other(error)))?;
         }
         let (applied, content) = stored.map(|stored| ((stored.applied, stored.membership), stored.content)).unzip();
@@ -221,7 +221,7 @@ impl Replica {
         };
         peers.groups().add(identity, open);
         failure_detector::start(&peers);
-        // Damage found from now on is repaired.
+        // The group is running, so damage found from now on can be repaired from other replicas.
         log.repair.set(Health::Healthy);
         if is_preferred {
             // `true` runs a pre-vote first, so a group that has a leader is not disturbed.
@@ -251,14 +251,14 @@ impl Replica {
     pub(crate) async fn close(&self) -> io::Result<()> {
         self.log.stalls.close();
         self.peers.groups().remove_closed(&self.log);
-        // If this fails, the next start applies more entries again. Nothing is lost.
+        // A failed snapshot loses nothing: the next start only has to replay more entries.
         let written = self.raft.with_state_machine(|state| state.write().boxed()).await;
         self.raft.shutdown().await.map_err(io::Error::other)?;
         end_log(&self.log.handle, Request::Close).await?;
         written.map_err(io::Error::other)?
     }
 
-    /// Deletes the oldest segments that a persisted snapshot covers, up to `release`. Keeps the entries from `held` on.
+    /// Deletes the segments that `release` selects, if a snapshot covers them. Keeps entries from index `held` on.
     ///
     /// # Errors
     /// The snapshots are unreadable, or the group has stopped.
@@ -335,15 +335,15 @@ impl Replica {
             .collect()
     }
 
-    /// Returns the first entry that a live follower still lacks, if this replica leads. Without that entry, the
+    /// On the leader, returns the first entry that a live follower still lacks. If the leader deleted that entry, the
     /// follower would have to copy the whole log.
     fn needed_by_others(&self) -> Option<RaftIndex> {
         let (heard, metrics) = (self.peers.liveness().heard(), self.raft.metrics());
         let metrics = metrics.borrow_watched();
         let is_up = |id: &ReplicaId| *id != self.id && heard.is_up(id.broker());
         let replication = metrics.replication.iter().flatten().filter(|(id, _)| is_up(id));
-        // A follower without entries gets a snapshot first, which takes long. The entries after the snapshot must still
-        // exist when it is installed.
+        // Keep everything for a follower that has acknowledged nothing yet. It may be installing a snapshot, which is
+        // slow, and it will then need all entries after that snapshot.
         replication
             .map(|(_, matched)| matched.map_or(RaftIndex::ZERO, |matched| RaftIndex::new(matched.index() + 1)))
             .min()
@@ -384,7 +384,7 @@ pub(crate) async fn read_barrier(
     }
 }
 
-/// Converts the result of a proposal.
+/// Converts openraft's result of a proposal to the applied entry or a `ProduceError`.
 pub(crate) fn applied(
     outcome: ClientWriteResult<TypeConfig>,
     leadership: &watch::Receiver<Leadership>,
@@ -419,7 +419,7 @@ async fn newest_state(
             });
             match state {
                 Ok(state) => return Ok(Some(state)),
-                // Do not fall back to an older snapshot: that would lose state written by the later release.
+                // A later release wrote this snapshot. Falling back to an older one would lose that release's state.
                 Err(OpenGroupError::State(error)) if error.is_of_later_release() => {
                     return Err(OpenGroupError::State(error));
                 }
@@ -436,8 +436,8 @@ async fn newest_state(
     blocking(find).await.map_err(OpenGroupError::Io)?
 }
 
-/// Returns the index of the snapshot that covers the purged entries, which is the purge mark. If that file is missing,
-/// because an earlier release crashed, returns the index of the newest snapshot, which covers them too.
+/// Returns the index of a snapshot that covers the purged entries, normally the snapshot at `purged`. A crash in an
+/// earlier release may have lost that file. The newest snapshot is then used instead.
 async fn standing_state(
     files: StateFiles,
     purged: RaftIndex,
@@ -455,13 +455,13 @@ const ELECTION_TIMEOUT_MS: (u64, u64) = (1000, 1300);
 fn group_config() -> Result<Config, OpenGroupError> {
     let config = Config {
         cluster_name: "tidelog".to_owned(),
-        // Ticks run only while the group has no leader. Broker heartbeats replace the heartbeats of each group.
+        // The failure detector enables ticks only while there is no leader, so idle groups stay silent.
         enable_tick: false,
         heartbeat_interval: 300,
         election_timeout_min: ELECTION_TIMEOUT_MS.0,
         election_timeout_max: ELECTION_TIMEOUT_MS.1,
         install_snapshot_timeout: 30_000,
-        // Retention decides which segments to delete, not the number of entries.
+        // Disable openraft's count-based snapshots and purging: retention decides which segments to delete.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(true),

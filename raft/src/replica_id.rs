@@ -4,10 +4,11 @@ use std::fmt;
 
 use tidelog_proto::ids::BrokerId;
 
-/// One replica of a Raft group: a broker and an incarnation.
+/// Identifies a replica of a Raft group by its broker and an incarnation number, which tells it apart from earlier
+/// replicas on that broker.
 ///
-/// A replica that lost its disk rejoins under the next incarnation as a new member: having forgotten its votes, it
-/// could otherwise vote twice in a term. The numeric form is `broker_id << 32 | incarnation`.
+/// A replica that lost its disk rejoins as a new member, with a new incarnation. It has forgotten its votes, so under
+/// its old ID it could vote twice in a term. The numeric form is `broker_id << 32 | incarnation`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplicaId(u64);
 
@@ -36,7 +37,7 @@ impl ReplicaId {
         BrokerId::new((self.0 >> 32) as u32)
     }
 
-    /// Returns the incarnation.
+    /// Returns the incarnation, the number that tells this replica apart from others that its broker has had.
     #[must_use]
     pub const fn incarnation(self) -> u32 {
         #[expect(clippy::cast_possible_truncation, reason = "the low half is the incarnation")]

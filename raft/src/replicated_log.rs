@@ -40,9 +40,10 @@ pub trait ReplicatedLog: fmt::Debug + Send + Sync {
     /// Watches the partition's leader.
     fn leadership(&self) -> watch::Receiver<Leadership>;
 
-    /// Resolves once readers should move to another replica, and returns the known leadership. All readers should move
-    /// when this replica has had no leader for a while, because it may miss new records. Without `from_follower`, they
-    /// should also move as soon as another broker leads.
+    /// Resolves once readers should move to another replica, and returns the known leadership.
+    ///
+    /// All readers should move when this replica has had no leader for a while, because it may be missing new records.
+    /// If `from_follower` is `false`, they should also move as soon as another broker leads.
     fn read_elsewhere(&self, from_follower: bool) -> BoxFuture<'static, Leadership>;
 
     /// Enqueues a batch after all earlier ones, and waits for room in the queue.
@@ -85,7 +86,7 @@ pub struct Leadership {
     pub leader: Option<BrokerId>,
     /// The newest leader epoch seen.
     pub epoch: LeaderEpoch,
-    /// This replica leads, has applied everything committed in earlier epochs, and accepts batches.
+    /// Whether this replica leads, has applied everything committed in earlier epochs, and accepts batches.
     pub is_serving: bool,
 }
 
@@ -103,7 +104,7 @@ impl Leadership {
 pub struct Pending(pub(crate) oneshot::Receiver<Result<AppendedBatch, ProduceError>>);
 
 impl Pending {
-    /// Returns a result that is ready.
+    /// Creates a `Pending` that resolves immediately to `outcome`.
     pub(crate) fn done(outcome: Result<AppendedBatch, ProduceError>) -> Self {
         let (sender, pending) = oneshot::channel();
         // Cannot fail: the receiver is alive.
@@ -113,7 +114,7 @@ impl Pending {
 }
 
 impl From<oneshot::Receiver<Result<AppendedBatch, ProduceError>>> for Pending {
-    /// Waits for the result that the sender reports. A dropped sender means [`ProduceError::Stopped`].
+    /// Wraps the receiver of an append's result. If the sender is dropped, the result is [`ProduceError::Stopped`].
     fn from(answer: oneshot::Receiver<Result<AppendedBatch, ProduceError>>) -> Self {
         Self(answer)
     }
@@ -123,7 +124,7 @@ impl Future for Pending {
     type Output = Result<AppendedBatch, ProduceError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        // A replica that stops drops the senders of unanswered batches.
+        // A closed channel means that the replica stopped before the batch had an outcome.
         Pin::new(&mut self.0).poll(context).map(|outcome| outcome.unwrap_or(Err(ProduceError::Stopped)))
     }
 }
@@ -133,12 +134,12 @@ impl Future for Pending {
 pub struct AppendedBatch {
     /// The offset of its first record.
     pub base_offset: Offset,
-    /// The batch was appended earlier: this append was a retry.
+    /// Whether this append was a retry of a batch that the log already had.
     pub is_duplicate: bool,
 }
 
-/// Error from a rejected append or change of the log start offset. Nothing is stored, unless the variant says that this
-/// is unknown.
+/// Error from an append or from a change of the log start offset. The request had no effect, except for `Stopped`,
+/// where its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProduceError {
     /// Another replica leads, no leader is known, or this replica was elected and does not serve yet.
@@ -147,7 +148,7 @@ pub enum ProduceError {
     /// The producer's epoch is fenced, or the sequence number is not the next one.
     #[error("{0}")]
     Sequence(SequenceError),
-    /// An earlier batch of the producer was rejected, so this one is too: the producer can resend both in order.
+    /// The batch was rejected because an earlier batch was rejected. The producer can resend its batches in order.
     #[error("an earlier batch of this producer was rejected; resend both in order")]
     Behind,
     /// The requested log start offset is outside the log.

@@ -31,7 +31,8 @@ async fn consumer_groups_stay_available_while_a_replica_joins() {
         knows(group, 2).await;
     }
 
-    // Logs of earlier releases contain such entries.
+    // This release no longer proposes log start entries to a coordinator, but must still apply the ones that earlier
+    // releases wrote.
     let proposal = Proposal::LogStart(Offset::ZERO);
     assert!(!MachineKind::Coordinator.applies(&proposal), "no longer proposed");
     let leading = leader(&groups).await.replica();

@@ -1,4 +1,5 @@
-//! Replicas that lack entries which the others have deleted or compacted, or which their own disk has lost.
+//! Tests of replicas that lack entries, either because the other replicas have already deleted or compacted those
+//! entries, or because the replica's own disk has lost them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +26,7 @@ use crate::replica::reconfiguration::Reconfiguration;
 use crate::replica_id::ReplicaId;
 use crate::replicated_log::ReplicatedLog;
 
-/// Cleans a replica up until its log starts at entry `start` or later.
+/// Runs log clean-up on a replica repeatedly, until its log starts at entry `start` or later.
 async fn release_up_to(group: &Group, config: &LogConfig, start: u64) {
     let is_released = async || {
         clean_up(group, config).await;
@@ -61,7 +62,7 @@ async fn replica_that_missed_deleted_records_resumes_after_them() {
         reaches(group, 100).await;
         release_up_to(group, &config, 1).await;
     }
-    // This replica has been offline all the time.
+    // Open the third replica only now, so that it has missed every append.
     let late = brokers[2].open(&initial_voters).await;
     reaches(&late, 100).await;
     assert_eq!(late.reader().log_start_offset(), Offset::new(80));
@@ -99,7 +100,8 @@ async fn replica_opens_without_the_snapshot_of_its_purge_mark() {
     assert_eq!(values(&group).len(), 51);
 }
 
-/// The leader must not trust the progress that it recorded for the other replica before that replica lost its disk.
+/// After a follower loses its disk, the leader must not rely on the replication progress that it recorded for that
+/// follower earlier.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rebuilt_replica_of_two_counts_only_after_it_has_caught_up() {
     let machines = Machines::new(2).await;
@@ -143,7 +145,7 @@ async fn late_replica_of_a_compacted_topic_gets_every_remaining_record() {
     let groups = [brokers[0].open(&initial_voters).await, brokers[1].open(&initial_voters).await];
     fill(&groups, 0..100).await;
     for group in &groups {
-        // The entries can be compacted, because only the offline replica still lacks them.
+        // Compaction does not wait for the offline replica, although that replica still lacks the entries.
         compact(group).await;
     }
     let late = brokers[2].open(&initial_voters).await;
@@ -157,9 +159,9 @@ async fn late_replica_of_a_compacted_topic_gets_every_remaining_record() {
     assert_eq!(values(&late)[..100], expected[..]);
 }
 
-/// Regression: the former leader had more entries than the snapshot that it received, so it did not import the
-/// compacted records. Raft truncated its entries nevertheless, and the log restarted after the snapshot, without any
-/// earlier record.
+/// Regression: a former leader received a snapshot while its own uncommitted entries reached beyond that snapshot. It
+/// therefore skipped copying the compacted segments from the new leader. Raft then discarded its log, so the replica
+/// lost every record before the snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn former_leader_of_a_compacted_topic_keeps_every_record() {
     let (_machines, brokers, groups) = three_replicas().await;
@@ -181,7 +183,8 @@ async fn former_leader_of_a_compacted_topic_keeps_every_record() {
     let follower = (1..3).find(|place| !groups[*place].leadership().borrow().is_serving).expect("one of two leads");
     compact(&groups[follower]).await;
 
-    // The snapshot arrives before the append that would truncate the entries.
+    // Send the snapshot by hand, so that it reaches the former leader before any append can truncate its uncommitted
+    // entries.
     let peers = brokers[follower].host.peers().clone();
     let id = ReplicaId::new(brokers[follower].id(), 1);
     let sent = async {
@@ -191,7 +194,7 @@ async fn former_leader_of_a_compacted_topic_keeps_every_record() {
         let mut network = GroupNetwork { peers: peers.clone(), group: GROUP };
         let mut network = network.new_client(ReplicaId::new(BrokerId::new(1), 1), &()).await;
         let option = RPCOption::new(PATIENCE);
-        // The response is dropped, like every other message between the two.
+        // Ignore the result: the link between the two brokers is cut, so the response is lost.
         drop(network.full_snapshot(vote, snapshot, pending(), option).await);
     };
     brokers[follower].within(sent).await;
@@ -233,7 +236,8 @@ async fn damaged_segment_is_repaired_from_other_replicas() {
         damage(&machines, u32::try_from(place + 1).expect("a few"));
         let is_repaired = async || {
             let mut scrubber = group.reader().scrubber();
-            // The new file is renamed shortly before readers switch to it. Until then the old one may be missing.
+            // A repair renames the new segment file shortly before readers switch to it. A read in between may fail, so
+            // an error here only means that the repair is not finished.
             matches!(scrubber.step(u64::MAX), Ok(ScrubStep::Read { .. })) && bytes(group) == expected
         };
         until("it is repaired", is_repaired).await;
@@ -254,7 +258,7 @@ async fn late_replica_of_a_coordinator_gets_all_committed_offsets() {
         commit_somewhere(&groups, partition, &"x".repeat(300)).await;
     }
     for group in &groups {
-        // The commands can be deleted, because only the offline replica still lacks them.
+        // Clean-up deletes the entries without waiting for the offline replica, which still lacks them.
         release_up_to(group, &LogConfig::default(), 50).await;
     }
     knows(&open(2).await, 100).await;

@@ -30,12 +30,12 @@ use crate::replica::reconfiguration::Reconfiguration;
 use crate::replica_id::ReplicaId;
 use crate::replicated_log::{AppendedBatch, ProduceError, ReplicatedLog};
 
-/// Longer than anything here should take, also on a busy machine.
+/// The timeout for waits in these tests. It is generous, so that a busy machine does not fail them.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) const GROUP: LogIdentity = LogIdentity { topic_id: TopicId::new([5; 16]), partition: PartitionId::new(0) };
 
-/// A broker with its directory and port. It has its own threads, so that dropping it ends everything at once.
+/// A test broker with its directory and port. It runs on its own runtime, so dropping it stops all its tasks at once.
 pub(crate) struct Broker {
     pub(crate) host: Host,
     runtime: Option<Runtime>,
@@ -65,7 +65,7 @@ impl Machines {
         Self { dir: tempfile::tempdir().expect("a directory"), addresses }
     }
 
-    /// Starts a broker: the founder of the cluster, or a member of `cluster_id`.
+    /// Starts a broker. It joins the cluster `cluster_id`, or creates a new cluster if that is `None`.
     pub(crate) fn start(&self, id: u32, cluster_id: Option<ClusterId>) -> Broker {
         self.start_on(Arc::new(RealEnvironment::new()), id, cluster_id)
     }
@@ -85,7 +85,7 @@ impl Machines {
             socket.bind(address)?;
             socket.listen(64)
         };
-        // While the broker was down, a connection of another test may have taken its port.
+        // Retry the bind: while the broker was down, a connection of another test may have taken its port.
         let tries =
             std::iter::repeat_with(|| bind().inspect_err(|_| std::thread::park_timeout(Duration::from_millis(10))));
         let listener = tries.take(1000).find_map(Result::ok).expect("its own port");
@@ -241,7 +241,7 @@ pub(crate) async fn leader<'a>(groups: impl IntoIterator<Item = &'a Group> + Clo
     poll("a replica leads", serving).await
 }
 
-/// Changes the members of a group. Returns the replica that led the last step.
+/// Changes the members of a group to `wanted`. Returns the replica that completed the change as leader.
 pub(crate) async fn move_to<'a>(groups: &'a [Group], wanted: &[ReplicaId], joining: &[ReplicaId]) -> &'a Group {
     let attempt = async || {
         for group in groups {
@@ -272,7 +272,7 @@ pub(crate) async fn commit_somewhere(groups: &[Group], partition: u32, metadata:
     until("a replica takes the commit", attempt).await;
 }
 
-/// Waits until a replica has the committed offsets of this many partitions.
+/// Waits until a coordinator replica has committed offsets for the given number of partitions.
 pub(crate) async fn knows(group: &Group, partitions: usize) {
     let coordinator = group.coordinator().expect("it stores consumer groups");
     let count = || coordinator.look(|state| state.group(&readers()).map_or(0, |group| group.offsets().len()));
@@ -283,8 +283,8 @@ fn readers() -> GroupId {
     GroupId::new("readers").expect("a name")
 }
 
-/// Returns the frames of a log for comparison between replicas. Sets a fixed commit lag, since each replica has its
-/// own.
+/// Returns the frames of a log for comparison between replicas. Overwrites the commit lag field of each frame with a
+/// fixed value, because that field legitimately differs between replicas.
 pub(crate) fn frames(group: &Group) -> Vec<tidelog_proto::frame::Frame> {
     let reader = group.reader();
     let frames = reader.read_entries(reader.raft_start(), reader.end_index(), u64::MAX).expect("it can be read");

@@ -1,4 +1,4 @@
-//! Partitions without further writes.
+//! Tests of partitions that no longer receive writes.
 
 use tidelog_log::LogConfig;
 use tidelog_proto::ids::{Offset, RaftIndex};
@@ -8,7 +8,8 @@ use crate::partition::group::Group;
 use crate::partition::group_tests::clean_up;
 use crate::replicated_log::ReplicatedLog;
 
-/// Regression: segments were sealed only by appends, so deleted records kept their space on every replica.
+/// Regression: only an append could seal a segment. In an idle partition, deleted records therefore stayed in the
+/// active segment and never freed their disk space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_records_free_their_space_on_every_replica() {
     let (_machines, _brokers, groups) = three_replicas().await;

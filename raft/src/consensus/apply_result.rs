@@ -11,7 +11,7 @@ use crate::metadata::{MetadataError, MetadataOutcome};
 /// A committed and applied entry, as reported to its proposer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Applied {
-    /// The term of its leader.
+    /// The term of the leader that appended the entry.
     pub(crate) term: RaftTerm,
     pub(crate) index: RaftIndex,
     pub(crate) outcome: Outcome,

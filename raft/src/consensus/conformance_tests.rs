@@ -27,7 +27,7 @@ const IDENTITY: LogIdentity = LogIdentity { topic_id: TopicId::new([8; 16]), par
 
 #[test]
 fn log_store_passes_the_openraft_test_suite() {
-    // With all entries cached, and with none.
+    // Run the suite twice: with an unlimited entry cache, and with a cache limit of zero.
     for tail_bytes_max in [u64::MAX, 0] {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
         let outcome = runtime.block_on(Suite::test_all(Builder { tail_bytes_max }));
@@ -68,7 +68,7 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, Fixture> for Builder {
     }
 }
 
-/// A state machine that stores only its progress.
+/// A test state machine that tracks which entries were applied, and stores no application data.
 #[derive(Clone, Debug, Default)]
 struct Machine {
     last_applied: Option<LogId>,

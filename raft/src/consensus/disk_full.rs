@@ -15,14 +15,14 @@ use tokio::time::timeout;
 
 use crate::consensus::type_config::TypeConfig;
 
-/// The interval between attempts.
+/// The interval between attempts to write to a full disk.
 pub(super) const RETRY: Duration = Duration::from_millis(500);
 
 /// The appends of one group that wait for space.
 pub(crate) struct DiskFullGate {
     pub(super) waiting: Mutex<Waiting>,
-    /// New proposals are rejected while this count is above zero. Appends that wait for space raise it, and so does
-    /// each waiting change of the log start offset.
+    /// The number of reasons to reject new proposals. All appends that wait for disk space count as one reason, and
+    /// each waiting change of the log start offset counts as another.
     reasons: watch::Sender<usize>,
     /// Set to `true` once, when the group closes: nothing waits for space after that.
     closing: watch::Sender<bool>,
@@ -32,11 +32,11 @@ pub(crate) struct DiskFullGate {
 pub(super) struct Waiting {
     /// The appends that wait for space, in log order.
     pub(super) appends: Vec<Stalled>,
-    /// A task is retrying the appends.
+    /// Whether a task is currently retrying the waiting appends.
     pub(super) is_stalled: bool,
 }
 
-/// Rejects new proposals until it is dropped.
+/// Makes the group reject new proposals for as long as this guard exists.
 #[derive(Debug)]
 pub(crate) struct GateGuard<'a>(&'a DiskFullGate);
 
@@ -46,9 +46,9 @@ impl Drop for GateGuard<'_> {
     }
 }
 
-/// An append that openraft waits for.
+/// An append that is not written yet, with the callback that reports its completion to openraft.
 pub(crate) struct Stalled {
-    /// The index after its last entry.
+    /// The index after the last entry of the append.
     pub(crate) end_index: u64,
     pub(crate) callback: IOFlushed<TypeConfig>,
 }
@@ -69,15 +69,15 @@ impl DiskFullGate {
         *self.reasons.borrow() > 0
     }
 
-    /// Waits until an operation waits for space.
+    /// Waits until some operation is blocked by a full disk.
     pub(crate) async fn began(&self) {
-        // Cannot fail: the sender is alive.
+        // The wait cannot fail, because `self` owns the sender of the channel.
         drop(self.reasons.subscribe().wait_for(|reasons| *reasons > 0).await);
     }
 
-    /// Waits until no operation waits for space.
+    /// Waits until no operation is blocked by a full disk.
     pub(crate) async fn ended(&self) {
-        // Cannot fail: the sender is alive.
+        // The wait cannot fail, because `self` owns the sender of the channel.
         drop(self.reasons.subscribe().wait_for(|reasons| *reasons == 0).await);
     }
 
@@ -99,14 +99,15 @@ impl DiskFullGate {
         }
     }
 
-    /// Waits until the group closes while an operation waits for space. That operation will not complete.
+    /// Returns once the group is closing and an operation is still blocked by a full disk. That operation will never
+    /// complete.
     pub(crate) async fn given_up(&self) {
-        // Cannot fail: both senders are alive.
+        // The wait cannot fail, because `self` owns the sender of the channel.
         drop(self.closing.subscribe().wait_for(|is_closing| *is_closing).await);
         self.began().await;
     }
 
-    /// Stops all waiting for space, now and later.
+    /// Marks the group as closing, so that current and future operations fail instead of waiting for disk space.
     pub(crate) fn close(&self) {
         self.closing.send_replace(true);
     }
@@ -130,7 +131,8 @@ impl DiskFullGate {
         }
     }
 
-    /// Completes the appends below `end_index`, which are durable now. Returns whether no append waits any more.
+    /// Completes the waiting appends below `end_index`, which are durable now. Returns `true` if no waiting append is
+    /// left.
     pub(super) fn note_written(&self, end_index: u64) -> bool {
         let mut waiting = self.waiting.lock();
         let still = waiting.appends.partition_point(|append| append.end_index <= end_index);

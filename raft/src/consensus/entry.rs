@@ -18,17 +18,18 @@ use crate::replica_id::ReplicaId;
 /// A proposal to a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Proposal {
-    /// A producer's validated batch. The leader assigns its offsets when it appends the batch. The ticket records when
-    /// its sequence number was checked: if that check is outdated by the time of the append, an empty entry is appended
-    /// instead. The observer receives the batch's timings.
+    /// A producer's validated batch. The leader assigns its offsets when it appends the batch.
+    ///
+    /// The `Ticket` records when the batch's sequence number was checked. If that check is outdated by the time of the
+    /// append, the leader appends an empty entry instead. The `BatchObserver` receives the batch's timings.
     Batch(RecordBatch, Option<Ticket>, Option<BatchObserver>),
     LogStart(Offset),
     /// An empty entry that rolls the segment, so that retention and compaction can process the sealed one.
     Seal,
     /// A command to the group's state machine.
     Command(Bytes),
-    /// A change to the delivery state of a queue, and the term of the leader that decided it. In another term, the entry
-    /// stays empty.
+    /// A change to the delivery state of a queue, and the term in which the leader decided it. If the term has changed
+    /// by the time of the append, an empty entry is appended instead.
     QueueChange(Bytes, RaftTerm),
     /// No change. Valid in every kind of group.
     NoOp,
@@ -39,7 +40,7 @@ pub(crate) enum Proposal {
 pub(crate) enum Payload {
     /// The first entry of a new leader.
     Blank,
-    /// A client or broker proposed it.
+    /// Content that a client or a broker proposed.
     Proposal(Proposal),
     Membership(Membership),
 }
@@ -50,7 +51,7 @@ pub(crate) struct LogEntry {
     leader_id: CommittedLeaderId,
     index: u64,
     body: Body,
-    /// The observer of the batch, on the broker that proposed it.
+    /// Receives the timings of the entry's batch. Set only on the broker that proposed the batch.
     watcher: Option<BatchObserver>,
 }
 
@@ -58,7 +59,8 @@ pub(crate) struct LogEntry {
 enum Body {
     /// A proposal of this leader, not encoded yet.
     New(Payload),
-    /// An encoded entry, from the log or from a leader. Membership is decoded only once.
+    /// An encoded entry, read from the log or received from a leader. A membership entry also keeps its decoded
+    /// membership, to avoid decoding it again.
     Framed(Frame, Option<Membership>),
 }
 
@@ -110,8 +112,8 @@ impl LogEntry {
         self.watcher.as_ref()
     }
 
-    /// Replaces a new entry with an empty one if the fence no longer admits its batch, or if its queue change was
-    /// decided in another term.
+    /// Replaces a new entry with an empty one if its proposal is stale. A batch is stale if `fence` finds its sequence
+    /// check outdated. A queue change is stale if it was decided in another term.
     pub(crate) fn unless_fenced(mut self, fence: &Fence) -> Self {
         let term = RaftTerm::new(*self.leader_id);
         let is_fenced = match &self.body {
@@ -125,8 +127,10 @@ impl LogEntry {
         self
     }
 
-    /// Encodes the entry as the next frame of the log, with checksums seeded by `seed`. An entry received from a leader
-    /// keeps its offsets and its append time, but gets this replica's own commit lag.
+    /// Encodes the entry as the next frame of the log, with checksums seeded by `seed`.
+    ///
+    /// An entry received from a leader keeps its offsets and its append time. Only its commit lag is recomputed, which
+    /// records how far this replica's committed, durable entries trail the frame.
     ///
     /// # Errors
     /// The term is too large for a leader epoch, the offsets overflow, or the payload is too large.
@@ -273,7 +277,7 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// An entry cannot be encoded for the end of the log.
+/// The reason why an entry cannot be encoded as the next frame of the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PlaceError {
     /// The term exceeds the range of leader epochs.

@@ -16,7 +16,8 @@ use crate::consensus::entry::LogEntry;
 #[derive(Debug)]
 pub(crate) struct TailBudget {
     bytes_max: u64,
-    /// The sum over all groups. Relaxed ordering suffices: no other data depends on it.
+    /// The bytes cached by all groups together. Relaxed ordering suffices, because no other data depends on this
+    /// counter.
     used_bytes: AtomicU64,
 }
 
@@ -60,8 +61,8 @@ impl TailCache {
         self.entries.push_back(entry);
     }
 
-    /// Returns the entries from `from` (inclusive) to `to` (exclusive): up to `bytes_max` bytes, but at least one.
-    /// `None` if the first of them is not cached.
+    /// Returns the entries from `from` (inclusive) to `to` (exclusive), or `None` if entry `from` is not cached. Stops
+    /// at `bytes_max` bytes, but returns the first entry even if it is larger.
     pub(crate) fn read(&self, from: u64, to: u64, bytes_max: u64) -> Option<Vec<LogEntry>> {
         let skip = usize::try_from(from.checked_sub(self.first_index()?)?).ok()?;
         let mut bytes = 0;
@@ -96,7 +97,7 @@ impl TailCache {
             self.give_back(&first);
         }
         if self.entries.is_empty() {
-            // Frees the memory of an idle partition.
+            // Drop the buffer of the empty cache, so that an idle partition holds no memory for it.
             self.entries = VecDeque::new();
         }
     }

@@ -34,7 +34,7 @@ use crate::journal::hard_state::{self, HardStates, PurgeMark};
 use crate::journal::{JournalHandle, SaveError};
 use crate::partition::batch_observer::ObservedBatch;
 
-/// The limit of entry bytes per read, and thus per request to a follower.
+/// The maximum number of entry bytes per read. It also limits the size of a request to a follower.
 const READ_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Writes the log of one group. Owned by openraft.
@@ -130,7 +130,7 @@ impl LogStore {
         }
     }
 
-    /// Encodes an entry for the end of the log.
+    /// Encodes an entry as the next frame of the log.
     fn place(&mut self, entry: LogEntry, now_ms: i64) -> io::Result<LogEntry> {
         let safe_end =
             self.shared.durable_end.load(Ordering::Acquire).min(self.shared.committed_end.load(Ordering::Acquire));
@@ -292,7 +292,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let reader = self.shared.log.reader.clone();
         with_writer(&self.shared.log.handle, move |writer| {
             let start = RaftIndex::new(start);
-            // Purged entries are always committed.
+            // The log deletes only entries that it knows to be committed. openraft purges only committed entries, so
+            // mark them as committed first.
             let committed = reader.advance_committed(start);
             committed.map_err(io::Error::other)?;
             match writer.advance_start(Offset::new(0), start) {
@@ -355,8 +356,8 @@ impl SharedStore {
         entry.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
-    /// Reads the entries from `from` (inclusive) to `to` (exclusive) that exist: up to `bytes_max` bytes, but at least
-    /// one.
+    /// Reads the entries from `from` (inclusive) to `to` (exclusive), as far as the log has them. Stops at `bytes_max`
+    /// bytes, but returns the first entry even if it is larger.
     async fn read(self: &Arc<Self>, from: u64, to: u64, bytes_max: u64) -> io::Result<Vec<LogEntry>> {
         loop {
             if let Some(entries) = self.log.tail.lock().read(from, to, bytes_max) {
@@ -423,7 +424,7 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
 
 type Saved = Result<(), SaveError>;
 
-/// Creates a completion for the journal, and the receiver of its outcome.
+/// Creates a callback for a journal write, and a receiver that gets the result passed to the callback.
 fn completion() -> (impl FnOnce(Saved) + Send + 'static, oneshot::Receiver<Saved>) {
     let (sender, saved) = oneshot::channel();
     (move |outcome| drop(sender.send(outcome)), saved)

@@ -9,7 +9,7 @@ use crate::replica_id::ReplicaId;
 /// The members of a group.
 pub(crate) type Membership = openraft::Membership<ReplicaId, ()>;
 
-/// The stored form. Field numbers are never reused.
+/// The protobuf encoding of a membership. Field numbers are never reused.
 #[derive(Clone, PartialEq, Message)]
 struct StoredMembership {
     /// One set of voters, or two during a joint configuration.
@@ -53,7 +53,7 @@ pub(crate) fn decode_membership(bytes: &[u8]) -> Result<Membership, MembershipEr
 /// The members of a group cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// The bytes have another encoding.
+    /// The bytes are not a valid protobuf encoding of a membership.
     #[error("the members of the group have an invalid encoding")]
     Encoding,
     /// There are fields that this release does not write. A later release may have written them.

@@ -2,12 +2,12 @@
 
 use tokio::sync::watch;
 
-/// The state of a log.
+/// Whether a log is damaged, and how far its repair has progressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Health {
     /// Damage to the log is not monitored yet.
     Unmonitored,
-    /// The group is being opened, so other replicas cannot help yet.
+    /// The group is being opened, so damage cannot be repaired from other replicas yet.
     Opening,
     /// Damage was found while the group was being opened.
     DamagedAtOpening,
@@ -19,7 +19,7 @@ pub(crate) enum Health {
     Lost,
 }
 
-/// The repair state of a log. Repairs one segment at a time.
+/// The repair state of a log. Only one segment is repaired at a time.
 #[derive(Debug)]
 pub(crate) struct SegmentRepair(watch::Sender<Health>);
 
@@ -30,7 +30,7 @@ impl SegmentRepair {
 
     /// Waits until no repair is in progress. Returns whether a failed read may be retried.
     pub(crate) async fn ended(&self) -> bool {
-        // Cannot fail: the sender is alive.
+        // The wait cannot fail, because `self` owns the sender of the channel.
         let ended = self.0.subscribe().wait_for(|health| *health != Health::Repairing).await.map(|health| *health);
         matches!(ended, Ok(Health::Healthy))
     }

@@ -27,15 +27,15 @@ pub(crate) struct ReplicaLog {
     /// How durable an entry must be before this replica counts towards its quorum. A change applies to later entries.
     pub(crate) durability: Mutex<Durability>,
     pub(crate) stalls: DiskFullGate,
-    /// Filled by the log store, trimmed by the state machine.
+    /// The cache of the newest entries. The log store fills it, and the state machine trims it.
     pub(crate) tail: Mutex<TailCache>,
     pub(crate) fence: Fence,
     /// The first index after the newest snapshot, and the record offset at that index. Resetting the log to start after
     /// the snapshot needs both, and only the snapshot has the offset.
     restart: Mutex<Option<(RaftIndex, Offset)>>,
     pub(crate) repair: SegmentRepair,
-    /// Protects the segments copied from the leader along with a snapshot, until the log is reset to continue after
-    /// them.
+    /// Keeps compaction away from segments that were copied from the leader along with a snapshot. The guard is held
+    /// until the log is reset to continue after those segments.
     beginning: Mutex<Option<ImportGuard>>,
     /// Held while a snapshot from a leader is installed, including the import of segments before it.
     pub(crate) installing: Arc<tokio::sync::Mutex<()>>,
@@ -44,7 +44,7 @@ pub(crate) struct ReplicaLog {
     installed: Mutex<Option<(Offset, Arc<Partition>)>>,
     /// How far the log is appended and flushed. Updated by the log store.
     flushing: watch::Sender<Flushing>,
-    /// The newest term whose first entry is applied. Sent by the state machine.
+    /// The newest term whose first entry has been applied. The state machine updates it.
     pub(crate) begun_term: watch::Sender<Option<RaftTerm>>,
 }
 
@@ -96,7 +96,7 @@ impl ReplicaLog {
         })
     }
 
-    /// Sets the first index after a snapshot, and the offset there.
+    /// Records the first index after a snapshot, and the record offset at that index.
     pub(crate) fn note_restart(&self, index: RaftIndex, offset: Offset) {
         *self.restart.lock() = Some((index, offset));
     }
@@ -135,7 +135,7 @@ impl ReplicaLog {
                 flushing.since = Instant::now();
             }
             flushing.appended_end = end_index;
-            // Do not wake waiters: they wait for flushes.
+            // Return `false` to wake no subscriber: subscribers wait for flushes, not for appends.
             false
         });
     }
@@ -178,7 +178,7 @@ impl ReplicaLog {
         }
         let mut flushing = self.flushing.subscribe();
         tokio::select! {
-            // `wait_for` cannot fail: the sender is alive.
+            // The wait cannot fail, because `self` owns the sender of the channel.
             settled = flushing.wait_for(|flushing| flushing.has_failed || flushing.is_settled(index)) => {
                 settled.is_ok_and(|flushing| flushing.is_settled(index))
             }
@@ -198,8 +198,8 @@ impl ReplicaLog {
         frames.first().is_some_and(|frame| frame.stamp().term.get() == **entry.committed_leader_id())
     }
 
-    /// Waits until the log has this committed entry and all earlier ones, or starts after it, and has flushed them.
-    /// Returns `false` if that will never happen.
+    /// Waits until this committed entry and all earlier ones are flushed to the local log, or until the log starts
+    /// after the entry. Returns `false` if that will never happen.
     pub(crate) async fn holds(&self, entry: LogId) -> bool {
         let mut flushing = self.flushing.subscribe();
         while !self.has(entry).await {
@@ -210,9 +210,11 @@ impl ReplicaLog {
         self.settled(entry.index()).await
     }
 
-    /// Waits until every entry below `end` is readable from the log. An entry may be committed earlier, because other
-    /// replicas have made it durable. Returns `false` if that will never happen, because an append failed or the
-    /// replica was closed while it waited for space.
+    /// Waits until every entry below `end` is readable from the local log. Even a committed entry may not be readable
+    /// yet, if other replicas formed its quorum.
+    ///
+    /// Returns `false` if the entries will never be written: an append failed, or the replica was closed while it
+    /// waited for disk space.
     pub(crate) async fn written(&self, end: RaftIndex) -> bool {
         let mut flushing = self.flushing.subscribe();
         while self.reader.end_index() < end {
@@ -223,7 +225,8 @@ impl ReplicaLog {
         true
     }
 
-    /// Waits for progress since the last call, or since the subscription. Returns `false` if there will be none.
+    /// Waits for a change of the flush state that `flushing` has not seen yet. Returns `false` if the log will make no
+    /// more progress.
     async fn advances(&self, flushing: &mut watch::Receiver<Flushing>) -> bool {
         // Use `borrow`, which does not mark the value as seen. Progress made since the caller checked its condition
         // must still wake `changed` below.
@@ -231,7 +234,7 @@ impl ReplicaLog {
             return false;
         }
         tokio::select! {
-            // Cannot fail: the sender is alive.
+            // The wait cannot fail, because `self` owns the sender of the channel.
             _ = flushing.changed() => true,
             () = self.stalls.given_up() => false,
         }

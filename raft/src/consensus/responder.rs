@@ -5,7 +5,8 @@ use std::fmt;
 use openraft::RaftTypeConfig;
 use openraft::raft::responder::Responder;
 
-/// Receives the outcome of a proposal, once. If the group stops, it is dropped without an outcome.
+/// A callback that receives the outcome of a proposal. If the group stops first, the callback is dropped without being
+/// called.
 pub(crate) struct WriteResponder<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> WriteResponder<T> {

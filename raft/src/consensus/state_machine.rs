@@ -25,8 +25,8 @@ use crate::consensus::type_config::{LogId, StoredMembership, TypeConfig};
 use crate::snapshot::files::StateFiles;
 use crate::snapshot::format::StoredState;
 
-/// The maximum number of entries applied before their results are published. Only available entries are applied
-/// together, so no result waits for later entries.
+/// The maximum number of entries that are applied before their results are published. If fewer entries are ready, their
+/// results are published without waiting for more.
 const APPLIED_TOGETHER_MAX: usize = 256;
 
 /// The openraft handle of a group.
@@ -39,24 +39,24 @@ pub(crate) struct GroupState {
     membership: StoredMembership,
     machine: Machine,
     log: Arc<ReplicaLog>,
-    /// The term of a new leader's first entry, applied and not published yet.
+    /// Set to a new leader's term when its first entry is applied, and cleared when the results are published.
     begun_term: Option<RaftTerm>,
     files: StateFiles,
     chosen_snapshot: ChosenSnapshot,
-    /// The task that writes a snapshot. Only one at a time: meanwhile further snapshots are skipped.
+    /// The task that writes a snapshot. Further snapshots are skipped while it runs.
     writing: Option<JoinHandle<io::Result<()>>>,
-    /// The start of the first segment after the last applied entry. Looked up again once it is reached.
+    /// The index at which the next segment starts, after the last applied entry. Cached until that index is reached.
     next_segment: Option<RaftIndex>,
 }
 
-/// The index of the snapshot file that is handed to openraft: the one that covers the entries deleted from the log.
+/// Identifies, by its index, the snapshot file that openraft sees. That file covers the entries deleted from the log.
 pub(crate) type ChosenSnapshot = Arc<Mutex<Option<RaftIndex>>>;
 
 /// A snapshot for another replica: an encoded [`StoredState`].
 #[derive(Clone, Debug)]
 pub(crate) struct StateSnapshot(pub(crate) Bytes);
 
-/// Reads the chosen snapshot for openraft.
+/// Reads the snapshot file that `ChosenSnapshot` identifies, when openraft asks for a snapshot.
 #[derive(Debug)]
 pub(crate) struct StateReader {
     files: StateFiles,
@@ -64,7 +64,8 @@ pub(crate) struct StateReader {
 }
 
 impl GroupState {
-    /// Resumes after a persisted snapshot, or starts before the log's first entry.
+    /// Creates the state machine. It resumes after the snapshot `stored`, or starts at the first entry if there is
+    /// none.
     pub(crate) fn new(
         stored: Option<(LogId, StoredMembership)>,
         machine: Machine,
@@ -94,9 +95,9 @@ impl GroupState {
             let log_id = entry.log_id();
             let index = RaftIndex::new(log_id.index());
             if entry.begins_segment() {
-                // This entry seals a segment, which can be deleted only once a snapshot covers it. If the log stays
-                // idle, no later snapshot will. So never skip this snapshot, even if an earlier one is still being
-                // written or this replica has not written its log up to here.
+                // This entry seals a segment, and that segment can be deleted only once a snapshot covers it. An idle
+                // log triggers no later snapshot, so this one must not be skipped. Wait for any snapshot in progress
+                // and then write another, even if the local log has not reached this entry yet.
                 self.wait_until_written().await;
                 self.write_in_background();
                 self.next_segment = None;
@@ -142,8 +143,8 @@ impl GroupState {
     /// Publishes the results of applied entries.
     async fn publish(&mut self) -> io::Result<()> {
         let Some(applied) = self.applied else { return Ok(()) };
-        // Other replicas may have made the entries durable before this one has written them. Readers must find all
-        // records below the high watermark.
+        // Readers must find every record below the high watermark, so wait for the local write. Other replicas may have
+        // committed these entries before this replica wrote them.
         if !self.log.written(RaftIndex::new(applied.index() + 1)).await {
             return Ok(());
         }

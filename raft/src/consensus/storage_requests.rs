@@ -23,7 +23,7 @@ pub(crate) async fn submit(handle: &LogHandle, mut request: Request) -> io::Resu
     }
 }
 
-/// Closes or abandons a log with this request, after all earlier ones.
+/// Closes or abandons a log, depending on the request that `end` builds. The request runs after all earlier requests.
 pub(crate) async fn end_log(handle: &LogHandle, end: fn(Completion<(), WriteError>) -> Request) -> io::Result<()> {
     let (sender, ended) = oneshot::channel();
     submit(handle, end(Box::new(move |outcome| drop(sender.send(outcome))))).await?;
@@ -38,13 +38,13 @@ pub(crate) async fn with_writer<E: Into<Box<dyn Error + Send + Sync>> + Send + '
     ask_writer(handle, work).await?.map_err(io::Error::other)
 }
 
-/// Like [`with_writer`], but returns the result of `work` as it is.
+/// Like [`with_writer`], but `work` may return any value, and errors within that value are not converted.
 pub(crate) async fn ask_writer<T: Send + 'static>(
     handle: &LogHandle,
     work: impl FnOnce(&mut LogWriter) -> T + Send + 'static,
 ) -> io::Result<T> {
     let (sender, done) = oneshot::channel();
-    // Fails if the caller no longer waits.
+    // The send fails only if the caller has stopped waiting, so its result is ignored.
     let exclusive = Box::new(move |writer: &mut LogWriter| drop(sender.send(work(writer))));
     submit(handle, Request::Exclusive(exclusive)).await?;
     done.await.map_err(|_| io::ErrorKind::BrokenPipe.into())

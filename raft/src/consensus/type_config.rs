@@ -36,7 +36,7 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = BoxedErrorSource;
 }
 
-/// The identity of the leader that proposed an entry: its term.
+/// Identifies the leader that proposed an entry. The term suffices, because a term has at most one leader.
 pub(crate) type CommittedLeaderId =
     <leader_id_std::LeaderId<u64, ReplicaId> as openraft::vote::RaftLeaderId>::Committed;
 

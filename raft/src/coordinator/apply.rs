@@ -167,7 +167,8 @@ impl ConsumerGroup {
         Ok(GroupOutcome::Committed { refused: refused.into_iter().map(|(partition, _)| *partition).collect() })
     }
 
-    /// Keeps the offsets of owned partitions, because their owners would commit them again.
+    /// Deletes the committed offsets of `partitions`. Refuses partitions that are assigned to a member, because the
+    /// member would commit their offsets again.
     fn delete_offsets(&mut self, partitions: &[LogIdentity]) -> GroupOutcome {
         let (refused, free): (Vec<_>, Vec<_>) =
             partitions.iter().copied().partition(|partition| self.owner(*partition).is_some());

@@ -11,9 +11,9 @@ use super::{CommittedOffset, GroupEpoch, Member};
 /// A change to one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CoordinatorCommand {
-    /// Group. Created with its first member or offset, and removed with its last.
+    /// The group to change. A group exists for as long as it has a member or a committed offset.
     pub group_id: GroupId,
-    /// Change.
+    /// The change to apply to the group.
     pub change: GroupChange,
 }
 
@@ -29,31 +29,33 @@ pub enum GroupChange {
     },
     /// Removes members that left or whose session timed out. Their partitions become unassigned.
     Leave {
-        /// Unknown members are ignored.
+        /// The members to remove. Unknown members are ignored.
         member_ids: Vec<MemberId>,
         /// Time by the coordinator's clock, in Unix milliseconds.
         time_ms: i64,
     },
     /// Reassigns partitions, atomically.
     Assign {
-        /// At most one transfer per partition.
+        /// The partitions that change owner. Each partition may appear only once.
         transfers: Vec<Transfer>,
         /// Current number of partitions of each topic. The group remembers the first count that it sees for a topic.
-        /// Partitions beyond that count were added later, and are read from their first record. For topics added after
-        /// the group's first assignment, [`Coordinator::change`](crate::Coordinator::change) proposes 0, so that this
-        /// applies to all their partitions.
+        /// Partitions beyond that count were added later, so the group reads them from their first record.
+        ///
+        /// A topic added after the group's first assignment must be read from the start in all its partitions.
+        /// [`Coordinator::change`](crate::Coordinator::change) therefore proposes a count of 0 for it.
         partition_counts: BTreeMap<TopicId, u32>,
     },
     /// Commits offsets.
     Commit {
-        /// Member that commits; `None` for a client that is not a member, allowed only while the group has no members.
+        /// The member that commits, or `None` for a client outside the group. Such a client may commit only while the
+        /// group has no members.
         by: Option<Committer>,
         /// Offsets by partition.
         offsets: BTreeMap<LogIdentity, CommittedOffset>,
     },
     /// Deletes the committed offsets of partitions.
     DeleteOffsets {
-        /// Partitions without a committed offset are ignored.
+        /// The partitions whose offsets are deleted. Partitions without a committed offset are ignored.
         partitions: Vec<LogIdentity>,
     },
     /// Deletes a group without members, including its offsets.
@@ -89,12 +91,12 @@ pub struct Committer {
 pub enum GroupOutcome {
     /// The command had no effect.
     Unchanged,
-    /// Members or owners changed in this epoch, or the group was deleted.
+    /// The members or the assignment changed, or the group was deleted. Holds the epoch of the change.
     Changed(GroupEpoch),
     /// Offsets were committed or deleted.
     Committed {
-        /// Partitions that were rejected, because the member does not own them now, or did not own them yet in the
-        /// epoch that it sent.
+        /// Partitions whose offsets were left unchanged. A commit is refused unless the member has owned the partition
+        /// since the epoch that it sent. A deletion is refused if the partition has an owner.
         refused: Vec<LogIdentity>,
     },
 }

@@ -26,7 +26,7 @@ pub enum GroupError {
         /// Number of members.
         members: usize,
     },
-    /// A partition is not owned by the member that releases it, or appears twice.
+    /// A transfer names the wrong previous owner of a partition, or two transfers name the same partition.
     #[error("partition {partition} is assigned to {}", .owner.as_ref().map_or("no member", MemberId::as_str))]
     NotOwner {
         /// Partition.
@@ -34,7 +34,7 @@ pub enum GroupError {
         /// Current owner.
         owner: Option<MemberId>,
     },
-    /// The group was active after the given time.
+    /// The group was not deleted, because it was active after the command's `inactive_since_ms`.
     #[error("group was last active at {last_active_ms} ms")]
     Active {
         /// Last activity, in Unix milliseconds.
@@ -43,9 +43,9 @@ pub enum GroupError {
     /// A limit is exceeded.
     #[error("limit {} exceeded: {found}, maximum is {}", .limit.name(), .limit.max())]
     Limit {
-        /// Limit.
+        /// The limit that is exceeded.
         limit: GroupLimit,
-        /// Value that exceeds it.
+        /// The value that exceeds the limit.
         found: usize,
     },
 }

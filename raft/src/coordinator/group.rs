@@ -45,7 +45,7 @@ pub struct ConsumerGroup {
     pub(super) epoch: GroupEpoch,
     pub(super) last_active_ms: i64,
     pub(super) members: BTreeMap<MemberId, Member>,
-    /// Every owner is a member.
+    /// The owner of each assigned partition. Every owner is a current member of the group.
     pub(super) owners: BTreeMap<LogIdentity, Owner>,
     pub(super) offsets: BTreeMap<LogIdentity, CommittedOffset>,
     /// Number of partitions of each topic at its first assignment; 0 for topics added after the group's first
@@ -53,7 +53,7 @@ pub struct ConsumerGroup {
     pub(super) partition_counts: BTreeMap<TopicId, u32>,
     /// Index of `owners` by member. Members without partitions are absent.
     owned: BTreeMap<MemberId, BTreeSet<LogIdentity>>,
-    /// Members with an instance ID.
+    /// The member ID of each static member, by instance ID.
     instances: BTreeMap<InstanceId, MemberId>,
     /// Estimated size in the stored state.
     bytes: usize,
@@ -70,7 +70,7 @@ pub struct Member {
     pub rack: Option<Rack>,
     /// Topics subscribed by name. They may not exist yet.
     pub topics: BTreeSet<TopicName>,
-    /// Regular expression for further topics.
+    /// Regular expression that subscribes to matching topics, in addition to `topics`.
     pub pattern: Option<String>,
     /// Preferred assignment strategy.
     pub assignor: Assignor,
@@ -235,7 +235,7 @@ impl ConsumerGroup {
         self.bytes
     }
 
-    /// Returns the member with an instance ID.
+    /// Returns the static member that has the given instance ID.
     #[must_use]
     pub fn instance(&self, instance_id: &InstanceId) -> Option<&MemberId> {
         self.instances.get(instance_id)
@@ -247,7 +247,7 @@ impl ConsumerGroup {
         self.owners.get(&partition)
     }
 
-    /// Returns the epoch of the members and owners.
+    /// Returns the group epoch, which advances when the members or the assignment change.
     #[must_use]
     pub fn epoch(&self) -> GroupEpoch {
         self.epoch

@@ -17,7 +17,7 @@ use crate::election::leader_lease::Lease;
 use crate::replica::{Replica, applied, read_barrier};
 use crate::replicated_log::{Leadership, ProduceError};
 
-/// Maximum number of commands waiting for the next entry. Further callers wait.
+/// Maximum number of commands that are queued for the next Raft entry. When the queue is full, callers wait for room.
 const WAITING_MAX: usize = 4096;
 
 /// Maximum size of an entry in bytes, unless a single command is larger.
@@ -44,7 +44,8 @@ struct Waiting {
 }
 
 impl Coordinator {
-    /// Serves the groups of `replica` until the coordinator and all its clones are dropped.
+    /// Starts the task that proposes consumer group commands to `replica`. The task runs until the coordinator and all
+    /// its clones are dropped.
     pub(crate) fn new(groups: SharedGroups, replica: &Replica) -> Self {
         let (commands, waiting) = mpsc::channel(WAITING_MAX);
         let (raft, leadership) = (replica.raft.clone(), replica.leadership.clone());
@@ -52,7 +53,8 @@ impl Coordinator {
         Self { groups, raft, leadership, commands }
     }
 
-    /// Reads the current groups. Blocks the state machine, so `look` must be short.
+    /// Calls `look` with the current consumer groups. The state machine is blocked meanwhile, so `look` must return
+    /// quickly.
     pub fn look<T>(&self, look: impl FnOnce(&CoordinatorState) -> T) -> T {
         look(&self.groups.read().unwrap_or_else(PoisonError::into_inner))
     }
@@ -63,8 +65,8 @@ impl Coordinator {
         self.leadership.clone()
     }
 
-    /// Waits until this replica's leadership at the time of the call is confirmed. All earlier changes are then
-    /// visible.
+    /// Waits until a quorum confirms that this replica was the leader at the time of the call. Every change committed
+    /// before the call is then visible.
     ///
     /// # Errors
     /// Fails if this replica is not the leader.
@@ -133,7 +135,7 @@ async fn propose_together(
         });
         let proposal = Proposal::Command(CoordinatorCommand::join(commands));
         if raft.client_write_ff(proposal, Some(answer)).await.is_err() {
-            // The group has stopped. Dropping the queue fails all waiting callers.
+            // The Raft group has stopped. Leaving the loop drops the command queue, which fails all waiting callers.
             break;
         }
     }

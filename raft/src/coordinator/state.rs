@@ -12,7 +12,7 @@ use super::{ConsumerGroup, CoordinatorCommand, GroupChange};
 /// Clones share the groups. A later change copies only the group that it modifies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CoordinatorState {
-    /// Every group has members or offsets.
+    /// The consumer groups by ID. A group with neither members nor offsets is removed.
     pub(super) groups: BTreeMap<GroupId, Arc<ConsumerGroup>>,
     /// Estimated size of the groups and their names in the stored state.
     pub(super) bytes: usize,

@@ -9,7 +9,8 @@ use crate::consensus::apply_result::{Outcome, foreign_entry};
 use crate::coordinator::{CoordinatorCommand, CoordinatorState};
 use crate::snapshot::format::StateContent;
 
-/// Groups of a coordinator, with every applied entry. Locked only to read, or to apply one entry.
+/// The consumer groups of a coordinator, as of the last applied entry. The lock is held only for one read, or to apply
+/// one entry.
 pub(crate) type SharedGroups = Arc<RwLock<CoordinatorState>>;
 
 #[derive(Debug)]
@@ -32,7 +33,8 @@ impl CoordinatorMachine {
         }
         let payload = frame.payload().filter(|_| frame.frame_type() == FrameType::CoordinatorCommand);
         let payload = payload.ok_or_else(|| foreign_entry(frame))?;
-        // Fail on commands of a later release. Skipping them would make replicas diverge.
+        // Fail if a command cannot be decoded, as when a later release wrote it. Skipping it would make replicas
+        // diverge.
         let commands = CoordinatorCommand::decode_all(&payload).map_err(io::Error::other)?;
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
         let outcomes = commands.iter().map(|command| groups.apply(frame.stamp().index, command));

@@ -1,6 +1,6 @@
 //! Encoding of commands and of the coordinator's state.
 //!
-//! Decoding accepts only bytes that this release would write for the same value, as for the metadata.
+//! Decoding is strict, like the decoding of metadata: encoding the decoded value again must reproduce the input bytes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub enum StoredGroupError {
         /// Size of the command.
         bytes: usize,
     },
-    /// This release does not write such bytes. They may be from a later release.
+    /// The bytes are not an encoding that this release produces. A later release may have written them.
     #[error("consumer group state has an unknown encoding, possibly from a later release")]
     NotOurs,
 }
@@ -193,7 +193,7 @@ stored_entries! {
 
 stored_field!(GroupEpoch = u64: |epoch| epoch.get().get(), |stored| Some(Self::new(RaftIndex::new(stored))));
 stored_field!(Assignor = i32: |assignor| v1::Assignor::from(*assignor).into(), |stored| Self::from_field(stored).ok());
-// In proto3, a field that contains a message can be absent. These fields are always present.
+// proto3 makes every message-typed field optional. The fields below are required, so decoding fails if one is absent.
 stored_field!(GroupChange = Option<Change>: |change| Some(change.stored()),
     |stored| stored.and_then(|stored| Self::restored(stored, "change").ok()));
 stored_field!(LogIdentity = Option<messages::Partition>: |partition| Some(partition.stored()),

@@ -68,7 +68,7 @@ struct Coordinator {
 }
 
 impl Coordinator {
-    /// Encodes, decodes and applies a command, and checks the invariants of every command.
+    /// Encodes, decodes and applies a command. Also checks the invariants that must hold after any command.
     fn apply(&mut self, group: u8, change: GroupChange) -> Result<GroupOutcome, GroupError> {
         let command = CoordinatorCommand { group_id: group_id(group), change };
         assert_eq!(CoordinatorCommand::decode(&command.encode().unwrap()).as_ref(), Ok(&command));
@@ -138,8 +138,8 @@ fn group_is_removed_with_its_last_member_or_offset() {
     assert_eq!(coordinator.apply(1, delete(None)), gone);
 }
 
-/// Regression: only partitions added to a known topic counted as new, so a group started at the end of a topic that was
-/// created later, and missed its first records.
+/// Regression: only partitions added to an already assigned topic counted as new. A group therefore read a newly
+/// created topic from its end, and missed the first records.
 #[test]
 fn partitions_added_after_the_first_assignment_are_new() {
     let mut coordinator = Coordinator::default();
@@ -161,7 +161,7 @@ fn partitions_added_after_the_first_assignment_are_new() {
     assert!(is_new(&coordinator, of_topic(2)));
     assert!(!is_new(&coordinator, of_topic(1)), "known partitions do not become new");
 
-    // All topics of the group are deleted while its member stays.
+    // Simulate the deletion of all topics of the group, while its member stays in the group.
     let by = Some(Committer { member_id: member_id(1), epoch: epoch_of(9) });
     let offsets = BTreeMap::from([(of_topic(1), offset(5, 10))]);
     coordinator.apply(1, GroupChange::Commit { by, offsets }).unwrap();

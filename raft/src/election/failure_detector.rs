@@ -20,16 +20,17 @@ use crate::consensus::type_config::{TypeConfig, Vote};
 use crate::peers::{LeaderClaim, LedGroups, Open, PeerHeartbeats, Peers, wire};
 use crate::replica_id::ReplicaId;
 
-/// The interval between checks of all groups if no heartbeat reports a change.
+/// How often the failure detector checks all groups. A heartbeat that reports a change triggers an earlier check.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Replicas take turns to replace a failed leader. Each waits this long for every replica whose turn comes earlier.
+/// Staggers elections after a leader fails. The replicas are ranked, and each waits this long per replica ranked before
+/// it.
 const TURN: Duration = Duration::from_millis(150);
 
 /// The timeout for pre-votes.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The interval between attempts for the same group.
+/// The minimum interval between two attempts to find or elect a leader for the same group.
 const ASK_AGAIN: Duration = Duration::from_millis(300);
 
 /// The state of a group without a known live leader.
@@ -39,13 +40,14 @@ struct Unled {
     asked: Option<Instant>,
 }
 
-/// An action on a group.
+/// What the failure detector has decided to do about a group.
 enum Action {
-    /// Send heartbeats of the group, since the leader or its followers may have missed a change.
+    /// Send Raft heartbeats to the group's followers, since this leader or its followers may have missed a leader
+    /// change.
     Heartbeat(Open),
     /// Ask the replica that claims to lead to confirm its leadership with a Raft heartbeat.
     Ask(LogIdentity, Open, LeaderClaim),
-    /// Start an election: the leader's broker is down, and this replica is next in order.
+    /// Start an election, because the leader's broker is down and it is this replica's turn to be the candidate.
     TakeOver(LogIdentity, Open),
 }
 
@@ -61,14 +63,14 @@ async fn run(peers: Peers) {
         news.borrow_and_update();
         peers.link_all();
         for action in look(&peers, &mut unled) {
-            // Each action fails only if its group has stopped.
+            // Errors are ignored, because an action fails only if its group has stopped.
             match action {
                 Action::Heartbeat(open) => drop(open.raft.trigger().heartbeat().await),
                 Action::Ask(group, open, claim) => drop(tokio::spawn(ask(peers.clone(), group, open, claim))),
                 Action::TakeOver(group, open) => drop(tokio::spawn(take_over(peers.clone(), group, open))),
             }
         }
-        // Cannot fail: the sender is alive.
+        // Wait for a reported change or for the next periodic check. Either outcome leads to another round.
         drop(timeout(LOOK, news.changed()).await);
     }
 }
@@ -89,16 +91,18 @@ fn look(peers: &Peers, unled: &mut BTreeMap<LogIdentity, Unled>) -> Vec<Action> 
         };
         if has_leader_role {
             settle(unled, *group, open);
-            // Claim leadership only while a majority is heard from. After a one-way network failure, followers would
-            // otherwise keep accepting a leader that cannot receive their replies, and so can never commit.
+            // Advertise this leadership in broker heartbeats only while messages from a majority arrive. After a
+            // one-way network failure, followers would otherwise keep a leader that cannot receive their replies, and
+            // so can never commit.
             let is_heard = all_up || is_heard_by_majority(open, &heard);
             open.set_cut_off(!is_heard);
             if open.is_leading() && is_heard {
                 led.push((*group, LeaderClaim { term, leader: open.replica }));
             }
             let successor = heard.leader(*group).filter(|claim| claim.term > term);
-            // A successor is a replica that claims to lead in a later term. Trigger heartbeats only once per successor,
-            // because the local Raft group does not respond while its disk is stalled.
+            // A successor is a replica that claims to lead in a later term. Raft heartbeats make this leader discover
+            // that term. Trigger them only once per successor, because the local Raft group does not respond while its
+            // disk is stalled.
             if successor.is_some_and(|claim| open.set_successor(claim)) || has_new_links {
                 actions.push(Action::Heartbeat(open.clone()));
             }
@@ -176,7 +180,7 @@ fn is_heard_by_majority(open: &Open, heard: &PeerHeartbeats) -> bool {
     configs.all(|config| config.iter().filter(|id| is_there(id)).count() * 2 > config.len())
 }
 
-/// Sends a pre-vote request to a leader, which answers with heartbeats to all followers.
+/// Prompts a replica that claims to lead to send Raft heartbeats to all followers. The prompt is a pre-vote request.
 async fn ask(peers: Peers, group: LogIdentity, open: Open, claim: LeaderClaim) {
     let ballot = ballot(&open, false);
     let request = wire::request(group, claim.leader, Message::PreVote(wire::ballot(&ballot)));
@@ -184,10 +188,11 @@ async fn ask(peers: Peers, group: LogIdentity, open: Open, claim: LeaderClaim) {
     drop(timeout(ASK_TIMEOUT, link.urgent.ask(request, ASK_TIMEOUT)).await);
 }
 
-/// Starts an election right after the leader's broker went down, if a majority agrees. That saves the election timeout.
+/// Starts an election right after the leader's broker went down, without waiting for the election timeout. A majority
+/// must grant a pre-vote first.
 async fn take_over(peers: Peers, group: LogIdentity, open: Open) {
-    // Remember the current vote. If it changes while pre-votes are collected, another replica may lead, and they are
-    // stale.
+    // Remember the current vote. If the vote changes while pre-votes are collected, another replica may have become
+    // leader, and the pre-votes are stale.
     let vote = open.raft.server_metrics().borrow_watched().vote;
     let (me, ballot) = (open.replica, ballot(&open, true));
     let voters = voters(&open);
@@ -227,7 +232,7 @@ pub(crate) async fn pre_vote(
     let leader = open.leadership.borrow().leader;
     let is_leading = open.is_leading();
     if is_leading {
-        // The caller has missed this leader's heartbeats.
+        // A pre-vote request shows that its sender has not heard from this leader, so send Raft heartbeats now.
         open.raft.trigger().heartbeat().await.ok()?;
     }
     let others = peers.liveness();

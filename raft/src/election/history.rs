@@ -23,10 +23,10 @@ pub struct Election {
     pub time_ms: i64,
 }
 
-/// The elections won by replicas on this broker. Clones share them.
+/// The history of elections won by replicas on this broker. Clones share the same history.
 #[derive(Clone, Debug, Default)]
 pub struct Elections {
-    /// The count since the broker started.
+    /// The number of elections won since the broker started.
     pub won: Counter,
     newest: Arc<Mutex<VecDeque<Election>>>,
 }

@@ -9,13 +9,13 @@ use tokio::time::Instant;
 
 use crate::consensus::state_machine::RaftHandle;
 
-/// The age from which the lease is renewed: well before openraft rejects writes.
+/// The lease is renewed once it is this old, which is well before openraft would reject writes.
 const FRESH: Duration = Duration::from_millis(600);
 
-/// Renews the lease when it is old.
+/// Renews the leader's lease when the last acknowledgement from a quorum is too old.
 pub(crate) struct Lease {
     raft: RaftHandle,
-    /// The last renewal. Limits the attempts of a leader without reachable followers.
+    /// When a renewal was last attempted. Keeps a leader without reachable followers from retrying before every write.
     asked: Option<Instant>,
 }
 
@@ -32,7 +32,7 @@ impl Lease {
         if is_fresh || self.asked.is_some_and(|asked| asked.elapsed() < FRESH) {
             return;
         }
-        // The only voter needs no confirmation.
+        // Skip the confirmation if this leader is the only voter.
         if self.raft.voter_ids().nth(1).is_some() {
             drop(self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await);
         }

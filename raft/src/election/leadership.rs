@@ -34,7 +34,8 @@ pub(crate) async fn follow_leadership(
             let is_member = |id: ReplicaId| metrics.membership_config.voter_ids().any(|voter| voter == id);
             let successor = successor.borrow_and_update().filter(|claim| claim.term.get() > term);
             let successor = successor.filter(|claim| is_member(claim.leader));
-            // A leader on this broker with another replica ID is an earlier incarnation, which no longer exists.
+            // Ignore a leader that is on this broker but has another replica ID. It was a predecessor of this replica,
+            // and no longer exists.
             let is_there = |leader: &ReplicaId| *leader == replica || leader.broker() != replica.broker();
             let term = successor.map_or(term, |claim| claim.term.get());
             Leadership {

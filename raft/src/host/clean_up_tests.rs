@@ -48,7 +48,7 @@ async fn idle_partition_deletes_expired_records_once() {
         clean_up(&group, &hourly(), now_ms + hours * HOUR_MS).await;
     }
     assert_eq!((group.reader().end_index(), group.reader().segments()), (end_index, segments));
-    // The cleanup did not use up an offset.
+    // The next record gets offset 2, which shows that the clean-up consumed no offset.
     assert_eq!(append(&group, batch(&["c"], None)).await.map(|at| at.base_offset), Ok(Offset::new(2)));
 }
 
@@ -84,7 +84,7 @@ async fn idle_partition_is_compacted_when_its_segment_is_due() {
     group.set_config(config.clone(), Durability::Synced).await.expect("the config is valid");
     let now_ms = machine.machine.now_ms();
     let mut written_ms = now_ms;
-    // In the second round, the new records are a small part of the log.
+    // Compaction must also run in the second round, although the new records are then only a small part of the log.
     for expected in [["1", "3"], ["1", "4"]] {
         for (key, value) in [("a", "1"), ("b", "2"), ("b", expected[1])] {
             if expected[1] == "4" && key == "a" {

@@ -17,7 +17,8 @@ const PAYLOAD_BYTES: usize = 40;
 
 const BOOT_FILE: &str = "boot";
 
-/// Identity of a broker's data directory. Prevents a broker from voting with the journal of another.
+/// Identity of a broker's data directory. It keeps a broker from starting on another broker's directory, and thus from
+/// using that broker's Raft votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DirectoryIdentity {
     /// Random ID of the cluster, fixed for its life.
@@ -87,7 +88,7 @@ impl DirectoryIdentity {
     }
 }
 
-/// Increments the directory's start counter, durably, and returns the new value.
+/// Increments the directory's boot counter, durably, and returns the new value.
 ///
 /// # Errors
 /// Fails if the file cannot be read or written, or is damaged.
@@ -106,8 +107,8 @@ pub(crate) fn count_boot(environment: &dyn Environment, dir: &Path) -> Result<u6
     Ok(counter)
 }
 
-/// Takes back a start counted by [`count_boot`], because the cluster rejected it. Otherwise an old copy of a directory
-/// could reach the counter of the current one by repeated starts.
+/// Undoes the increment of [`count_boot`] after the cluster has rejected the broker. Otherwise, repeated starts from an
+/// outdated copy of the directory would raise its boot counter until the cluster accepts it.
 ///
 /// # Errors
 /// Fails if the file cannot be written.
@@ -133,7 +134,7 @@ pub enum DirectoryError {
     /// The file cannot be read.
     #[error("{0}")]
     File(SmallFileError),
-    /// The checksum holds, but the payload has an unexpected length.
+    /// The checksum is valid, but the payload has an unexpected length.
     #[error("{}: unexpected payload length of {len_bytes} bytes", .path.display())]
     Length {
         /// File.

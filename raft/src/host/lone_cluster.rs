@@ -22,8 +22,8 @@ use crate::peers::AddressBook;
 /// How long a single broker may take to become leader of its metadata group.
 const LEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the identity of a data directory whose broker created its cluster and has never had peers; `None` for all
-/// others.
+/// Returns the identity of the data directory if its broker created the cluster and has never had peers; otherwise
+/// `None`.
 ///
 /// # Errors
 /// Fails if the directory cannot be read or its identity is damaged.
@@ -36,8 +36,10 @@ pub fn lone_founder(environment: &Arc<dyn Environment>, dir: &Path) -> Result<Op
 }
 
 impl Host {
-    /// Deletes the cluster that this broker created if it has no other broker, no topic and no consumer group. Returns
-    /// whether it did; if so, the directory is as good as new and must be reopened. No replica may be open.
+    /// Deletes the cluster that this broker created, provided that the cluster has no other broker, no topic and no
+    /// consumer group. No replica may be open during the call.
+    ///
+    /// Returns `true` if the cluster was deleted. The data directory is then uninitialized again and must be reopened.
     ///
     /// # Errors
     /// Fails if the metadata cannot be read or a file cannot be removed.

@@ -1,4 +1,5 @@
-//! Runs one script with a crash at each operation, with an error at each request, and on a full disk.
+//! Runs a fixed sequence of journal requests under faults: a crash at each I/O operation in turn, injected I/O errors,
+//! and a full disk.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
@@ -137,7 +138,8 @@ fn io_error_ends_the_journal_and_a_restart_recovers_completed_requests() {
                 assert!(life.next_life(machine.crash(number), SMALL).is_open());
                 continue;
             }
-            // The page cache outlives the process and may show data that is not on disk.
+            // Restart the process without a power loss, so that the page cache may show data that is not on disk.
+            // Whatever recovery returns must still survive a later power loss.
             for seed in 0..POWER_SEEDS {
                 let next = life.machine.kill();
                 next.crash_at(next.operations() + seed, CrashPoint::Torn);

@@ -1,5 +1,7 @@
-//! Flips every bit, zeroes every word and empties every file of small journals. The journal must be rejected, or
-//! recover a state that it once had and that holds everything known to be durable.
+//! Damages small journals in every possible place: flips each bit, zeroes each word, and empties each file.
+//!
+//! Recovery must either reject the journal, or return a state that the journal really had. That state must include
+//! every record known to be durable.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::{Path, PathBuf};
@@ -12,23 +14,24 @@ use super::test_journals::{
     Asked, DIR, SMALL, State, TrackedJournal, group, machine_with_journal, open, purge_mark, vote,
 };
 
-/// A closed journal, and the states that recovery may find if a part of it is damaged, latest first.
+/// A closed journal to be damaged. It lists the states that recovery may legitimately return, latest first.
 struct Sample {
     name: &'static str,
     machine: SimulatedEnvironment,
     possible: Vec<State>,
 }
 
-/// How the journal of a sample ends.
+/// How the process that wrote a sample journal was stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     /// Clean shutdown.
     ShutDown,
-    /// Clean shutdown, reopened, and shut down without new requests. All records belong to the initial state.
+    /// The journal was shut down, reopened, and shut down again without new requests. Its file therefore holds only the
+    /// full copy of the state that is written on opening.
     Reopened,
-    /// Killed after a tick.
+    /// The process was killed after a call of `Journal::tick`.
     Ticked,
-    /// Killed right after the last group commit.
+    /// The process was killed right after the last group commit.
     Abrupt,
 }
 
@@ -63,8 +66,8 @@ fn sample(name: &'static str, rounds: u64, end: End) -> Sample {
         }
         End::Abrupt => {}
     }
-    // The file proves that a group commit was durable only once the next group commit, a tick or a shutdown has
-    // followed.
+    // Only a later write (a group commit, tick or shutdown) records that a group commit was durable. Without that
+    // record, damage looks like a torn write, so recovery may return an older state.
     match end {
         End::ShutDown | End::Reopened => possible.truncate(1),
         End::Ticked => possible.truncate(2),
@@ -91,7 +94,7 @@ impl Sample {
         paths.into_iter().map(|path| (path.clone(), self.machine.read_contents(&path).unwrap()))
     }
 
-    /// Damages a copy and returns whether the journal is rejected.
+    /// Damages a copy of the journal, and returns whether recovery rejects that copy.
     fn is_refused_with(&self, what: &str, damage: impl FnOnce(&SimulatedEnvironment)) -> bool {
         let machine = self.machine.duplicate();
         damage(&machine);

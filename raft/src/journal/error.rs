@@ -56,7 +56,7 @@ pub enum JournalFault {
         /// Length of the file.
         len_bytes: u64,
     },
-    /// The state at the start of the file is incomplete.
+    /// The full copy of the state, with which every journal file starts, is incomplete.
     #[error("initial state is damaged at byte {position_bytes}")]
     Base {
         /// Position of the first invalid record.
@@ -71,7 +71,7 @@ pub enum JournalFault {
         position_bytes: u64,
         /// Sequence number of the record.
         sequence: u64,
-        /// End of the durable records (exclusive).
+        /// All records with a lower sequence number are known to have been durable.
         durable_end: u64,
     },
     /// The checksum is valid, but a field is out of bounds.
@@ -89,7 +89,7 @@ pub enum JournalFault {
     /// A record is from a later release.
     #[error("unsupported record kind {kind} at byte {position_bytes}")]
     UnknownKind {
-        /// Number of the kind.
+        /// The numeric code of the unknown record kind.
         kind: u16,
         /// Position of the record.
         position_bytes: u64,
@@ -107,10 +107,10 @@ impl JournalFault {
     }
 }
 
-/// Error from saving a request. After a restart, the request may or may not be there.
+/// Error from saving a request. The failed request may still turn out to be saved after a restart.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum SaveError {
-    /// The disk has no space for a larger state. Nothing has changed, and the journal keeps working.
+    /// The journal files must grow, but the disk is full. Nothing was changed, and the journal keeps working.
     #[error("no disk space for a journal of {needed_bytes} bytes")]
     NoSpace {
         /// Required size of the file.

@@ -16,28 +16,29 @@ pub(super) const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const MAGIC: [u8; 8] = *b"TLJOURN1";
 const VERSION: u16 = 1;
 
-/// Maximum generation that is accepted.
+/// The highest generation number that a valid file header may contain.
 const GENERATION_MAX: u64 = i64::MAX.unsigned_abs();
 
 /// Role of a journal file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FileState {
-    /// Holds all acknowledged requests.
+    /// The file is the current one, and holds all acknowledged requests.
     Live,
-    /// Replaced by the other file.
+    /// The file is obsolete: the journal has switched to its other file.
     Retired,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FileHeader {
     pub(super) state: FileState,
-    /// One more than the generation of the file that it replaced.
+    /// Orders the two journal files. The number increases with each switch from one file to the other.
     pub(super) generation: u64,
-    /// Random, so that records from an earlier use of the file fail their checksum.
+    /// A random input to the record checksums, so that records left from an earlier use of the file fail their
+    /// checksum.
     pub(super) salt: u64,
     /// Sequence number of the first record.
     pub(super) first_sequence: u64,
-    /// End of the records written together with the header: the whole state at that time.
+    /// Every file starts with a full copy of the state. This is the byte position at which that copy ends.
     pub(super) base_end_bytes: u64,
 }
 

@@ -13,12 +13,13 @@ pub(super) struct Scan {
     pub(super) next_sequence: u64,
 }
 
-/// Reads all records up to the first invalid one. The rest is a torn tail, or records from an earlier use of the file,
-/// and is ignored.
+/// Reads all records up to the first invalid one. Ignores the rest, which is a torn write or left from an earlier use
+/// of the file.
 ///
 /// # Errors
-/// Fails if a durable record is missing: a part of the initial state, or a record that a later one proves durable. Also
-/// fails on a valid record that is from a later release or has invalid content.
+/// Fails if the invalid record is known to have been durable: it belongs to the full copy of the state at the start of
+/// the file, or a later record marks it as durable. Also fails if a record with a valid checksum is from a later
+/// release or has invalid content.
 pub(super) fn scan(bytes: &[u8], header: &FileHeader) -> Result<Scan, JournalFault> {
     let seed = header.seed();
     let mut scan = Scan { groups: Groups::default(), next_sequence: header.first_sequence };

@@ -20,8 +20,8 @@ impl Groups {
         self.0.len()
     }
 
-    /// Returns an upper bound for the number of groups that these entries add: a new group counts once per vote or
-    /// purge entry.
+    /// Returns an upper bound for the number of groups that `entries` add. It may be too high, because a new group is
+    /// counted once for each of its vote and purge entries.
     pub(super) fn count_new(&self, entries: &[Entry]) -> usize {
         let is_new = |entry: &&Entry| match entry {
             Entry::Vote(group, _) | Entry::Purged(group, _) => !self.0.contains_key(group),

@@ -16,7 +16,7 @@ pub struct Vote {
     pub term: RaftTerm,
     /// Candidate or leader that received the vote.
     pub replica: ReplicaId,
-    /// A quorum granted it: the replica is the leader of this term.
+    /// Whether a quorum granted the vote, which makes `replica` the leader of this term.
     pub committed: bool,
 }
 
@@ -40,7 +40,7 @@ pub struct HardState {
     pub purged: Option<PurgeMark>,
 }
 
-/// Current state of every group of a broker, as in the journal. A replica that is closed and reopened without a process
+/// An in-memory copy of the journaled state of every group. A replica that is closed and reopened without a process
 /// restart reads its vote from here.
 #[derive(Debug, Default)]
 pub(crate) struct HardStates(Mutex<BTreeMap<LogIdentity, HardState>>);

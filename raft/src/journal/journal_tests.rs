@@ -144,7 +144,8 @@ fn pending_requests_fail_with_the_journal() {
     let (outcomes, handle) = (Outcomes::default(), journal.handle());
     machine.fail(FaultTarget::Write, 0..1);
     let second = outcomes.note(2);
-    // The callback of the failed group commit submits another vote, before the journal task takes the next requests.
+    // Submit another vote from the callback of the failed write. The journal must already reject requests at that
+    // point.
     let inner = handle.clone();
     handle
         .save_vote(group(1), vote(1), move |outcome| {
@@ -179,8 +180,8 @@ fn journal_alternates_between_two_files_of_bounded_size() {
 
 #[test]
 fn every_switch_between_files_uses_a_new_salt() {
-    // A retried switch has the same generation as the failed one. With the same salt too, records left by the failed
-    // switch would pass their checksums.
+    // The journal salts its record checksums with a random number, and must pick a new one for each switch between its
+    // two files. Otherwise, after a failed switch is retried, records left by the first attempt would look valid.
     let header_after = |seed| {
         let machine = machine_with_journal(1).crash(seed);
         open(&machine, LIMITS).unwrap();

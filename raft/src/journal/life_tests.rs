@@ -36,7 +36,7 @@ fn completed_requests_survive_every_restart() {
     assert!(saved > 0, "no request was ever saved");
 }
 
-/// Returns the number of saved requests.
+/// Runs the random test case for `seed`. Returns the number of requests that the journal saved.
 fn run_case(seed: u64, is_traced: bool) -> usize {
     let mut rng = Rng::new(seed);
     let limits = Limits { file_bytes_min: 64 + rng.below(1500), requests_max: 1 + rng.index(12) };

@@ -40,11 +40,12 @@ pub(super) enum Entry {
     Committed(LogIdentity, RaftIndex),
     Purged(LogIdentity, PurgeMark),
     Removed(LogIdentity),
-    /// A record without a payload, written only to store the `durable_end` in its header.
+    /// A record without a payload. It is written only for its header, whose `durable_end` marks earlier records as
+    /// durable.
     Durable,
 }
 
-/// Sequence number and durability mark of a record.
+/// The sequence number of a record, and how far the journal was durable when the record was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
     /// The previous record's sequence number plus one.

@@ -1,4 +1,4 @@
-//! Recovery: chooses the live one of the two files, and reads it.
+//! Recovery: determines which of the two journal files is current (live), and reads it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ pub(super) struct JournalFile {
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn StorageFile>,
     pub(super) len_bytes: u64,
-    /// `None` if there is no valid header.
+    /// The file's header; `None` if it is missing or invalid.
     pub(super) header: Option<FileHeader>,
 }
 
@@ -28,18 +28,19 @@ pub(super) struct JournalFile {
 pub(super) struct Recovered {
     pub(super) live: JournalFile,
     pub(super) live_header: FileHeader,
-    /// The other file, created if it was missing.
+    /// The journal file that is not in use. Recovery creates it if it is missing.
     pub(super) spare: JournalFile,
     pub(super) scan: Scan,
-    /// Highest generation of both files.
+    /// The higher of the generation numbers in the two file headers.
     pub(super) generation: u64,
 }
 
-/// Reads the journal in `dir`. Creates a missing second file and makes both names durable; changes nothing else.
+/// Reads the journal in `dir`. Its only writes are to create the second file if that is missing, and to sync the
+/// directory.
 ///
-/// If both files are marked as live, the older one is used: the switch to the newer one did not complete, so the older
-/// one still has every acknowledged request. The newer one may not even be durable: after a failed sync, the page cache
-/// shows data that is not on disk.
+/// If both files are marked as live, a switch to the newer file did not complete. Recovery then uses the older file,
+/// which still has every acknowledged request. The newer file may not even be durable: after a failed sync, the page
+/// cache shows data that is not on disk.
 ///
 /// # Errors
 /// See [`OpenError`].

@@ -11,8 +11,8 @@ use tidelog_proto::ids::RaftIndex;
 use super::error::{SaveError, SubmitError};
 use super::record::Entry;
 
-/// Maximum number of groups with a pending committed index, more than a broker hosts. Bounds the memory used until the
-/// next write.
+/// Maximum number of groups with a pending committed index. It only bounds memory use: no broker hosts this many
+/// groups.
 const NOTED_GROUPS_MAX: usize = 1 << 20;
 
 /// Committed indexes that wait for the next write.
@@ -21,18 +21,18 @@ pub(super) type Noted = BTreeMap<LogIdentity, RaftIndex>;
 /// Receives the outcome of a request, once.
 pub(super) type Completion = Box<dyn FnOnce(Result<(), SaveError>) + Send>;
 
-/// An entry to be made durable, and its completion.
+/// An entry to be made durable, and the callback that receives the outcome.
 pub(super) struct Request {
     pub(super) entry: Entry,
     pub(super) completion: Completion,
 }
 
 pub(super) struct Shared {
-    /// Held only briefly, never during I/O or a completion.
+    /// This lock is held only briefly, never during I/O or while a completion callback runs.
     state: Mutex<State>,
     /// Maximum number of pending requests.
     requests_max: usize,
-    /// Set once, when the task starts.
+    /// The handle of the task that writes the journal. Set once, when the task starts.
     pub(super) task: OnceLock<Arc<dyn TaskHandle>>,
 }
 
@@ -94,7 +94,8 @@ impl Shared {
         self.wake();
     }
 
-    /// Takes the pending work. Committed indexes stay pending while nothing else has to be written.
+    /// Takes the pending work. Pending committed indexes alone cause no write: they wait for a request, a tick or the
+    /// shutdown.
     pub(super) fn take(&self) -> Taken {
         let mut state = self.lock();
         let requests = std::mem::take(&mut state.waiting);

@@ -8,7 +8,7 @@ use super::error::SaveError;
 use super::shared::{Noted, Request, Shared, Taken};
 use super::writer::JournalWriter;
 
-/// Saves all requests that were submitted during the previous group commit together, and completes them.
+/// The task that writes the journal. It saves all pending requests in one group commit, and then runs their callbacks.
 pub(super) struct JournalTask {
     shared: Arc<Shared>,
     writer: JournalWriter,
@@ -23,14 +23,15 @@ impl JournalTask {
         let entries = requests.iter().map(|request| request.entry).collect();
         let outcome = self.writer.save(entries, noted);
         if matches!(outcome, Err(SaveError::NoSpace { .. })) && requests.len() > 1 {
-            // Save each request alone, so that one that needs more space does not fail the others.
+            // Retry the requests one by one, so that only those that need more disk space fail.
             return requests.into_iter().for_each(|request| self.save(vec![request], Noted::new()));
         }
         self.note_failure(&outcome);
         requests.into_iter().for_each(|request| (request.completion)(outcome.clone()));
     }
 
-    /// Rejects new requests before any completion reports the failure.
+    /// Makes the journal reject new requests if `outcome` is a permanent failure. Must run before any callback reports
+    /// that failure.
     fn note_failure(&self, outcome: &Result<(), SaveError>) {
         if outcome.as_ref().is_err_and(|error| !error.retriable()) {
             self.shared.poison();

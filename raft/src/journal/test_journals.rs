@@ -1,4 +1,4 @@
-//! A journal that records every request and outcome, and checks which state may be recovered afterwards.
+//! A test wrapper that records every journal request and its outcome, to check that recovery returns a valid state.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use crate::{HardState, PurgeMark, ReplicaId, Vote};
 
 pub(super) const DIR: &str = "/data";
 
-/// So small that the journal switches files after a few records.
+/// Limits that are so small that the journal switches files after a few records.
 pub(super) const SMALL: Limits = Limits { file_bytes_min: 512, requests_max: 16 };
 
 pub(super) type State = BTreeMap<LogIdentity, HardState>;
@@ -78,7 +78,7 @@ impl Outcomes {
 pub(super) struct TrackedJournal {
     pub(super) machine: SimulatedEnvironment,
     journal: Option<Journal>,
-    /// State when it was opened.
+    /// The state that was recovered when this run opened the journal.
     start: State,
     asked: Vec<Asked>,
     outcomes: Outcomes,
@@ -86,7 +86,7 @@ pub(super) struct TrackedJournal {
 }
 
 impl TrackedJournal {
-    /// Creates an empty run, as the predecessor of the first one.
+    /// Creates a placeholder without an open journal. Call `next_life` on it to start the first run.
     pub(super) fn unopened(machine: SimulatedEnvironment) -> Self {
         Self {
             machine,
@@ -191,7 +191,8 @@ impl TrackedJournal {
         panic!("found {found:?}\nafter {:?}\nof which {least} must be there\non {:?}", self.asked, self.start);
     }
 
-    /// Checks whether `found` can result from the first `taken` requests, of which `least` are durable.
+    /// Checks whether recovery may return `found` if the first `taken` requests survived. The first `least` requests
+    /// are known to be durable.
     fn is_possible(&self, found: &State, state: &State, taken: usize, least: usize) -> bool {
         let without_committed = |state: &HardState| HardState { committed: None, ..*state };
         found.len() == state.len()
@@ -219,7 +220,8 @@ impl TrackedJournal {
     }
 
     /// Returns the lowest committed index that recovery may find if the first `least` requests are durable. A committed
-    /// index is durable once a later request is. `None` if the group was removed, since its index may be gone too.
+    /// index becomes durable along with any later request. Returns `None` if the group was removed, because a removal
+    /// deletes the index.
     fn committed_at_least(&self, group: LogIdentity, least: usize) -> Option<RaftIndex> {
         if self.last_removal(group, self.asked.len()).is_some() {
             return None;

@@ -12,8 +12,8 @@ use super::record::{Entry, GROUP_STATE_BYTES_MAX, Stamp};
 use super::recovery::{JournalFile, Recovered};
 use super::shared::Noted;
 
-/// Size to which a file grows, as a multiple of the state that it must hold. So the state is copied to the other file
-/// only after new records of three times its size.
+/// A file that must grow is sized to this multiple of the state that it holds. The headroom keeps switches to the other
+/// file rare, since each switch copies the whole state.
 const GROWTH: u64 = 4;
 
 /// Writes both files and holds the state of all groups.
@@ -23,9 +23,9 @@ pub(super) struct JournalWriter {
     file_bytes_min: u64,
     live: JournalFile,
     live_header: FileHeader,
-    /// The other file. Its content is unused.
+    /// The journal file that is not in use. The next switch overwrites it.
     spare: JournalFile,
-    /// Highest generation of both files.
+    /// The higher of the generation numbers in the two file headers.
     generation: u64,
     /// State in the live file, including records that are not synced yet.
     groups: Groups,
@@ -37,13 +37,13 @@ pub(super) struct JournalWriter {
     /// The `durable_end` stored in the last written record. The file has no proof yet that records from this number on
     /// are durable, so recovery would mistake damage to them for a torn tail.
     witnessed_end: u64,
-    /// First failure. Never reset.
+    /// The first write or sync error. Once it is set, every later write fails with it.
     failed: Option<SaveError>,
 }
 
 impl JournalWriter {
-    /// Copies the recovered state into the other file. This makes it durable even if parts were only in the page cache,
-    /// and drops the torn tail.
+    /// Creates the writer, and copies the recovered state into the spare file. The copy makes the state durable even if
+    /// parts were only in the page cache, and leaves any torn write behind.
     pub(super) fn start(
         environment: Arc<dyn Environment>,
         file_bytes_min: u64,
@@ -90,8 +90,8 @@ impl JournalWriter {
         self.sync()
     }
 
-    /// Writes pending committed indexes and `durable_end`. Syncs only if the file is full and the other one becomes
-    /// live.
+    /// Writes pending committed indexes and `durable_end` without a sync. The exception is a full file, because the
+    /// switch to the other file always syncs.
     ///
     /// # Errors
     /// See [`SaveError`].
@@ -159,7 +159,7 @@ impl JournalWriter {
 
     /// Writes the whole state into the spare file and makes it the live one.
     ///
-    /// The old file holds all acknowledged requests until it is durably retired. From then on, the new file does.
+    /// Recovery uses the old file until that file is durably marked as retired, and the new file afterwards.
     fn take_over(&mut self, groups: Groups) -> Result<(), SaveError> {
         let mut header = FileHeader {
             state: FileState::Live,

@@ -87,7 +87,7 @@ impl Rack {
     /// Validates and creates a rack name.
     ///
     /// # Errors
-    /// Fails if the name breaks the rule above.
+    /// Fails unless the name has 1 to 64 characters from `A-Z a-z 0-9 . _ -`.
     pub fn new(rack: impl Into<String>) -> Result<Self, RackError> {
         let rack = rack.into();
         let is_name = rack.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));

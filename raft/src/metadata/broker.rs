@@ -9,7 +9,7 @@ pub const FIRST_INCARNATION: u32 = 1;
 /// Record of a removed broker, kept until a broker with the same ID registers with another data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemovedBroker {
-    /// Its data directory, which can never register again.
+    /// The removed broker's data directory. No broker may register with it again.
     pub directory_id: DirectoryId,
     /// See [`Broker::next_incarnation`].
     pub next_incarnation: u32,
@@ -24,15 +24,17 @@ pub struct Broker {
     pub rack: Option<Rack>,
     /// ID of the registered data directory. A broker that starts with a different directory has lost its votes.
     pub directory_id: DirectoryId,
-    /// Start counter of the directory at its last registration. A lower counter means that the directory was restored
-    /// from an old copy.
+    /// Boot counter of the directory at its last registration. If a broker reports a lower counter, its directory was
+    /// restored from an old copy.
     pub boot_counter: u64,
     /// ID of the process run that registered last.
     pub boot_id: BootId,
     /// Newest cluster version that the broker supports.
     pub cluster_version_max: ClusterVersion,
-    /// Incarnation of the broker's next replica. Never decreases, so no incarnation is used twice.
+    /// The incarnation number for the ID of the broker's next new replica. It never decreases, so no replica ID is used
+    /// twice.
     pub next_incarnation: u32,
-    /// Whether the data directory is retired. The broker may register with a new one, once.
+    /// Whether an operator has retired the broker's data directory, which permits one registration with a new
+    /// directory.
     pub is_replaced: bool,
 }

@@ -19,7 +19,7 @@ pub enum MetadataCommand {
     },
     /// Enables the features of a later cluster version. Cannot be undone.
     SetClusterVersion {
-        /// Version above the current one. Every registered broker must support it.
+        /// The new cluster version. It must not be below the current one, and every registered broker must support it.
         cluster_version: ClusterVersion,
     },
     /// Registers a broker or updates its registration. Proposed on every start of a broker.
@@ -36,7 +36,7 @@ pub enum MetadataCommand {
     AlterTopicConfigs {
         /// Topic ID.
         topic_id: TopicId,
-        /// At least one change, each key at most once.
+        /// The config changes. The list must not be empty or repeat a key.
         changes: Vec<ConfigChange>,
     },
     /// Adds partitions to a topic.
@@ -46,7 +46,7 @@ pub enum MetadataCommand {
         /// Number of the first new partition: the partition count when this was proposed. The command is rejected if
         /// the count has changed.
         first_partition: PartitionId,
-        /// Brokers of each new partition, at least one partition.
+        /// The brokers of each new partition. The list must not be empty.
         assignments: Vec<Assignment>,
     },
     /// Allocates a block of producer IDs to a broker.
@@ -65,13 +65,15 @@ pub enum MetadataCommand {
         /// Brokers that hold the partition after the reassignment.
         assignment: Assignment,
     },
-    /// Completes a reassignment: the group consists of exactly the assigned replicas. Proposed by the leader.
+    /// Completes a reassignment. The partition's leader proposes this once its Raft group has exactly the assigned
+    /// replicas.
     ReplicasMoved {
         /// Topic ID.
         topic_id: TopicId,
         /// Partition.
         partition: PartitionId,
-        /// Members of the group. Ignored if they are no longer the assigned replicas.
+        /// The members of the Raft group. The command has no effect if they differ from the currently assigned
+        /// replicas.
         replicas: Vec<ReplicaId>,
     },
     /// Confirms that the data of a replica that left its group is deleted.
@@ -140,9 +142,11 @@ pub struct RegisterBroker {
     pub rack: Option<Rack>,
     /// Data directory.
     pub directory_id: DirectoryId,
-    /// Number of starts of the directory, including this one. Durable in the directory before this is proposed.
+    /// How often a broker has started on this data directory, including this start. The broker persists the number
+    /// before it registers.
     pub boot_counter: u64,
-    /// ID of this process run. Distinguishes a repeated proposal from a second start with the same counter.
+    /// Random ID of this process run. It tells a retried registration apart from another process that reports the same
+    /// boot counter.
     pub boot_id: BootId,
     /// Newest cluster version that the broker supports.
     pub cluster_version_max: ClusterVersion,
@@ -157,9 +161,10 @@ pub struct CreateTopic {
     pub name: TopicName,
     /// Whether the topic is internal to the brokers.
     pub internal: bool,
-    /// Brokers of each partition: at least one partition, all with the same number of replicas.
+    /// The brokers of each partition. There must be at least one partition, and all must have the same number of
+    /// replicas.
     pub assignments: Vec<Assignment>,
-    /// Configs that differ from the defaults, each key at most once.
+    /// Configs that override the defaults. A key may appear only once.
     pub configs: Vec<ConfigChange>,
     /// Replication factor that applies once enough brokers are registered; `None` keeps the number of replicas in
     /// `assignments`. Requires [`ClusterVersion::SECOND`].
@@ -171,18 +176,20 @@ pub struct CreateTopic {
 pub struct PutQueue {
     /// Name.
     pub name: GroupId,
-    /// Topic. An existing queue cannot change it.
+    /// The topic that the queue reads. It cannot be changed for an existing queue.
     pub topic_id: TopicId,
-    /// First offset of each partition; 0 for missing ones. Ignored for an existing queue, like `dead_letter_topic`.
+    /// The offset at which the queue starts in each partition. Partitions beyond the end of the list start at 0.
+    /// Ignored for an existing queue.
     pub starts: Vec<Offset>,
-    /// Topic of the records that are not delivered again; `None` drops them.
+    /// The topic that receives the records that the queue gives up on; `None` drops them. Ignored for an existing
+    /// queue.
     pub dead_letter_topic: Option<TopicId>,
     /// Config changes.
     pub configs: Vec<ConfigChange>,
 }
 
-/// Brokers of a partition, preferred leader first; at least one, without duplicates. The incarnation of each replica is
-/// determined when the command is applied.
+/// The brokers of a partition, with the preferred leader first. The list must not be empty or repeat a broker. Replica
+/// IDs are allocated when the command is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
     /// Broker IDs.

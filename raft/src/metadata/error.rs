@@ -15,7 +15,7 @@ pub enum MetadataError {
     /// The cluster is not created yet.
     #[error("cluster is not initialized yet")]
     NotFormatted,
-    /// The cluster has another ID.
+    /// The cluster was already created with a different ID.
     #[error("cluster already has the ID {cluster_id}")]
     FormattedOtherwise {
         /// Current cluster ID.
@@ -45,7 +45,7 @@ pub enum MetadataError {
     BrokerTooOld {
         /// Broker ID.
         broker_id: BrokerId,
-        /// Newest version that it supports.
+        /// Newest cluster version that the broker supports.
         knows: ClusterVersion,
         /// Required version.
         needs: ClusterVersion,
@@ -56,7 +56,7 @@ pub enum MetadataError {
         /// Broker ID.
         broker_id: BrokerId,
     },
-    /// The broker uses another data directory than the registered one, so its votes are lost.
+    /// The broker's data directory is not the registered one, so the broker has lost its Raft votes.
     #[error(
         "broker {broker_id} is registered with data directory {registered}, not with this one; if that directory is \
          permanently lost, replace it with this one; run: tidelog cluster replace {broker_id}"
@@ -73,12 +73,12 @@ pub enum MetadataError {
         /// Broker ID.
         broker_id: BrokerId,
     },
-    /// The broker still holds partitions, or is the last one.
+    /// The broker cannot be removed, because it still holds partitions or is the only broker left.
     #[error(fmt = broker_in_use)]
     BrokerInUse {
         /// Broker ID.
         broker_id: BrokerId,
-        /// Number of partitions that it holds.
+        /// Number of partitions that the broker holds.
         partitions: usize,
     },
     /// The data directory belongs to another broker: it was copied, or the broker ID was changed.
@@ -87,7 +87,7 @@ pub enum MetadataError {
         /// Owner of the directory.
         broker_id: BrokerId,
     },
-    /// The start counter of the data directory did not increase: the directory is an older copy.
+    /// The boot counter of the data directory did not increase, so the directory must be an outdated copy.
     #[error(
         "data directory of broker {broker_id} is an older copy: it counts {found} starts, but {registered} are \
          registered; if the newer one is permanently lost, start with an empty directory and run: tidelog cluster \
@@ -101,7 +101,8 @@ pub enum MetadataError {
         /// Number of starts according to the directory.
         found: u64,
     },
-    /// A topic of this name exists. If it has the requested ID, an earlier attempt created it.
+    /// A topic of this name exists. If `topic_id` equals the requested ID, an earlier attempt of the same request
+    /// created the topic.
     #[error("topic {name} already exists")]
     TopicExists {
         /// Name.
@@ -121,7 +122,7 @@ pub enum MetadataError {
         /// Topic ID.
         topic_id: TopicId,
     },
-    /// Names of internal topics start with `__`, and other names must not.
+    /// The name breaks the rule that internal topics, and only those, start with `__`.
     #[error("invalid name {name}: internal topics, and only those, start with __")]
     ReservedName {
         /// Name.
@@ -133,7 +134,7 @@ pub enum MetadataError {
         /// Name of the topic.
         name: TopicName,
     },
-    /// The topic is not deleted, so its files must still exist.
+    /// A broker confirmed the deletion of a topic's files, but the topic has not been deleted.
     #[error("topic {topic_id} is not deleted")]
     NotDeleted {
         /// Topic ID.
@@ -197,7 +198,7 @@ pub enum MetadataError {
     /// All producer IDs are used.
     #[error("all producer IDs are used")]
     ProducerIdsUsedUp,
-    /// All incarnations of the broker's replicas are used.
+    /// The broker's incarnation counter is exhausted, so no new replica ID can be allocated for it.
     #[error("all replica incarnations of broker {broker_id} are used")]
     IncarnationsUsedUp {
         /// Broker ID.
@@ -218,7 +219,7 @@ pub enum MetadataError {
     /// A queue config is invalid.
     #[error(transparent)]
     QueueConfig(#[from] QueueConfigError),
-    /// All queue numbers are used.
+    /// The counter from which queues get their numeric IDs is exhausted.
     #[error("all queue numbers are used")]
     QueuesUsedUp,
     /// A limit is exceeded.
@@ -270,7 +271,7 @@ impl MetadataError {
     #[must_use]
     pub const fn code(&self) -> ErrorCode {
         match self {
-            // Without metadata there is no controller yet.
+            // A cluster that has not been created yet has no controller.
             Self::NotFormatted => ErrorCode::NotController,
             Self::FormattedOtherwise { .. }
             | Self::ClusterVersion { .. }

@@ -1,7 +1,7 @@
 //! The metadata group: replicates the metadata of the cluster with Raft.
 //!
-//! The IDs of its replicas are derived from their data directories. All other replica IDs are assigned by the metadata
-//! group, which cannot assign its own.
+//! This group allocates the replica IDs of all other groups. Its own replicas need IDs before it can run, so their IDs
+//! are derived from the IDs of their data directories.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -109,7 +109,8 @@ impl MetadataGroup {
                 if leadership.is_serving {
                     let proposed =
                         timeout_at(deadline, self.local.replica.propose(Proposal::Command(bytes.clone()))).await;
-                    // Without a quorum, the command may still be committed later.
+                    // Report a timeout as an unknown outcome, because the command may still be committed once there is
+                    // a quorum.
                     match proposed.unwrap_or(Err(ProduceError::Stopped)) {
                         Ok(Applied { outcome: Outcome::Metadata(outcome), .. }) => {
                             return outcome.map_err(ProposeError::Refused);
@@ -128,7 +129,8 @@ impl MetadataGroup {
                     return Err(ProposeError::Group(ProduceError::NotLeader(leadership)));
                 }
                 if ask.is_none() {
-                    // Other brokers may learn of the new leader earlier. Ask again.
+                    // Retry after a short wait even without a local leadership change, because other brokers may learn
+                    // of the new leader first.
                     if let Ok(Err(_)) = timeout(PROPOSE_RETRY, leaderships.changed()).await {
                         return Err(ProposeError::Group(ProduceError::Stopped));
                     }
@@ -138,7 +140,8 @@ impl MetadataGroup {
         .boxed()
     }
 
-    /// Returns the leader, or another broker that may know it; `None` if this broker is becoming the leader.
+    /// Returns the broker to forward a proposal to: the leader if it is known, otherwise a broker that may know the
+    /// leader. Returns `None` if this broker is becoming the leader.
     fn leader_elsewhere(&self, leadership: Leadership) -> Option<BrokerId> {
         if let Some(leader) = leadership.leader {
             return Some(leader).filter(|leader| *leader != self.peers.me().identity.broker_id);
@@ -149,7 +152,8 @@ impl MetadataGroup {
         (!others.is_empty()).then(|| others[turn % others.len()])
     }
 
-    /// Proposes a command to another broker, which either is the leader or returns a hint to it.
+    /// Forwards a command to another broker. That broker proposes the command if it leads, and otherwise returns a
+    /// leader hint.
     async fn propose_to(&self, other: BrokerId, command: Bytes) -> Result<Asked, ProposeError> {
         let introduction = Some(self.peers.introduction(other));
         let client = timeout(CONNECT_TIMEOUT, self.peers.client(other)).await;
@@ -157,12 +161,12 @@ impl MetadataGroup {
         let request = peer::ProposeRequest { introduction, command };
         let response = match timeout(PROPOSE_TIMEOUT, client.propose(request)).await {
             Ok(Ok(response)) => response.into_inner(),
-            // The address now belongs to another broker, or to this one.
+            // The broker that answered at this address is not the intended one, so try elsewhere.
             Ok(Err(status)) if status.code() == tonic::Code::NotFound => return Ok(Asked::Elsewhere(None)),
             Ok(Err(status)) if status.code() == tonic::Code::FailedPrecondition => {
                 return Err(ProposeError::Unwelcome(status.message().to_owned()));
             }
-            // The command may have been applied.
+            // After any other error or a timeout, the outcome is unknown: the command may have been applied.
             Ok(Err(_)) | Err(_) => return Err(ProposeError::Group(ProduceError::Stopped)),
         };
         match response.result {
@@ -215,7 +219,8 @@ impl MetadataGroup {
         self.local.replica.raft.voter_ids().map(ReplicaId::broker).collect()
     }
 
-    /// Adjusts the members of the group to the registered brokers, by one step. Only needed on the leader.
+    /// Makes one membership change that brings the metadata group closer to the set of registered brokers. Only the
+    /// leader needs to call this.
     ///
     /// # Errors
     /// Fails if the change was not made. It can be retried.
@@ -269,7 +274,7 @@ impl MetadataGroup {
 
 /// Reply of another broker to a proposal.
 enum Asked {
-    /// The command was applied in this entry.
+    /// The command was applied at this Raft index.
     Applied(RaftIndex),
     /// The asked broker is not the leader. Contains the leader, if that broker knows it.
     Elsewhere(Option<BrokerId>),
@@ -328,8 +333,8 @@ pub(crate) fn metadata_replica(broker_id: BrokerId, directory_id: DirectoryId) -
     ReplicaId::new(broker_id, u32::from_le_bytes([a, b, c, d]))
 }
 
-/// Returns the number of voters for this number of brokers. Odd, because an even one needs a larger quorum without
-/// tolerating more failures.
+/// Returns how many of the brokers vote in the metadata group. The count is odd, because one more voter would enlarge
+/// the quorum without tolerating more failures.
 const fn voter_count(brokers: usize) -> usize {
     match brokers {
         0..=2 => 1,
@@ -378,7 +383,7 @@ pub enum ProposeError {
         /// Error message.
         message: String,
     },
-    /// The cluster refuses requests from this broker, with this error message.
+    /// The cluster refuses requests from this broker. Holds the reason that the other broker sent.
     #[error("{0}")]
     Unwelcome(String),
     /// The group rejected the command or has stopped. In the latter case the command may still be applied.

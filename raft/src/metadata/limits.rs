@@ -66,17 +66,17 @@ impl MetadataLimit {
             // One command contains the assignments of all partitions and must stay small.
             Self::PartitionsPerTopic => ("partitions_per_topic_max", 4_096),
             Self::Partitions => ("partitions_max", 100_000),
-            // A larger quorum is slower and no safer.
+            // More replicas would slow down writes for little gain in safety.
             Self::ReplicasPerPartition => ("replicas_per_partition_max", 7),
             Self::Brokers => ("brokers_max", 128),
-            // Bounds the metadata while a broker is offline for a long time.
+            // This limit keeps unconfirmed deletions from piling up while a broker is offline for a long time.
             Self::DeletedTopics => ("deleted_topics_max", 10_000),
             Self::ProducerIdsPerBlock => ("producer_ids_per_block_max", 1_000_000),
             // Far more than is needed to set every config to its longest value.
             Self::ConfigsBytes => ("configs_bytes", 16 * 1024),
             // The leaders of a topic keep the state of all its queues in memory. Dead-letter queues count too.
             Self::Queues => ("queues_max", 2_000),
-            // The metadata contain the first offset of each.
+            // This limit exists because the metadata stores a start offset for every partition of every queue.
             Self::QueuePartitions => ("queue_partitions_max", 1_000_000),
         }
     }
@@ -95,7 +95,7 @@ impl MetadataLimit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("limit {} exceeded: {actual}, maximum is {}", .limit.name(), .limit.allowed())]
 pub struct LimitPassed {
-    /// Limit.
+    /// The limit that is exceeded.
     pub limit: MetadataLimit,
     /// Current or requested value.
     pub actual: u64,
@@ -108,7 +108,7 @@ impl LimitPassed {
         match self.limit {
             MetadataLimit::PartitionsPerTopic | MetadataLimit::Partitions => ErrorCode::InvalidPartitions,
             MetadataLimit::ReplicasPerPartition => ErrorCode::InvalidReplicationFactor,
-            // Retriable: entries are removed as brokers confirm the deletions.
+            // This error is retriable, because the list of deleted topics shrinks as brokers confirm the deletions.
             MetadataLimit::DeletedTopics => ErrorCode::ThrottlingQuotaExceeded,
             MetadataLimit::Topics
             | MetadataLimit::Brokers

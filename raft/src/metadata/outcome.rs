@@ -26,7 +26,7 @@ pub enum MetadataOutcome {
     TopicConfigsAltered(Arc<Topic>),
     /// The topic has new partitions.
     PartitionsCreated(Arc<Topic>),
-    /// The block was allocated to the broker.
+    /// A block of producer IDs was allocated to the broker.
     ProducerIdsAllocated(ProducerIdBlock),
     /// A reassignment of a partition started or progressed.
     ReplicasAssigned(Arc<Topic>),

@@ -16,7 +16,7 @@ use super::{Assignment, MetadataState, Rack};
 pub struct BrokerLoad {
     /// Broker ID.
     pub broker_id: BrokerId,
-    /// Rack; `None` counts as a separate rack.
+    /// The broker's rack. A broker without a rack is treated as being alone on a rack of its own.
     pub rack: Option<Rack>,
     /// Number of replicas on the broker.
     pub replicas: usize,
@@ -45,13 +45,14 @@ impl MetadataState {
     }
 }
 
-/// Assigns brokers to new partitions, the preferred leader first.
+/// Assigns brokers to new partitions, with the preferred leader first. The result depends only on the arguments.
 ///
-/// The replicas of a partition are on different brokers, and on as many racks as possible. The leader is the broker
-/// with the fewest leaders, then the fewest replicas. Each follower is on the rack with the fewest replicas of the
-/// partition, on the broker with the fewest replicas. Ties are resolved round-robin: the search for a leader starts
-/// after the previous partition's leader, and the search for followers starts after their own leader. Deterministic for
-/// the same loads.
+/// The replicas of a partition go to different brokers, on as many racks as possible. The leader goes to the broker
+/// that leads the fewest partitions and, among those, holds the fewest replicas. For each follower, racks with the
+/// fewest replicas of this partition are preferred, and within them the broker with the fewest replicas overall.
+///
+/// Remaining ties are resolved round-robin. The search for a leader starts after the previous partition's leader, and
+/// the search for a follower starts after this partition's leader.
 ///
 /// # Errors
 /// Fails if there are fewer brokers than replicas, or if the replication factor is 0.
@@ -185,7 +186,8 @@ mod tests {
             let brokers: Vec<_> = (0..brokers).map(|id| empty(id, None)).collect();
             let loads = loads_after(&brokers, &place(&brokers, partitions, replicas).unwrap());
             prop_assert!(spread(loads.iter().map(|load| load.leaders)) <= 1);
-            // Leaders are chosen first, so the last one may go to a broker that already has an additional follower.
+            // Replica counts may differ by two, not just one. Placement balances leaders first, so a leader may go to a
+            // broker that already has more replicas than the others.
             prop_assert!(spread(loads.iter().map(|load| load.replicas)) <= 2);
         }
 

@@ -20,9 +20,9 @@ pub struct Queue {
     pub name: GroupId,
     /// Topic.
     pub topic_id: TopicId,
-    /// First offset of each partition. Partitions that were added later start at 0.
+    /// The offset at which the queue starts in each partition. Partitions added after the queue's creation start at 0.
     pub starts: Vec<Offset>,
-    /// Topic of the records that are not delivered again; `None` drops them.
+    /// The topic that receives the records that the queue gives up on; `None` drops them.
     pub dead_letter_topic: Option<TopicId>,
     /// Configs that override the defaults.
     pub configs: QueueConfigs,

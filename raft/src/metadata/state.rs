@@ -20,12 +20,12 @@ use crate::replica_id::ReplicaId;
 pub struct MetadataState {
     /// Index of the last change; 0 before the first.
     pub(super) metadata_version: RaftIndex,
-    /// `None` before the cluster is created. Everything else is empty then.
+    /// The ID and version of the cluster; `None` until the cluster is created. All other fields are empty until then.
     pub(super) cluster: Option<Cluster>,
     pub(super) brokers: Arc<BTreeMap<BrokerId, Broker>>,
-    /// Removed brokers. None of them is registered.
+    /// Brokers that were removed from the cluster and have not registered again.
     pub(super) removed: Arc<BTreeMap<BrokerId, RemovedBroker>>,
-    /// Earlier data directories of brokers, which can never register again.
+    /// Data directories that were replaced. No broker may register with one of them again.
     pub(super) given_up: Arc<BTreeSet<DirectoryId>>,
     pub(super) topics: Arc<BTreeMap<TopicId, Arc<Topic>>>,
     /// Topic IDs by name.
@@ -36,7 +36,7 @@ pub struct MetadataState {
     /// First producer ID that is not allocated.
     pub(super) next_producer_id: ProducerId,
     pub(super) queues: Arc<BTreeMap<GroupId, Arc<Queue>>>,
-    /// Number of the last created queue; 0 before the first.
+    /// The numeric ID of the most recently created queue; 0 if none was ever created.
     pub(super) last_queue: u32,
 }
 
@@ -210,7 +210,8 @@ impl MetadataState {
         self.queues.get(name)
     }
 
-    /// Returns the number of the queue that was created last. Queues with higher numbers are not known yet.
+    /// Returns the numeric ID of the most recently created queue. A higher ID belongs to a queue whose creation this
+    /// broker has not applied yet.
     pub fn last_queue(&self) -> QueueNumber {
         QueueNumber::new(self.last_queue)
     }

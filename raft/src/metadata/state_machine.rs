@@ -20,7 +20,7 @@ const OUTCOMES_MAX: usize = 1024;
 /// Metadata as seen by the rest of the broker.
 #[derive(Debug)]
 pub(crate) struct MetadataView {
-    /// Published by the state machine.
+    /// The latest applied metadata. The state machine publishes it.
     pub(crate) state: watch::Sender<MetadataState>,
     /// Index of the last entry applied to `state`. Published by the state machine, after the state.
     pub(crate) applied: watch::Sender<RaftIndex>,
@@ -48,7 +48,7 @@ pub(crate) struct MetadataMachine {
 }
 
 impl MetadataMachine {
-    /// Continues from the state in `view`.
+    /// Creates a state machine that starts from the state in `view`.
     pub(crate) fn new(view: Arc<MetadataView>) -> Self {
         let state = view.state.borrow().clone();
         Self { state, view }
@@ -57,7 +57,8 @@ impl MetadataMachine {
     pub(crate) fn apply(&mut self, frame: &Frame) -> io::Result<Outcome> {
         let payload = frame.payload().filter(|_| frame.frame_type() == FrameType::CoordinatorCommand);
         let payload = payload.ok_or_else(|| foreign_entry(frame))?;
-        // Fail on commands of a later release. Skipping them would make replicas diverge.
+        // Fail if the command cannot be decoded, as when a later release wrote it. Skipping it would make replicas
+        // diverge.
         let command = MetadataCommand::decode(&payload).map_err(io::Error::other)?;
         let index = frame.stamp().index;
         let outcome: Result<_, MetadataError> = self.state.apply(index, &command);

@@ -1,7 +1,7 @@
-//! Stored forms of values: the messages that are generated from `raft/proto`.
+//! Conversion between metadata values and their stored forms, the protobuf messages generated from `raft/proto`.
 //!
-//! Decoding accepts only bytes that this release would write for the same value. A state machine that ignored an
-//! unknown field would silently diverge from those of a later release, so it stops instead.
+//! Decoding is strict: encoding the decoded value again must reproduce the input bytes. A broker that ignored an
+//! unknown field would silently diverge from brokers of a later release, so its state machine stops instead.
 
 pub(crate) mod command;
 #[cfg(test)]
@@ -32,27 +32,27 @@ pub(crate) trait Stored<S>: Sized {
     /// Returns the stored form.
     fn stored(&self) -> S;
 
-    /// Converts the stored form to a value. `field` is the name of the stored field, for errors.
+    /// Converts the stored form to a value. `field` names the stored field in errors.
     ///
     /// # Errors
-    /// Fails if no value has this form.
+    /// Fails if `stored` does not represent a valid value.
     fn restored(stored: S, field: &'static str) -> Result<Self, StoredError>;
 }
 
-/// A value in a map whose stored form `S` contains the key.
+/// A map value that is stored together with its key `K`, in one message of type `S`.
 pub(crate) trait StoredEntry<K, S>: Sized {
     /// Returns the stored form.
     fn stored_entry(&self, key: &K) -> S;
 
-    /// Converts the stored form to an entry.
+    /// Converts the stored form to a key and a value.
     ///
     /// # Errors
-    /// Fails if no entry has this form.
+    /// Fails if `stored` does not represent a valid key and value.
     fn restored_entry(stored: S) -> Result<(K, Self), StoredError>;
 }
 
-/// Implements [`Stored`] for structs by converting each field. Fields with another name in the message come first, in
-/// brackets.
+/// Implements [`Stored`] for structs by converting each field. If a field is named differently in the protobuf message,
+/// list it first, as `[struct_field = message_field]`.
 macro_rules! stored_structs {
     ($($name:ident = $message:ident { $([$own:ident = $other:ident])* $($field:ident),* })*) => { $(
         impl Stored<messages::$message> for $name {

@@ -11,7 +11,7 @@ use crate::replica_id::ReplicaId;
 /// Prefix of the names of internal topics. Other topics must not use it.
 pub const INTERNAL_PREFIX: &str = "__";
 
-/// ID of the metadata group's log. No topic has it.
+/// The topic ID reserved for the metadata group's log. No real topic may use it.
 pub const METADATA_TOPIC_ID: TopicId = TopicId::new([0; 16]);
 
 /// Identity of the metadata group's log.
@@ -32,8 +32,8 @@ pub struct Topic {
     pub partitions: Vec<Partition>,
     /// Configs that override the defaults.
     pub configs: TopicConfigs,
-    /// Replication factor that applies once enough brokers are registered, above `replication_factor`. `None` if the
-    /// topic does not wait for more replicas.
+    /// A higher replication factor, to which the topic grows once enough brokers are registered. `None` if no such
+    /// growth is pending.
     pub replicas_wanted: Option<u32>,
 }
 
@@ -42,14 +42,17 @@ pub struct Topic {
 pub struct Partition {
     /// Assigned replicas, preferred leader first; at least one, all on different brokers.
     pub replicas: Vec<ReplicaId>,
-    /// Initial voters of the group. Only these replicas may bootstrap the group, each with this list as its first
-    /// membership. Empty once the group is known to exist: an empty log then means data loss.
+    /// Initial voters of the Raft group. Only these replicas may bootstrap the group, each with this list as its first
+    /// membership.
+    ///
+    /// The list is cleared once the group is known to exist, so that a replica that has lost its log cannot bootstrap
+    /// it again.
     pub initial_voters: Vec<ReplicaId>,
     /// Whether a reassignment to `replicas` is in progress.
     pub is_moving: bool,
     /// Replicas in `replicas` and `leaving` that have not caught up yet.
     pub joining: Vec<ReplicaId>,
-    /// Replicas that hold the partition until they are removed from the group.
+    /// Replicas that are no longer assigned, but keep running until they are removed from the Raft group.
     pub leaving: Vec<ReplicaId>,
     /// Replicas that were removed from the group but may still have files.
     pub left: Vec<ReplicaId>,
@@ -102,7 +105,8 @@ impl Partition {
         self.replicas.iter().chain(&self.leaving).chain(&self.left)
     }
 
-    /// Checks whether a replica that is rebuilt under the same ID has not removed its old files yet.
+    /// Checks whether a replica is to be rebuilt under its existing ID, but its broker has not deleted the old files
+    /// yet.
     #[must_use]
     pub fn awaits_removal(&self) -> bool {
         self.wanted_joining().any(|replica| self.left.contains(&replica))
@@ -123,7 +127,7 @@ impl Partition {
 /// A deleted topic whose files may still exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletedTopic {
-    /// Brokers that have not confirmed yet that they deleted the topic's data; at least one. Initially, all brokers
-    /// that were registered at the deletion.
+    /// Brokers that have yet to confirm that they deleted the topic's data. The set starts with all brokers that were
+    /// registered when the topic was deleted, and is never empty.
     pub pending: BTreeSet<BrokerId>,
 }

@@ -89,8 +89,8 @@ impl TopicConfigs {
         let mut altered = self.clone();
         for (position, change) in changes.iter().enumerate() {
             let key = find(&change.key)?;
-            // This linear search is short: the earlier keys are all valid and distinct, so the number of configs bounds
-            // it.
+            // A linear search is cheap enough. The keys before `position` are valid and distinct, so there are no more
+            // of them than there are configs.
             if changes[..position].iter().any(|before| before.key == change.key) {
                 return Err(TopicConfigError::Twice { key });
             }
@@ -105,12 +105,13 @@ impl TopicConfigs {
         self.set.get(&key).copied()
     }
 
-    /// Lists the set values, ordered by key.
+    /// Lists the explicitly set configs, ordered by key.
     pub fn iter(&self) -> impl Iterator<Item = (TopicConfigKey, ConfigValue)> {
         self.set.iter().map(|(key, value)| (*key, *value))
     }
 
-    /// Returns the effective value on a broker: the topic's, else the broker's, else the default.
+    /// Returns the effective value of a config. The topic's own value takes precedence over the broker's topic defaults
+    /// in `broker`, which take precedence over the built-in default.
     #[must_use]
     pub fn in_force(&self, key: TopicConfigKey, broker: &Self) -> ConfigInForce {
         let of = |source, value| ConfigInForce { key, value, source };

@@ -1,4 +1,5 @@
-//! Timing of single batches on their path through the group. Most batches have no observer.
+//! Measures how long an individual batch takes to be written, synced and replicated. Only batches with an observer are
+//! measured, and most have none.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -6,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use tidelog_proto::ids::BrokerId;
 use tokio::time::Instant;
 
-/// A stage of a batch on the leader.
+/// A timed step in the leader's handling of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// From the append until the batch is written to the file.
@@ -17,13 +18,13 @@ pub enum Stage {
     Replicate(BrokerId),
 }
 
-/// Receives the stages of one batch.
+/// Receives the start and end time of each stage that one batch passes.
 pub trait ObserveStages: fmt::Debug + Send + Sync {
     /// Reports a completed stage. Runs on tasks of the group and on the storage thread, and must not block.
     fn passed(&self, stage: Stage, began_at: Instant, ended_at: Instant);
 }
 
-/// The observer of a batch. Clones are equal to each other and to no other observer.
+/// Receives the timings of a batch. Two observers are equal only if one is a clone of the other.
 #[derive(Clone, Debug)]
 pub struct BatchObserver(Arc<dyn ObserveStages>);
 
@@ -48,22 +49,23 @@ impl Eq for BatchObserver {}
 pub(crate) struct ObservedBatch {
     watchers: Vec<BatchObserver>,
     began_at: Instant,
-    /// Set once, by the storage thread.
+    /// When the batches were written to the file. The storage thread sets it once.
     written_at: OnceLock<Instant>,
 }
 
 impl ObservedBatch {
-    /// Starts a stage now; `None` without observers.
+    /// Starts timing the batches. Returns `None` if there are no observers.
     pub(crate) fn begin(watchers: Vec<BatchObserver>) -> Option<Self> {
         (!watchers.is_empty()).then(|| Self { watchers, began_at: Instant::now(), written_at: OnceLock::new() })
     }
 
-    /// Records that the batches are written. Reports nothing yet, to not delay the storage thread.
+    /// Records the time at which the batches were written. The observers are called later, so as not to delay the
+    /// storage thread now.
     pub(crate) fn written(&self) {
         self.written_at.get_or_init(Instant::now);
     }
 
-    /// Reports that the batches are written, and durable if `is_synced`.
+    /// Reports the write stage to the observers, and also the sync stage if `is_synced`.
     pub(crate) fn flushed(&self, is_synced: bool) {
         let synced_at = Instant::now();
         let written_at = self.written_at.get().copied().unwrap_or(synced_at);

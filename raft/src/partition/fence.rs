@@ -9,11 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tidelog_proto::ids::RaftTerm;
 
-/// The fence of one partition. Shared by the sequencer, which issues tickets, and the log store, which checks them.
+/// Keeps a batch out of the log if its sequence check is outdated. The sequencer takes a ticket when it checks a batch,
+/// and the log store validates that ticket at the append.
 #[derive(Debug, Default)]
 pub(crate) struct Fence {
-    /// The number of proposals that Raft has rejected. openraft's task increments it, under the sequencer's lock,
-    /// before that task accepts the next proposal.
+    /// The number of proposals that Raft has rejected. It is incremented on openraft's task, under the sequencer's
+    /// lock, so a rejection is always counted before openraft accepts the next proposal.
     refusals: AtomicU64,
 }
 

@@ -15,7 +15,7 @@ use crate::partition::group::Group;
 use crate::partition::group_tests::{BROKER, append, batch, clean_up, open, values};
 use crate::replicated_log::{Pending, ProduceError, ReplicatedLog};
 
-/// Long enough for everything that should happen.
+/// A generous timeout for operations that are expected to complete.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A simulated machine that runs on its own thread.
@@ -89,7 +89,7 @@ async fn full_disk_delays_appends_in_order_while_reads_continue() {
     let (machine, host, group) = start(SimulatedEnvironment::new(1)).await;
     assert_eq!(append(&group, batch(&[&value(0)], None)).await.map(|at| at.base_offset), Ok(Offset::new(0)));
     let mut stored = 1;
-    // Fill the disk twice, since the group must also recover from the second time.
+    // Run two rounds, to check that the group recovers from a full disk more than once.
     for _ in 0..2 {
         machine.fill();
         let filled = tokio::time::timeout(PATIENCE, append_until_refused(&group, stored)).await;
@@ -97,7 +97,7 @@ async fn full_disk_delays_appends_in_order_while_reads_continue() {
         assert_eq!(error, ProduceError::DiskFull);
         assert!(group.leadership().borrow().is_serving, "it still leads");
         assert_eq!(group.delete_records(Offset::new(1)).await, Err(ProduceError::DiskFull));
-        // Some batches fitted. The others, at least one, have no result yet.
+        // The first batches may have fitted on the disk, but the last accepted batch must still be waiting for space.
         let last = pending.last_mut().expect("some were taken");
         assert!(tokio::time::timeout(Duration::from_millis(1_500), last).await.is_err());
         let readable: Vec<String> = (0..values(&group).len()).map(value).collect();
@@ -147,7 +147,7 @@ async fn deletion_of_records_resumes_once_the_disk_has_space() {
     for number in 0..10 {
         append(&group, batch(&[&value(number)], None)).await.expect("there is space");
     }
-    // Rolls the segment, so that there is room for a small entry.
+    // This append starts a new segment, which leaves room for a small entry after the disk is filled.
     append(&group, batch(&["small"], None)).await.expect("there is space");
     machine.fill();
     let deleted = tokio::time::timeout(PATIENCE, group.delete_records(Offset::new(5))).await.expect("it is answered");
@@ -155,7 +155,7 @@ async fn deletion_of_records_resumes_once_the_disk_has_space() {
     assert_eq!(append(&group, batch(&["refused"], None)).await, Err(ProduceError::DiskFull));
     assert!(group.leadership().borrow().is_serving, "it still leads");
     assert_eq!(values(&group).len(), 11, "reads continue");
-    // Clean-up neither waits for space nor stops the group.
+    // On a full disk, clean-up must return without waiting for space, and must not stop the group.
     clean_up(&group, &LogConfig { retention_bytes: Some(1), ..LogConfig::default() }).await;
 
     machine.make_space();

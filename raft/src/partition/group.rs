@@ -46,26 +46,26 @@ mod delivery_state;
 
 pub use delivery_state::Hold;
 
-/// Maximum number of batches that are checked but not yet proposed: enough to append them together, few enough to fail
-/// them together. The callers limit their total size.
+/// Maximum number of batches that wait between their sequence check and their proposal to Raft. A longer queue allows
+/// larger appends, but more batches fail at once. The callers limit the total bytes.
 const PROPOSALS_MAX: usize = 1024;
 
-/// How long readers stay with a replica that has no leader. Most elections end sooner.
+/// How long a replica may be without a leader before it redirects its readers. Most elections end sooner.
 const CUT_OFF_FOR: Duration = Duration::from_secs(1);
 
-/// The content of a partition.
+/// What a partition stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupKind {
-    /// Records.
+    /// The partition stores the records of a topic.
     Records,
-    /// Consumer groups, but no records.
+    /// The partition stores the state of consumer groups, and no records.
     ConsumerGroups,
 }
 
 /// A replica of a partition.
 pub struct Group {
     replica: Replica,
-    /// Stays empty if the partition stores consumer groups.
+    /// The high watermark, producers and queues. Stays empty if the partition stores consumer groups.
     partition: Arc<Partition>,
     /// The consumer groups, if the partition stores them.
     coordinator: Option<Coordinator>,
@@ -128,8 +128,8 @@ impl Group {
         self.replica.close().boxed()
     }
 
-    /// Stops the group without a sync, before its files are deleted. A regular close would delay all other groups for
-    /// some syncs.
+    /// Stops the group without syncing, because its files are about to be deleted. The syncs of a regular close would
+    /// needlessly delay other groups.
     ///
     /// # Errors
     /// The group had stopped already.
@@ -138,7 +138,7 @@ impl Group {
             let Replica { log, peers, raft, .. } = &self.replica;
             log.stalls.close();
             peers.groups().remove(log.identity);
-            // A snapshot that is still being written would recreate a file after the deletion.
+            // Wait for any snapshot write, which could otherwise recreate a file after the deletion.
             drop(raft.with_state_machine(|state| state.wait_until_written().boxed()).await);
             raft.shutdown().await.map_err(io::Error::other)?;
             end_log(&log.handle, Request::Abandon).await
@@ -156,7 +156,7 @@ impl Group {
         with_writer(&self.replica.log.handle, move |writer| writer.set_config(config)).await
     }
 
-    /// Transfers the leadership to broker `to`, or to the most up-to-date replica. Waits until it leads.
+    /// Transfers leadership to broker `to`, or else the most up-to-date replica. Waits until the target leads.
     ///
     /// # Errors
     /// This replica does not lead, no such replica can take over, or none did in time.
@@ -209,8 +209,8 @@ impl Group {
         self.replica.id
     }
 
-    /// Takes the next step towards a group of exactly these replicas, if this one leads. The number of copies never
-    /// drops, and the next leader can resume after any step. The change is done only once the replicas in `joining`
+    /// On the leader, makes the next membership change towards the wanted replicas. No step lowers the number of
+    /// copies, and a new leader can resume after any step. The reassignment is done only once the replicas in `joining`
     /// have caught up.
     ///
     /// # Errors
@@ -243,7 +243,7 @@ impl Group {
     ) -> BoxFuture<'a, Result<(), CleanUpError>> {
         async move {
             if self.coordinator.is_some() {
-                // Snapshots contain the applied commands, so their entries are no longer needed.
+                // A coordinator's log has no retention: it deletes the entries that a snapshot covers.
                 return self.replica.release_segments(Release::Applied, None).await.map_err(CleanUpError::Io);
             }
             if self.replica.accepting().is_ok() {
@@ -330,7 +330,7 @@ impl Group {
                 let repeats = sequencer.answered(batch, outcome.is_ok());
                 drop(sequencer);
                 let repeated = outcome.clone().map(|appended| AppendedBatch { is_duplicate: true, ..appended });
-                // Fails if the caller no longer waits.
+                // A send fails only if the caller has stopped waiting, so the results are ignored.
                 repeats.into_iter().for_each(|repeat| drop(repeat.send(repeated.clone())));
             }
             drop(waiter.send(outcome));
@@ -362,7 +362,7 @@ impl ReplicatedLog for Group {
             let mut latest = leadership.clone();
             let is_elsewhere = |now: &Leadership| !from_follower && now.leader.is_some_and(|leader| leader != me);
             let cut_off = async {
-                // `wait_for` fails, which ends the loop, once the replica is dropped.
+                // The loop also ends when the replica is dropped, because `wait_for` then fails.
                 while is_cut_off.wait_for(|is_cut_off| *is_cut_off).await.is_ok() {
                     if timeout(CUT_OFF_FOR, is_cut_off.wait_for(|is_cut_off| !*is_cut_off)).await.is_err() {
                         break;
@@ -425,7 +425,7 @@ impl ReplicatedLog for Group {
             if reader.holds_only_deleted()
                 && let Err(error) = self.seal().await
             {
-                // The next clean-up tries again.
+                // Only log the error: the next periodic clean-up frees the space.
                 let partition = self.replica.log.identity;
                 tracing::debug!(%partition, %error, "failed to free the space of deleted records, will retry");
             }
@@ -469,7 +469,7 @@ async fn propose_in_order(raft: RaftHandle, mut proposals: mpsc::Receiver<Propos
     while let Some(Proposed { proposal, answer }) = proposals.recv().await {
         lease.renew().await;
         if raft.client_write_ff(proposal, Some(answer)).await.is_err() {
-            // The group has stopped. Callers find out when the queue is dropped.
+            // The Raft group has stopped. Leaving the loop drops the queue, which fails the waiting callers.
             break;
         }
     }

@@ -46,7 +46,7 @@ fn alone() -> Bootstrap {
     Bootstrap::alone(ReplicaId::new(BROKER, 1))
 }
 
-/// Rolls the segment every few batches.
+/// Returns a config whose segments are so small that the log rolls every few batches.
 fn small_segments() -> LogConfig {
     LogConfig { segment_bytes: 1024, ..LogConfig::default() }
 }
@@ -112,10 +112,10 @@ pub(crate) async fn clean_up(group: &Group, config: &LogConfig) {
     group.clean_up(config, now_ms, DecodeLimits::DEFAULT, crate::Hold::default()).await.expect("it runs");
 }
 
-/// Prints the log of failed tests, at the level that RUST_LOG sets.
+/// Sets up tracing, so that a failed test prints its log messages at the level set by `RUST_LOG`.
 pub(crate) fn log_for_tests() {
     let filter = EnvFilter::from_default_env();
-    // Fails if another test in the process has installed a subscriber.
+    // Ignore the error, which only means that another test in this process has already installed a subscriber.
     drop(tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init());
 }
 
@@ -142,7 +142,7 @@ async fn acknowledged_records_survive_a_clean_shutdown() {
     host.shutdown().expect("it stops");
 }
 
-/// The log rolls every few batches, and some rounds end without a clean shutdown.
+/// Deduplication must work across segment rolls, and across both clean and unclean restarts.
 #[tokio::test]
 async fn retried_batches_are_appended_once_across_restarts() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -203,12 +203,12 @@ async fn deleted_records_stay_deleted_and_free_their_segments() {
         assert!(matches!(beyond, Err(ProduceError::OffsetOutOfRange { .. })), "{beyond:?}");
         assert_eq!(group.reader().log_start_offset(), start);
         clean_up(&group, &small_segments()).await;
-        // The group deletes the segments asynchronously.
+        // The group deletes segments asynchronously, so wait for that with a read barrier.
         let released = group.read_barrier().await;
         assert_eq!(released, Ok(Offset::new(round * 40 + 40)));
         assert!(group.reader().segments().len() < before, "{:?}", group.reader().segments());
         assert!(group.reader().raft_start() > RaftIndex::ZERO);
-        // The producer state outlives the entries that it came from.
+        // A retried batch must still be recognized as a duplicate after the segments were deleted.
         let repeat =
             append(&group, batch(&[&"x".repeat(100)], Some(stamp(u32::try_from(round * 40 + 39).expect("small")))))
                 .await;
@@ -247,7 +247,8 @@ async fn compaction_keeps_the_last_record_of_each_key() {
         let record = keyed(&format!("key {}", number % 3), &number.to_string());
         append(&group, record).await.expect("it is taken");
     }
-    // The first run seals and releases segments, asynchronously. The second one compacts them.
+    // Clean up twice. The first run seals segments and starts purging their entries from Raft's view of the log. Only
+    // then can the second run compact them.
     clean_up(&group, &config).await;
     group.read_barrier().await.expect("it leads");
     clean_up(&group, &config).await;
@@ -272,7 +273,7 @@ async fn removing_a_partition_deletes_all_its_files() {
     other.close().await.expect("it closes");
     host.remove_group(partition(1)).await.expect("it goes");
     assert!(!topic_dir.exists());
-    // Its votes are deleted too, so it starts in the first epoch.
+    // The removal also deleted the group's vote, so the recreated group starts again at leader epoch 1.
     let group = open(&host, 0).await;
     assert_eq!(group.leadership().borrow().epoch, LeaderEpoch::new(1));
     assert_eq!(append(&group, batch(&["b"], None)).await.map(|at| at.base_offset), Ok(Offset::new(0)));

@@ -12,11 +12,11 @@ use crate::snapshot::format::DataContent;
 /// The state that the state machine and the handles of a partition share.
 #[derive(Debug)]
 pub(crate) struct Partition {
-    /// Never decreases. Sent by the state machine.
+    /// The first uncommitted offset. The state machine raises it, and it never decreases.
     pub(crate) high_watermark: watch::Sender<Offset>,
-    /// Locked to check or apply one batch.
+    /// Checks the sequence numbers of idempotent producers. The lock is held to check or apply one batch at a time.
     sequencer: Mutex<Sequencer>,
-    /// Locked to read, or to apply one change.
+    /// The delivery state of the partition's queues. The lock is held for one read or one change at a time.
     queues: Mutex<PartitionQueues>,
 }
 

@@ -1,7 +1,7 @@
-//! The state of a partition's idempotent producers, by which each batch is appended exactly once and in order.
+//! The state of a partition's idempotent producers. It ensures that each batch is appended exactly once and in order.
 //!
-//! The state depends only on committed entries, so it is the same on every replica, also after a replay, a snapshot or
-//! a truncation. It never reads a clock: the age of a producer is a difference of append times.
+//! The state depends only on committed entries, so it is the same on every replica, even after a replay, a snapshot or
+//! a truncation. Producers expire by the append times in the log, never by the local clock.
 //!
 //! Source: KIP-98; Kafka's `ProducerStateManager`.
 
@@ -14,17 +14,18 @@ use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence}
 /// retry of an older batch gets an error instead of its original offset.
 pub const BATCHES_MAX: usize = 16;
 
-/// A sequence number at most this far behind the expected one is a duplicate; any other mismatch is a gap. It is half
-/// of the range, because sequence numbers wrap around.
+/// A sequence number at most this far behind the expected one counts as a duplicate. Any other mismatch counts as a
+/// gap. Sequence numbers wrap around, so half of their range is treated as behind.
 const OLD_MAX: u32 = Sequence::MAX.get() / 2;
 
 /// Limits of the producer state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducersConfig {
-    /// The maximum number of producers per partition, each of about 400 bytes. Beyond it, the longest inactive one is
-    /// removed.
+    /// The maximum number of producers tracked per partition, at about 400 bytes each. At the limit, the least recently
+    /// active producer is evicted.
     pub producers_max: usize,
-    /// A producer expires once the partition's newest entry is this much younger than the producer's last entry.
+    /// A producer expires when the partition gets an entry whose append time is this long after the producer's last
+    /// append.
     pub producer_id_expiration_ms: u64,
 }
 
@@ -39,20 +40,20 @@ impl Default for ProducersConfig {
 pub struct Producers {
     config: ProducersConfig,
     by_id: HashMap<ProducerId, Producer>,
-    /// The same producers by their last entry, longest inactive first.
+    /// The producers in `by_id`, keyed by the Raft index of their last batch, so the least recently active comes first.
     by_last_index: BTreeMap<RaftIndex, ProducerId>,
 }
 
 /// The state of one producer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Producer {
-    /// Its epoch. Older ones are fenced.
+    /// The producer's current epoch. Batches of older epochs are rejected.
     pub epoch: ProducerEpoch,
-    /// The index of its last entry.
+    /// The Raft index of the producer's last batch.
     pub last_index: RaftIndex,
-    /// The append time of that entry.
+    /// The append time of the producer's last batch.
     pub last_append_time_ms: i64,
-    /// Its last batches in this epoch, oldest first: 1 to [`BATCHES_MAX`].
+    /// The producer's latest batches in this epoch, oldest first. Holds 1 to [`BATCHES_MAX`] batches.
     pub batches: VecDeque<ProducedBatch>,
 }
 
@@ -61,16 +62,16 @@ pub struct Producer {
 pub struct ProducedBatch {
     /// The sequence number of its first record.
     pub base_sequence: Sequence,
-    /// The number of offsets and sequence numbers that it takes, at least 1.
+    /// The number of offsets that the batch occupies, at least 1. The batch uses as many sequence numbers.
     pub offset_count: u32,
     /// The offset of its first record.
     pub base_offset: Offset,
 }
 
-/// The action for a valid batch.
+/// What to do with a batch that passed the sequence check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Append it: it has the next sequence number.
+    /// The batch has the expected sequence number and may be appended.
     Next,
     /// The batch is a retry: answer with the offset of this earlier append.
     Repeat(ProducedBatch),
@@ -90,7 +91,7 @@ impl Producer {
         Self { epoch, last_index: RaftIndex::new(0), last_append_time_ms: i64::MIN, batches }
     }
 
-    /// Checks a batch against the earlier ones.
+    /// Checks the epoch and sequence number of a batch against this producer's earlier batches.
     pub(crate) fn check(&self, stamp: &ProducerStamp, offset_count: u32) -> Result<Verdict, SequenceError> {
         // Transaction markers have no sequence number, and producers never retry them.
         let Some(base_sequence) = stamp.base_sequence else { return Ok(Verdict::Next) };
@@ -184,7 +185,7 @@ impl Producers {
         self.by_id.insert(id, producer);
     }
 
-    /// Removes the producers that have expired at `now_ms`, an append time.
+    /// Removes the producers that have expired by `now_ms`. That time comes from a log entry, not from the local clock.
     fn forget_before(&mut self, now_ms: i64) {
         let expiration_ms = self.config.producer_id_expiration_ms;
         let expires = |producer: &Producer| {

@@ -112,7 +112,7 @@ fn inactive_producers_are_removed_by_count_and_by_append_time() {
 }
 
 proptest! {
-    /// Retries in any order: each sequence number is appended exactly once.
+    /// Sends batches and retries in random order, and checks that each sequence number is appended exactly once.
     #[test]
     fn every_batch_is_appended_once_and_in_order(
         tries in prop::collection::vec((0..2_u64, prop_oneof![3 => Just(0_i32), 1 => -20..3_i32]), 0..120),

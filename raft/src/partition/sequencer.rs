@@ -12,36 +12,39 @@ use crate::replicated_log::{AppendedBatch, ProduceError};
 /// Receives the outcome of a batch.
 pub(crate) type Waiter = oneshot::Sender<Result<AppendedBatch, ProduceError>>;
 
-/// The producers of a partition, and their batches in flight.
+/// Checks the sequence numbers of a partition's producers, taking their batches in flight into account.
 ///
-/// Invariant: `expected` is the state of a producer once all its batches in flight are committed, and the next batch is
-/// checked against it. A rejected batch breaks this invariant. The sequencer then rejects all idempotent batches until
-/// every batch in flight is answered, because a batch could be appended twice otherwise.
+/// A new batch is checked against `expected`, the state that its producer will have once all batches in flight are
+/// committed. If Raft rejects one of them, `expected` is wrong, and a batch could be appended twice. The sequencer
+/// therefore rejects all idempotent batches from then on, until no batch is in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Sequencer {
     committed: Producers,
     in_flight: HashMap<ProducerId, InFlight>,
-    /// A batch was rejected while others were in flight.
+    /// Set when a batch is rejected while others are in flight. New idempotent batches are refused until none is in
+    /// flight.
     is_draining: bool,
     /// The first rejected batch of each producer that has no committed batch. An unknown producer may start at any
     /// sequence number, so without this record its next batch would be accepted and leave a gap.
     refused: HashMap<ProducerId, (ProducerEpoch, Sequence)>,
 }
 
-/// The size at which `refused` is cleared. By then, most producers in it have long stopped retrying.
+/// The map of rejected first batches (`Sequencer::refused`) is cleared at this size. By then, most producers in it have
+/// long stopped retrying.
 const REFUSED_MAX: usize = 1024;
 
 #[derive(Debug)]
 struct InFlight {
     expected: Producer,
-    /// Oldest first. They are answered in this order, except for rejected ones.
+    /// The producer's batches in flight, oldest first. They complete in this order, except that a rejection may come
+    /// early.
     batches: VecDeque<WaitedFor>,
 }
 
 #[derive(Debug)]
 struct WaitedFor {
     base_sequence: Sequence,
-    /// Retries of the same batch that wait for its outcome.
+    /// The callers that retried this batch while it was in flight. They get the same outcome as the original.
     repeats: Vec<Waiter>,
 }
 
@@ -53,16 +56,16 @@ pub(crate) struct Sequenced {
     pub(crate) offset_count: u32,
 }
 
-/// The action for a batch.
+/// What the caller must do with a batch after the sequence check.
 #[derive(Debug)]
 pub(crate) enum Decision {
-    /// Propose it, and report the outcome to [`Sequencer::answered`].
+    /// Propose the batch, and report the outcome to [`Sequencer::answered`].
     Propose(Waiter),
-    /// Do nothing: the waiter gets the outcome of the same batch in flight.
+    /// Do nothing. The batch is a retry of one that is still in flight, and its waiter will get the original's outcome.
     Wait,
-    /// Return the offset of the earlier append.
+    /// The batch is a retry of a committed one. Return the offset of the original.
     Repeat(ProducedBatch),
-    /// Reject it.
+    /// Reject the batch with this error.
     Refuse(ProduceError),
 }
 
@@ -86,7 +89,7 @@ impl Sequencer {
         &self.committed
     }
 
-    /// Decides on a batch that would be proposed after all earlier ones.
+    /// Checks the sequence number of a batch, assuming that all batches in flight will be committed before it.
     pub(crate) fn judge(&mut self, batch: Sequenced, waiter: Waiter) -> Decision {
         if self.is_draining {
             return Decision::Refuse(ProduceError::Behind);
@@ -191,7 +194,8 @@ mod tests {
         assert!(matches!(repeated, Decision::Repeat(known) if known == stored), "{repeated:?}");
     }
 
-    /// An unknown producer may start with any sequence number, except after a rejected batch.
+    /// An unknown producer may normally start with any sequence number. If its first batch was rejected, however,
+    /// accepting its second batch would leave a gap.
     #[test]
     fn batch_after_a_rejected_first_one_does_not_count_as_the_first() {
         let mut sequencer = Sequencer::default();

@@ -22,14 +22,15 @@ const FILE: &str = "brokers";
 pub(crate) struct AddressBook {
     environment: Arc<dyn Environment>,
     path: PathBuf,
-    /// The current address of each broker: its registered one, or a newer one where it was found.
+    /// The current address of each broker. It is the registered address, unless discovery has found the broker
+    /// elsewhere.
     known: watch::Sender<BTreeMap<BrokerId, Address>>,
     /// The registered address of each broker in the last metadata seen. The metadata overrides a discovered address
     /// only when the registered address changes.
     registered: Mutex<BTreeMap<BrokerId, Address>>,
 }
 
-/// The stored form. Field numbers are never reused.
+/// The protobuf encoding of the address book file. Field numbers are never reused.
 #[derive(Clone, PartialEq, Message)]
 struct StoredBook {
     #[prost(message, repeated, tag = "1")]
@@ -45,7 +46,8 @@ struct StoredAddress {
 }
 
 impl AddressBook {
-    /// Reads the stored addresses. `seeds` add to them and take precedence.
+    /// Reads the stored addresses and merges `seeds` into them. A seed address overrides the stored address of its
+    /// broker.
     ///
     /// # Errors
     /// The file could not be read or written.
@@ -69,7 +71,7 @@ impl AddressBook {
             stored.filter_map(|broker| Some((BrokerId::new(broker.broker_id), Address::new(broker.address).ok()?)));
         let has_seeds = !seeds.is_empty();
         let registered: BTreeMap<BrokerId, Address> = known.collect();
-        // Seeds were reachable a moment ago, so they are newer than the file.
+        // Seed addresses override the stored ones, because brokers answered at the seed addresses a moment ago.
         let mut known = registered.clone();
         known.extend(seeds);
         if has_seeds {
@@ -96,7 +98,7 @@ impl AddressBook {
             if let Some(address) = known.borrow_and_update().get(&broker) {
                 return address.clone();
             }
-            // Cannot fail: the sender is alive.
+            // The wait cannot fail, because `self` owns the sender of the channel.
             drop(known.changed().await);
         }
     }

@@ -16,8 +16,8 @@ use tonic::transport::{Channel, Endpoint, Error};
 
 use crate::metadata::{Address, ClusterId};
 
-/// The maximum size of a message between brokers. Leaves room for the largest batch on top of the requests that are
-/// already in the message.
+/// The maximum size of a message between brokers. A message bundles several requests, and the largest batch must still
+/// fit into one that is almost full.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 80 * 1024 * 1024;
 
 /// The timeout for opening a connection.
@@ -29,7 +29,8 @@ const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(1), Duration::from
 /// The largest HTTP/2 frame. Large frames carry large batches in fewer pieces.
 const FRAME_BYTES_MAX: u32 = 512 * 1024;
 
-/// The largest response, except for segment data: enough for the small responses to one message of requests.
+/// The maximum size of a response message, except for segment data. It is enough to answer all requests of one request
+/// message.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 type Connecting = BoxFuture<'static, Result<Channel, Error>>;
@@ -45,16 +46,16 @@ pub struct Found {
     pub cluster_id: ClusterId,
     /// Its broker id.
     pub broker_id: BrokerId,
-    /// The brokers of its cluster that it knows; empty if it does not report them.
+    /// The members of the cluster, as known to the broker that answered. Empty if it does not report them.
     pub brokers: Vec<KnownBroker>,
 }
 
-/// A broker as another broker knows it.
+/// An entry in the list of brokers that a peer has reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownBroker {
     /// Its broker id.
     pub broker_id: BrokerId,
-    /// The address at which the other broker reaches it.
+    /// The address that the reporting peer uses for this broker.
     pub address: Address,
     /// Whether the broker is registered and its data directory is not retired, so that no new broker may use its id.
     pub is_registered: bool,
@@ -69,7 +70,7 @@ impl Connector {
     /// Asks which broker listens at an address.
     ///
     /// # Errors
-    /// Returns the reason if there is no answer, or not from a broker.
+    /// Fails if nothing answers, or if the answer does not come from a Tidelog broker.
     pub async fn ask_who_is_at(&self, address: &Address) -> Result<Found, String> {
         self.describe(address, peer::DescribeRequest::default()).await
     }

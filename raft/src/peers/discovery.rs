@@ -1,8 +1,8 @@
 //! Finds the brokers of this cluster at their current addresses, and announces the address of this one.
 //!
-//! Normally the metadata hold every address. But when a majority of brokers moves, none can register its new address
-//! until enough of them have found each other. So each broker asks the configured addresses, the known ones, and any
-//! further addresses in the replies.
+//! Normally the metadata holds every address. But if a majority of brokers change their addresses, the metadata group
+//! has no quorum to register the new ones. So each broker probes its configured addresses, the last known addresses,
+//! and any further addresses in the replies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use tidelog_proto::ids::BrokerId;
 use super::{Found, Peers};
 use crate::metadata::Address;
 
-/// The limit of addresses to ask in one search: more than a cluster has brokers.
+/// The maximum number of addresses to probe in one search. No cluster has this many brokers.
 const ADDRESSES_MAX: usize = 1000;
 
 /// A broker of another cluster at a configured address.
@@ -55,7 +55,8 @@ impl Peers {
         }
         found_at.remove(&self.me().identity.broker_id);
         for (broker, addresses) in found_at {
-            // A broker still reachable at its known address has not moved: the other address is an alias.
+            // If the broker still answers at its known address, keep that address. Any other address where it answered
+            // is an alias.
             let stays = self.addresses().all().get(&broker).is_some_and(|known| addresses.contains(known));
             if let Some(address) = addresses.first().filter(|_| !stays) {
                 self.note_found(broker, address);
@@ -64,7 +65,8 @@ impl Peers {
         strangers
     }
 
-    /// Asks which broker is at an address, and sends it the address of this one if both belong to the same cluster.
+    /// Asks which broker listens at `address`. If that broker is in the same cluster, announces this broker's address
+    /// `me` to it.
     async fn introduce(&self, address: &Address, me: &Address) -> Option<Found> {
         let found = self.0.connector.ask_who_is_at(address).await.ok()?;
         let identity = self.me().identity;

@@ -30,13 +30,13 @@ pub(crate) struct Open {
     pub(crate) replica: ReplicaId,
     pub(crate) raft: RaftHandle,
     pub(crate) leadership: watch::Receiver<Leadership>,
-    /// The term in which the replica transfers its leadership.
+    /// The latest term in which this replica started a leadership transfer. It no longer acts as leader in that term.
     pub(crate) given_up: Arc<AtomicU64>,
     pub(crate) log: Arc<ReplicaLog>,
     /// Whether no leader is known, or this replica leads without contact to a majority.
     pub(crate) is_cut_off: Arc<watch::Sender<bool>>,
-    /// A replica that claims to lead in a later term. The group itself may not notice that leader while its disk is
-    /// stalled.
+    /// Another replica that, according to broker heartbeats, leads in a later term. Tracked here because the local Raft
+    /// instance may not notice the new leader while the disk is stalled.
     pub(crate) successor: Arc<watch::Sender<Option<LeaderClaim>>>,
 }
 
@@ -45,7 +45,7 @@ impl Open {
         self.is_cut_off.send_if_modified(|is_cut_off| std::mem::replace(is_cut_off, now) != now);
     }
 
-    /// Sets the new leader that replaces this replica. Returns whether it changed.
+    /// Records that another replica claims to lead in a later term. Returns `true` if this claim is new.
     pub(crate) fn set_successor(&self, now: LeaderClaim) -> bool {
         self.successor.send_if_modified(|successor| successor.replace(now) != Some(now))
     }
@@ -76,8 +76,8 @@ impl Groups {
         self.open.send_modify(|open| drop(open.remove(&group)));
     }
 
-    /// Removes the replica with this log. Another replica opened for the same group since then stays: the last handle
-    /// of the closed one may be dropped much later.
+    /// Unregisters the replica that owns the log `closed`. If the group has been reopened since, the new replica stays
+    /// registered. That can happen because the last handle of a closed replica may be dropped much later.
     pub(crate) fn remove_closed(&self, closed: &Arc<ReplicaLog>) {
         self.open.send_if_modified(|open| {
             let is_open = open.get(&closed.identity).is_some_and(|open| Arc::ptr_eq(&open.log, closed));
@@ -88,7 +88,7 @@ impl Groups {
         });
     }
 
-    /// Records that a replica of a group led here lost acknowledged entries.
+    /// Records that a follower has lost entries that it had acknowledged. Called on the leader's broker.
     pub(crate) fn note_lost(&self, group: LogIdentity, replica: ReplicaId) {
         if self.lost().insert((group, replica)) {
             tracing::error!(
@@ -117,8 +117,8 @@ impl Groups {
         self.open.borrow().get(&group).map(|open| Arc::clone(&open.log))
     }
 
-    /// Waits for a replica to be opened, until the timeout: the brokers of a new group open it at slightly different
-    /// times.
+    /// Returns an open replica, waiting up to `within` for it to be opened. The wait is needed because brokers open the
+    /// replicas of a new group at slightly different times.
     pub(crate) async fn find_soon(&self, group: LogIdentity, replica: ReplicaId, within: Duration) -> Option<Open> {
         let mut open = self.open.subscribe();
         let opened = open.wait_for(|open| found(open, group, replica).is_some());

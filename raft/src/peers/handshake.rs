@@ -10,12 +10,12 @@ use crate::metadata::{
     RegisterBroker,
 };
 
-/// One start of a broker on its data directory, as the handshake reports it.
+/// Identifies a running broker process and its data directory. The peer handshake sends these values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BrokerStart {
     /// The cluster, the broker and the data directory.
     pub identity: DirectoryIdentity,
-    /// The number of starts of the directory, including this one.
+    /// How often a broker has started on this data directory, including this start.
     pub boot_counter: u64,
     /// Identifies this run of the process.
     pub boot_id: BootId,
@@ -51,8 +51,8 @@ impl BrokerStart {
         }
     }
 
-    /// Checks whether a request is for another broker of this cluster: a broker may have inherited the address of
-    /// another.
+    /// Checks whether a request was meant for another broker of this cluster. That happens when this broker listens at
+    /// the other broker's former address.
     pub(super) fn is_for_another(&self, introduction: &peer::Introduction) -> bool {
         let is_same_cluster = introduction.cluster_id.as_ref() == self.identity.cluster_id.get();
         is_same_cluster && introduction.to_broker_id != self.identity.broker_id.get()
@@ -108,7 +108,7 @@ mod tests {
         BrokerStart { identity, boot_counter, boot_id: BootId::new([9; 16]) }
     }
 
-    /// Applies commands at the next indexes.
+    /// Applies `commands` to `state` at consecutive Raft indexes.
     fn know(state: &mut MetadataState, commands: &[MetadataCommand]) {
         for command in commands {
             let next = RaftIndex::new(state.metadata_version().get() + 1);
@@ -116,8 +116,8 @@ mod tests {
         }
     }
 
-    /// Regression: a broker inherited the address of a removed one and got requests for it. It then shut down as if the
-    /// cluster had rejected it.
+    /// Regression: a broker reused the address of a removed broker, and so received requests meant for that broker. It
+    /// mistook the resulting error for a rejection by the cluster, and shut down.
     #[test]
     fn request_for_another_broker_is_not_a_rejection() {
         let (first, second) = (start(1, 1, 1), start(2, 2, 1));

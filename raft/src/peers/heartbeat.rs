@@ -1,5 +1,5 @@
-//! Heartbeats between brokers: which are up, and which groups they lead. One heartbeat covers all groups, so idle
-//! groups cost nothing.
+//! Heartbeats between brokers. They show which brokers are up and which groups each broker leads. One heartbeat covers
+//! all groups, so idle groups cause no traffic of their own.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::replica_id::ReplicaId;
 /// A broker without a heartbeat for this long counts as down.
 pub(super) const SILENCE: Duration = Duration::from_millis(1000);
 
-/// Clock readings to keep per broker. A single reading may be off by the time its heartbeat was delayed.
+/// The number of clock readings kept per broker. Several are needed, because a delayed heartbeat distorts its reading.
 const CLOCK_READINGS: usize = 4;
 
 /// A replica's claim to lead a group.
@@ -52,11 +52,11 @@ pub(crate) struct PeerHeartbeats {
 #[derive(Debug, Default)]
 struct Broker {
     last: Option<Instant>,
-    /// Since when connections to its address are refused.
+    /// The time since which this peer has refused connections; `None` if it is not refusing them.
     gone: Option<Instant>,
     version: u64,
     leads: HashMap<LogIdentity, LeaderClaim>,
-    /// Milliseconds by which its clock was ahead of this broker's, newest last.
+    /// Recent readings of how far this peer's clock is ahead of the local clock, in milliseconds, newest last.
     clock_ahead_ms: VecDeque<i64>,
 }
 
@@ -68,8 +68,8 @@ impl Broker {
         self.clock_ahead_ms.push_back(ahead_ms);
     }
 
-    /// Returns the clock difference in milliseconds: the reading closest to zero. `None` until there are
-    /// [`CLOCK_READINGS`].
+    /// Returns how far the peer's clock is ahead, in milliseconds. Uses the reading closest to zero, to discount
+    /// delayed heartbeats. Returns `None` until [`CLOCK_READINGS`] readings exist.
     fn clock_ahead_ms(&self) -> Option<i64> {
         let is_known = self.clock_ahead_ms.len() == CLOCK_READINGS;
         self.clock_ahead_ms.iter().copied().min_by_key(|ahead_ms| ahead_ms.unsigned_abs()).filter(|_| is_known)
@@ -90,7 +90,7 @@ impl Heartbeats {
         self.heard.lock()
     }
 
-    /// Watches the count of changes in leadership and of brokers that stopped listening.
+    /// Watches a counter that increases when a broker's leaderships change or a broker stops listening.
     pub(crate) fn news(&self) -> watch::Receiver<u64> {
         self.news.subscribe()
     }
@@ -118,8 +118,8 @@ impl Heartbeats {
         Reply::Heartbeat(peer::HeartbeatAnswer { version })
     }
 
-    /// Creates a heartbeat. `known` is the version of `led`, the groups that this broker leads, that the receiver
-    /// already has.
+    /// Creates a heartbeat. It includes `led`, the groups that this broker leads, unless the receiver already has that
+    /// list. `known` is the version of the list that the receiver has.
     pub(super) fn message(&self, led: &LedGroups, known: u64) -> peer::Heartbeat {
         let leaderships = (led.version != known).then(|| led.message());
         peer::Heartbeat { version: led.version, leaderships, time_ms: Some(self.environment.now_ms()) }
@@ -137,8 +137,8 @@ impl Heartbeats {
         }
     }
 
-    /// Increments the change count. The caller must not hold the lock on `heard`: watchers take that lock while they
-    /// borrow the count, so that could deadlock.
+    /// Wakes the watchers by incrementing `news`. The caller must not hold the lock on `heard`, or it could deadlock
+    /// with a watcher that borrows `news` and then takes that lock.
     fn tell(&self) {
         self.news.send_modify(|news| *news += 1);
     }
@@ -190,7 +190,7 @@ fn read_claim(group: &peer::GroupLeadership) -> Option<(LogIdentity, LeaderClaim
 /// The groups that this broker leads, as its heartbeats report them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LedGroups {
-    /// Incremented with each change.
+    /// The version of `groups`, incremented whenever the list changes.
     pub(crate) version: u64,
     pub(crate) groups: Vec<(LogIdentity, LeaderClaim)>,
 }
@@ -216,8 +216,8 @@ mod tests {
 
     use super::*;
 
-    /// Regression test for a deadlock: one task borrowed the change count and waited for the lock on the heartbeats,
-    /// another held the lock and waited to increment the count.
+    /// Regression test for a deadlock. One task borrowed the `news` counter and waited for the `heard` lock, while
+    /// another task held that lock and waited to increment the counter.
     #[test]
     fn watchers_read_heartbeats_while_they_hold_the_change_count() {
         let liveness = Heartbeats::new(Arc::new(SimulatedEnvironment::new(1)));
@@ -253,7 +253,7 @@ mod tests {
         };
         let now_ms = machine.now_ms();
         for number in 0..6 {
-            // One heartbeat is delayed by an hour.
+            // Delay one heartbeat by an hour. That single reading must not make the broker's clock look wrong.
             beat(right, Some(if number == 3 { now_ms - 3_600_000 } else { now_ms - 5 }));
             beat(ahead, Some(now_ms + 3_600_000 + number));
             beat(BrokerId::new(4), None);

@@ -1,11 +1,11 @@
-//! Fault injection: drops messages to chosen brokers. Only brokers that are configured to allow it accept the request.
+//! Fault injection: drops messages to chosen brokers. A broker injects such faults only if its configuration allows it.
 
 use std::collections::BTreeSet;
 
 use tidelog_proto::ids::BrokerId;
 use tokio::sync::watch;
 
-/// The brokers to which nothing is sent, neither requests nor responses. Messages from them still arrive.
+/// The brokers to which fault injection blocks all outgoing requests and responses. Messages from them still arrive.
 #[derive(Debug)]
 pub(crate) struct Cuts(watch::Sender<BTreeSet<BrokerId>>);
 
@@ -23,9 +23,9 @@ impl Cuts {
         self.0.borrow().contains(&to)
     }
 
-    /// Waits until messages to a broker are delivered.
+    /// Waits until fault injection no longer drops messages to broker `to`.
     pub(crate) async fn healed(&self, to: BrokerId) {
-        // Cannot fail: the sender is alive.
+        // The wait cannot fail, because `self` owns the sender of the channel.
         drop(self.0.subscribe().wait_for(|cut| !cut.contains(&to)).await);
     }
 

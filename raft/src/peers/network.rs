@@ -37,13 +37,13 @@ use crate::partition::batch_observer::ObservedBatch;
 use crate::peers::rpc_stream::{Lane, Link, OpenLane, Slot, bytes_of};
 use crate::replica_id::ReplicaId;
 
-/// Requests in flight from one group to one follower. Each has up to 1 MiB of entries.
+/// Maximum number of requests in flight from one group to one follower. Each carries up to 1 MiB of entries.
 const IN_FLIGHT_MAX: usize = 8;
 
 /// How long to wait for an open stream before the follower counts as unreachable.
 const OPEN_WITHIN: Duration = Duration::from_secs(1);
 
-/// Bytes of a snapshot in one message.
+/// Snapshots are sent in parts of at most this many bytes.
 const STATE_PART_BYTES: usize = 1024 * 1024;
 
 /// Creates the connections of one group.
@@ -124,8 +124,8 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         Box::pin(async move {
-            // Read the first request before anything can fail. After an earlier failure, openraft would retry at once,
-            // in a busy loop.
+            // Wait for the first request before any step that can fail. If this function failed without reading a
+            // request, openraft would call it again at once, in a busy loop.
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
             let lane: &Lane = if self.is_urgent { &self.link.urgent } else { &self.link.bulk };
             let lane = lane.open(OPEN_WITHIN).await.ok_or_else(|| unreachable(self.to))?;
@@ -147,7 +147,7 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
             Ok(stream::unfold(Some(appends), |appends| async move {
                 let mut appends = appends?;
                 let appended = appends.next().await?;
-                // After a conflict or a failure openraft restarts the stream from another entry.
+                // End the stream after a conflict or a failure. openraft then starts a new one from another entry.
                 let goes_on = matches!(appended, Ok(Ok(_)));
                 Some((appended, goes_on.then_some(appends)))
             })
@@ -159,11 +159,12 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
 /// Replicates entries to one follower, with several requests in flight.
 struct Appends<S> {
     peers: Peers,
-    /// The follower is not a voter yet, so the throttle applies to entries that it lacks.
+    /// Whether the follower is still a learner. If so, its catch-up traffic is throttled.
     is_newcomer: bool,
-    /// The last index when the stream started. Later entries are not throttled, or the follower might never catch up.
+    /// The leader's last index when the stream started. Only entries up to this index are throttled, because the
+    /// follower might never catch up if new entries were throttled too.
     backlog_end: u64,
-    /// The last entry sent.
+    /// The index of the last entry that was sent.
     sent_end: u64,
     group: LogIdentity,
     to: ReplicaId,
@@ -173,14 +174,14 @@ struct Appends<S> {
     taken: Option<AppendEntriesRequest<TypeConfig>>,
     has_ended: bool,
     in_flight: FuturesOrdered<oneshot::Receiver<Reply>>,
-    /// One item per request in `in_flight`; `None` for a request without entries.
+    /// The measurements for each request in `in_flight`; `None` for a request without entries.
     sent: VecDeque<Option<SentEntries>>,
 }
 
-/// The entries of one request.
+/// Measurements of one append request, kept until the follower responds.
 struct SentEntries {
     at: Instant,
-    /// `None` if none of them has an observer.
+    /// The observers of the batches in the request; `None` if no batch has one.
     watched: Option<ObservedBatch>,
 }
 
@@ -255,9 +256,9 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin> Appends<
 
 /// Checks whether it is safe to resend entry `index` to a follower that reports it missing.
 ///
-/// A follower that lacks an entry it had acknowledged may have broken a quorum: it must be replaced by a new
-/// incarnation. That is not needed in a group of two voters, or for a learner, because no election can succeed without
-/// a replica that has the entry.
+/// It is unsafe if the follower had acknowledged the entry, because its vote could now elect a leader that lacks a
+/// committed entry. Such a follower is marked for replacement by a new replica. Learners are exempt because they do not
+/// vote. Groups of two voters are exempt because every election needs the other voter, which has the entry.
 async fn may_lack(peers: &Peers, group: LogIdentity, follower: ReplicaId, index: u64) -> bool {
     let Some(raft) = peers.groups().raft(group) else { return true };
     let (has_lost, counts) = {
@@ -271,21 +272,22 @@ async fn may_lack(peers: &Peers, group: LogIdentity, follower: ReplicaId, index:
     if has_lost && counts {
         peers.groups().note_lost(group, follower);
     } else if has_lost {
-        // Fails only if the group has stopped. Nothing has to be done then.
+        // Let openraft accept that this follower's log became shorter. An error only means that the group has stopped.
         drop(raft.trigger().allow_next_revert(&follower, true).await);
     }
     !(has_lost && counts)
 }
 
-/// Returns the last entry that the follower has after it accepted a request.
+/// Returns the index up to which the follower's log matches the leader's once it accepts this request.
 fn last_of(append: &AppendEntriesRequest<TypeConfig>) -> u64 {
     append.entries.last().map(RaftEntry::index).or(append.prev_log_id.map(|previous| previous.index())).unwrap_or(0)
 }
 
-/// Takes the next request and reserves room on the stream; `None` if the stream broke. Cancel-safe: a request already
-/// read stays in `taken`.
+/// Takes the next request and reserves room for it on the stream; `None` if the stream broke. Cancel-safe: a request
+/// that was already read stays in `taken`.
 ///
-/// Reserves room only once there is a request: most groups are idle, and all share the stream.
+/// Room is reserved only after a request has arrived. Otherwise idle groups would use up the stream that all groups
+/// share.
 async fn take<'a, S: Stream + Unpin>(
     pace: Option<&Pace>,
     lane: &'a OpenLane,

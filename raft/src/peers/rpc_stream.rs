@@ -19,8 +19,8 @@ use tonic::{Status, Streaming};
 use super::Peers;
 use super::heartbeat::SILENCE;
 
-/// Maximum number of requests, of all groups, that wait to be sent: enough to fill a message, few enough that a slow
-/// peer slows the groups down.
+/// Maximum number of requests, from all groups together, that are queued for one stream. The queue is long enough to
+/// fill a message, and short enough for a slow peer to exert back-pressure on the groups.
 const REQUESTS_MAX: usize = 64;
 
 /// A message is sent once it has this many bytes, or earlier if no more requests are waiting.
@@ -33,21 +33,21 @@ const WAITING_MIN: usize = 1024;
 /// The timeout for opening the stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The first and the longest delay between attempts to connect.
+/// The initial and the maximum back-off between attempts to connect.
 const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
 /// The interval between heartbeats to a broker.
 const BEAT: Duration = Duration::from_millis(250);
 
-/// The minimum interval between heartbeats: changes of leadership are sent early, but no more often than this.
+/// The minimum interval between heartbeats. A leadership change triggers an early heartbeat, subject to this limit.
 const BEAT_MIN: Duration = Duration::from_millis(20);
 
 /// The streams to one broker.
 #[derive(Debug)]
 pub(crate) struct Link {
-    /// For entries.
+    /// The stream for log entries.
     pub(crate) bulk: Lane,
-    /// For votes and heartbeats.
+    /// The stream for votes and heartbeats, which must not queue behind log entries.
     pub(crate) urgent: Arc<Lane>,
     heartbeats: AbortHandle,
 }
@@ -71,7 +71,7 @@ pub(crate) struct Lane {
 pub(crate) struct OpenLane {
     requests: mpsc::Sender<peer::Request>,
     next_id: AtomicU64,
-    /// The receivers of responses, by request id; `None` once the stream broke.
+    /// The callers that wait for a response, by request ID; `None` once the stream has broken.
     waiting: Mutex<Option<HashMap<u64, oneshot::Sender<Reply>>>>,
 }
 
@@ -130,7 +130,7 @@ impl OpenLane {
     fn answered(&self, answer: peer::Answer) {
         let waiter = self.waiting.lock().as_mut().and_then(|waiting| waiting.remove(&answer.request_id));
         if let (Some(waiter), Some(reply)) = (waiter, answer.message) {
-            // Fails if the caller no longer waits.
+            // The send fails only if the caller has stopped waiting, so its result is ignored.
             waiter.send(reply).ok();
         }
     }
@@ -164,7 +164,7 @@ async fn beat(peers: Peers, lane: Arc<Lane>) {
             _ => 0,
         };
         sleep(BEAT_MIN).await;
-        // Cannot fail: the sender is alive.
+        // Wait until the next heartbeat is due, or until the set of groups that this broker leads changes.
         drop(timeout(BEAT, led.changed()).await);
     }
 }

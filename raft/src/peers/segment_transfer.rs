@@ -17,7 +17,7 @@ use crate::consensus::storage_requests::ask_writer;
 use crate::consensus::type_config::LogId;
 use crate::snapshot::format::DataContent;
 
-/// Bytes of entries in one message.
+/// Segments are transferred in parts of about this many bytes.
 const PART_BYTES: u64 = 1024 * 1024;
 
 impl Peers {
@@ -40,8 +40,8 @@ impl Peers {
         Ok(parts.map(move |part| read_part(part?, group.seed())).boxed())
     }
 
-    /// Copies the compacted records that a leader's snapshot refers to, before the snapshot is installed. The log then
-    /// continues after the copied segments, with the first entry that the snapshot does not cover.
+    /// Copies the leader's compacted segments before its snapshot is installed, because a snapshot contains no records.
+    /// The local log then continues after the copied segments, with the first entry that the snapshot does not cover.
     pub(super) async fn take_over(
         &self,
         log: &ReplicaLog,

@@ -30,7 +30,7 @@ use crate::snapshot::format::{StateContent, StoredState};
 /// The timeout for the caller's handshake.
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a candidate's request waits for a replica that is about to be opened here.
+/// How long a vote request waits for its target replica, which this broker may be about to open.
 const OPENING_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// How long to wait for the log to be reset to start after an installed snapshot.
@@ -42,7 +42,7 @@ const ANSWERS_MAX: usize = 1024;
 /// The maximum total size of the requests in progress on one stream.
 const AT_WORK_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The largest snapshot, with its headers.
+/// The maximum size of a snapshot received from a leader, including its headers.
 const STATE_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX as u64 + 1024 * 1024;
 
 /// Answers the other brokers of the cluster.
@@ -160,8 +160,8 @@ impl Peer for PeerService {
             // openraft responds before the log is reset to start after the snapshot. Wait for that reset, because the
             // leader takes the response as proof that this replica has everything that the snapshot covers.
             let is_held = !is_taken || timeout(REPLACED_WITHIN, log.holds(applied)).await == Ok(true);
-            // Stop protecting the copied segments if the snapshot was rejected or is fully installed. After a timeout,
-            // the pending reset of the log still needs them.
+            // The copied segments no longer need protection from compaction if the snapshot was rejected or is fully
+            // installed. After a timeout they stay protected, because the log has yet to be reset.
             if !is_taken || is_held {
                 log.hold_beginning(None);
             }
@@ -232,7 +232,8 @@ impl Session {
         answer
     }
 
-    /// Starts each request in order. Requests that finish at once add to `answers`.
+    /// Starts the requests of a message in order. If a request finishes immediately, its response is added to
+    /// `answers`.
     async fn take(&mut self, message: peer::Requests, answers: &mut Vec<peer::Answer>) {
         for request in message.requests {
             let bytes = bytes_of(&request);
@@ -295,7 +296,7 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
             let response = raft.handle_transfer_leader(wire::read_transfer(&transfer)?).await.ok()?;
             Some(wire::transfer_answer(&response))
         }
-        // Heartbeats concern no single group.
+        // A broker heartbeat is not addressed to a replica, so it is not handled here.
         Message::Heartbeat(_) => None,
     }
 }

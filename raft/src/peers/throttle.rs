@@ -5,10 +5,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-/// The throttle, shared by all groups of a broker.
+/// Limits the rate of data sent to replicas that are catching up. All groups of a broker share the limit.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// `None` for no limit.
+    /// The rate limit; `None` means unlimited.
     bytes_per_second: Option<u64>,
     /// When the next bytes may be sent.
     next: Mutex<Instant>,

@@ -1,4 +1,4 @@
-//! Encodes Raft messages for other brokers, and decodes and validates theirs.
+//! Encodes outgoing Raft messages, and decodes and validates incoming ones.
 
 use bytes::Bytes;
 use openraft::entry::RaftEntry;
@@ -67,7 +67,7 @@ fn read_entry_id(id: peer::EntryId) -> Option<LogId> {
     is_possible.then(|| LogId::new(CommittedLeaderId::new(id.term), id.index))
 }
 
-/// Decodes an optional entry id; `None` if it is present and invalid.
+/// Decodes an optional entry ID. Returns `Some(None)` if the ID is absent, and `None` if it is invalid.
 fn read_if_said(id: Option<peer::EntryId>) -> Option<Option<LogId>> {
     id.map_or(Some(None), |id| read_entry_id(id).map(Some))
 }
@@ -81,12 +81,13 @@ pub(crate) fn append(append: AppendEntriesRequest<TypeConfig>) -> Message {
         vote: Some(vote(&append.vote)),
         previous: append.prev_log_id.as_ref().map(entry_id),
         committed: append.leader_commit.as_ref().map(entry_id),
-        // Replicated entries always have a frame.
+        // `filter_map` drops nothing here: every entry is encoded as a frame before it is replicated.
         frames: append.entries.iter().filter_map(LogEntry::frame).map(frame).collect(),
     })
 }
 
-/// Decodes entries for the log of `seed`; `None` if they are damaged or have a gap.
+/// Decodes an append request, verifying its entries with the log's checksum seed. Returns `None` if the entries are
+/// damaged or not consecutive.
 pub(crate) fn read_append(append: peer::Append, seed: FrameSeed) -> Option<AppendEntriesRequest<TypeConfig>> {
     let prev_log_id = read_if_said(append.previous)?;
     let first_index = prev_log_id.map_or(0, |previous| previous.index() + 1);

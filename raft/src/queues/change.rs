@@ -8,7 +8,7 @@ use tidelog_proto::ids::{Offset, PartitionId, ProducerId, RaftIndex};
 
 use super::{FailureCause, OffsetMap, Runs, UnsettledRecord};
 
-/// The number of a queue. Issued by the metadata group, and never reused.
+/// The numeric ID of a queue. The metadata group issues it, and never reuses it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueNumber(u32);
 
@@ -38,33 +38,40 @@ impl fmt::Display for QueueNumber {
 pub struct QueueChange {
     /// The queue.
     pub queue: QueueNumber,
-    /// The version of the state on which the change was decided. A state with another version ignores the change.
+    /// The version of the queue's state that the leader based this change on. If the state has a different version when
+    /// the change is applied, the change is ignored.
     pub version: u64,
-    /// The queue is deleted: its state is removed, and the rest of the change is ignored.
+    /// Whether the queue was deleted. If so, its state is removed and the other fields of the change are ignored.
     pub is_deleted: bool,
-    /// Moves the queue, before the rest of the change is applied.
+    /// Repositions the queue to another offset. This is applied before the rest of the change.
     pub seek: Option<Seek>,
-    /// The new frontier, if it is higher. The records that it passes are settled, unless the state lists them.
+    /// Advances the frontier, the offset at which new records begin. A lower value than the current one is ignored.
+    /// Records below the frontier count as settled unless the state lists them as unsettled.
     pub frontier: Offset,
-    /// Settled records without an ending.
+    /// Records that are now settled and need no stored outcome (`Ending`). Their state is removed.
     pub settled: Runs,
     /// Unsettled records with their new state.
     pub unsettled: Vec<RecordRun>,
-    /// Records that wait for their time, each with a [`Delay`](super::Delay).
+    /// Records that are not due for delivery yet, each with its [`Delay`](super::Delay).
     pub delayed: OffsetMap,
-    /// Records that wait for their key, each with its [`RecordOrder`](super::RecordOrder).
+    /// Records that wait for another record with the same key to be settled, each with its
+    /// [`RecordOrder`](super::RecordOrder).
     pub blocked: OffsetMap,
-    /// Settled records, each with its [`Ending`](super::Ending).
+    /// Settled records, each with an [`Ending`](super::Ending) that says how it was settled.
     pub endings: OffsetMap,
-    /// Failures of records in `unsettled`, ordered by offset. Only the log keeps them.
+    /// Failed deliveries of records in `unsettled`, ordered by offset. The details stay in the log entry, and the state
+    /// keeps only that entry's index.
     pub failures: Vec<Failure>,
-    /// Results of accepted records. Only the log keeps them.
+    /// Results that consumers attached to accepted records. The values stay in the log entry, and the state keeps only
+    /// that entry's index.
     pub results: Vec<TaskResult>,
-    /// The message IDs of the records that the frontier passes, ordered by offset.
+    /// Message IDs to remember for deduplication, ordered by offset. They belong to the records that this change
+    /// advances `frontier` over.
     pub message_ids: Vec<MessageId>,
-    /// History to remove.
+    /// Which old outcomes, results and message IDs to drop from the state.
     pub forget: Option<Forget>,
-    /// Raises [`QueueState::lock_blocks`](super::QueueState::lock_blocks).
+    /// The new value of [`QueueState::lock_blocks`](super::QueueState::lock_blocks), which reserves lock IDs. Ignored
+    /// unless it is higher than the current value.
     pub lock_blocks: u64,
     /// Sets or replaces the writer of dead letters.
     pub dead_letter_writer: Option<DeadLetterWriter>,
@@ -85,10 +92,10 @@ pub struct RecordRun {
     pub first: UnsettledRecord,
 }
 
-/// A failure of a record.
+/// A failed attempt to deliver or process a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The record.
+    /// The offset of the record.
     pub offset: Offset,
     /// The number of failed attempts so far.
     pub attempts: u32,
@@ -96,51 +103,51 @@ pub struct Failure {
     pub cause: FailureCause,
     /// The member that processed the record.
     pub member: Option<Arc<str>>,
-    /// The reason, for people.
+    /// A human-readable reason for the failure.
     pub reason: Option<Arc<str>>,
     /// The log entry with the previous failure of the record.
     pub previous: Option<RaftIndex>,
 }
 
-/// The result of an accepted record.
+/// The result that a consumer attached to a record when accepting it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskResult {
-    /// The record.
+    /// The offset of the record.
     pub offset: Offset,
     /// The result.
     pub value: Bytes,
 }
 
-/// The first record with a message ID.
+/// A message ID and the first record that carried it, kept to detect duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageId {
-    /// The record.
+    /// The offset of the record.
     pub offset: Offset,
-    /// When it was appended, in milliseconds since 1970.
+    /// When the record was appended, in milliseconds since 1970.
     pub append_ms: i64,
     /// A hash of the ID.
     pub hash: u128,
 }
 
-/// The history that a queue no longer keeps. All bounds are exclusive.
+/// Selects the history to drop from a queue's state. All bounds are exclusive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Forget {
-    /// The endings of records below this offset.
+    /// Drops the stored outcomes (`Ending`) of records below this offset.
     pub endings_below: Offset,
-    /// The results of records below this offset.
+    /// Drops the results of records below this offset.
     pub results_below: Offset,
-    /// The results in log entries before this one.
+    /// Drops the results that are stored in log entries below this Raft index.
     pub results_before: RaftIndex,
-    /// The message IDs of records below this offset.
+    /// Drops the message IDs of records below this offset.
     pub ids_below: Offset,
 }
 
-/// Moves a queue: records below the offset are settled, and all others are new.
+/// Repositions a queue. Records below the offset then count as settled, and all others as not yet delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seek {
-    /// The new frontier.
+    /// The offset from which the queue delivers next.
     pub offset: Offset,
-    /// Locks up to this one become invalid.
+    /// The seek invalidates all record locks with an ID up to and including this one.
     pub last_lock: u64,
 }
 
@@ -149,7 +156,8 @@ pub struct Seek {
 pub struct DeadLetterWriter {
     /// The producer.
     pub producer: ProducerId,
-    /// The partition of the dead-letter topic. Fixed for a producer, because only that partition detects duplicates.
+    /// The partition of the dead-letter topic to write to. It never changes for a producer, because a retry sent to
+    /// another partition would not be detected as a duplicate.
     pub partition: PartitionId,
 }
 

@@ -7,17 +7,18 @@ use std::sync::Arc;
 use prost::encoding::{decode_varint, encode_varint};
 use tidelog_proto::ids::Offset;
 
-/// The maximum number of entries in a chunk. A change copies and scans one chunk.
+/// The maximum number of entries in a chunk. It bounds the cost of an update, which may copy and scan a whole chunk.
 const CHUNK_ENTRIES_MAX: usize = 512;
 
-/// The bits of a value. The other bits of an entry hold the distance from the base offset of its chunk.
+/// An entry is one `u64`, and this many of its low bits hold the value. The high bits hold the offset, relative to the
+/// base offset of the chunk.
 const VALUE_BITS: u32 = 48;
 const DISTANCE_MAX: u64 = u64::MAX >> VALUE_BITS;
 
 /// A sorted map from offsets to values of 48 bits. Clones share all chunks that neither of them has changed.
 #[derive(Clone, Debug, Default)]
 pub struct OffsetMap {
-    /// By base offset. No chunk is empty, and each ends below the base offset of the next.
+    /// The chunks, keyed by base offset. No chunk is empty, and each ends below the base offset of the next.
     chunks: Arc<BTreeMap<u64, Chunk>>,
     len: usize,
 }
@@ -29,7 +30,7 @@ struct Chunk {
 }
 
 impl OffsetMap {
-    /// The largest value.
+    /// The largest value that the map can store.
     pub const VALUE_MAX: u64 = (1 << VALUE_BITS) - 1;
 
     /// Returns the number of entries.
@@ -44,7 +45,7 @@ impl OffsetMap {
         self.len == 0
     }
 
-    /// Returns an upper bound of the size, both encoded and in memory.
+    /// Returns an upper bound in bytes for both the encoded size and the memory use.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.len * 10 + self.chunks.len() * 96
@@ -82,7 +83,8 @@ impl OffsetMap {
         self.chunks.values().map(|chunk| chunk.value_min).min()
     }
 
-    /// Returns the offsets of the `count` smallest values that are at most `value_max`, ordered by value and offset.
+    /// Returns the offsets of the `count` entries with the smallest values, ordered by value and then by offset.
+    /// Ignores entries whose value exceeds `value_max`.
     #[must_use]
     pub fn smallest(&self, value_max: u64, count: usize) -> Vec<Offset> {
         let mut chunks: Vec<_> = self.chunks.iter().filter(|(_, chunk)| chunk.value_min <= value_max).collect();
@@ -109,7 +111,8 @@ impl OffsetMap {
         self.len += 1;
         let value = value.min(Self::VALUE_MAX);
         let base = self.base_at(offset).filter(|base| offset.get() - base <= DISTANCE_MAX);
-        // Starting below the offset leaves room for entries that arrive in descending order.
+        // A new chunk gets a base below `offset` if possible, so that slightly lower offsets inserted later fit into
+        // the same chunk.
         let base = base.unwrap_or_else(|| self.free_base(offset));
         let chunks = Arc::make_mut(&mut self.chunks);
         let chunk = chunks.entry(base).or_insert_with(|| Chunk::new(Vec::new()));
@@ -121,7 +124,8 @@ impl OffsetMap {
         entries.insert(place, (offset.get() - base) << VALUE_BITS | value);
         chunk.value_min = chunk.value_min.min(value);
         if entries.len() > CHUNK_ENTRIES_MAX {
-            // Appends leave full chunks behind.
+            // Split at the new entry if it is in the upper half. Inserting in ascending order then produces full chunks
+            // instead of half-empty ones.
             let (lower, upper) = entries.split_at(place.max(CHUNK_ENTRIES_MAX / 2));
             let distance = lower.last().map_or(0, |entry| (entry >> VALUE_BITS) + 1);
             let upper = Chunk::new(upper.iter().map(|entry| entry - (distance << VALUE_BITS)).collect());
@@ -206,7 +210,7 @@ impl Chunk {
         Self { entries: Arc::new(entries), value_min }
     }
 
-    /// Returns the place of the first entry at or above an offset.
+    /// Returns the position in `entries` of the first entry at or above `offset`.
     fn place(&self, base: u64, offset: Offset) -> usize {
         self.entries.partition_point(|entry| unpack(base, *entry).0 < offset)
     }
@@ -217,7 +221,7 @@ const fn unpack(base: u64, entry: u64) -> (Offset, u64) {
 }
 
 impl PartialEq for OffsetMap {
-    /// Compares the entries. The division into chunks depends on the order of the changes.
+    /// Compares entries rather than chunks, because equal maps may be divided into chunks differently.
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
     }

@@ -13,15 +13,15 @@ use super::OffsetMap;
 pub struct UnsettledRecord {
     /// The step of the delivery that the record has reached.
     pub phase: RecordPhase,
-    /// The number of failures.
+    /// The number of failed delivery attempts.
     pub attempts: u32,
     /// How often members returned the record without processing it.
     pub releases: u32,
-    /// The last known lock; 0 if there was none.
+    /// The ID of the last known lock on the record; 0 if there was none.
     pub lock_id: u64,
-    /// The key and the priority.
+    /// The key hash and the priority, which determine the order of delivery.
     pub order: RecordOrder,
-    /// The log entry with the last failure, which names the entry with the failure before it.
+    /// The index of the log entry that stores the record's latest failure. Each failure links to the one before it.
     pub last_failure: Option<RaftIndex>,
 }
 
@@ -31,30 +31,33 @@ pub enum RecordPhase {
     /// The record can be delivered.
     #[default]
     Available,
-    /// A member processes the record.
+    /// The record was delivered to a member, which holds a lock on it while processing it.
     Locked {
-        /// The time of the delivery, from which `lock_max_ms` counts on every leader.
+        /// When the record was delivered. `lock_max_ms` counts from this time, even after a leader change.
         since_ms: i64,
         /// Whether the record was cancelled after the delivery.
         is_cancelled: bool,
     },
-    /// The record waits for its next attempt, or is delayed and blocks its key.
+    /// The record is not due yet. Either it waits for a retry, or it is a delayed record that holds back later records
+    /// with the same key.
     Waiting {
         /// The end of the wait.
         due_ms: i64,
     },
     /// The record is being copied to the dead-letter topic.
     Dead {
-        /// Counts the dead letters of the queue in this partition, from 0.
+        /// The sequence number of this dead letter among the queue's dead letters in this partition, starting at 0.
         number: u64,
         /// Why the record is not delivered again.
         cause: FailureCause,
     },
-    /// The record is in the dead-letter topic, and blocks its key until it is redriven or settled.
+    /// The record was copied to the dead-letter topic. It holds back later records with the same key until it is
+    /// redriven (sent back to the queue) or settled.
     Blocking,
 }
 
-/// What decides when a record is delivered, packed into a value of an [`OffsetMap`].
+/// The key hash and priority of a record, which determine the order of delivery. They are packed to fit into a value of
+/// an [`OffsetMap`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordOrder(u64);
 
@@ -63,25 +66,25 @@ pub struct RecordOrder(u64);
 pub struct KeyHash(NonZeroU64);
 
 impl RecordOrder {
-    /// Creates the order of a record. Keeps the upper 43 bits of the hash.
+    /// Packs a record's key hash and priority. Keeps only the upper 43 bits of the hash.
     #[must_use]
     pub fn new(key_hash: Option<u64>, priority: u8) -> Self {
         Self(key_hash.map_or(0, |hash| (hash >> 21).max(1) << 5) | u64::from(priority.min(PRIORITY_MAX)))
     }
 
-    /// Unpacks the order.
+    /// Restores a `RecordOrder` from its packed form.
     #[must_use]
     pub const fn from_bits(bits: u64) -> Self {
         Self(bits & OffsetMap::VALUE_MAX)
     }
 
-    /// Packs the order.
+    /// Returns the packed form, for storing in an `OffsetMap`.
     #[must_use]
     pub const fn bits(self) -> u64 {
         self.0
     }
 
-    /// Returns the key; `None` if the record has none, or the queue does not order by key.
+    /// Returns the key hash; `None` if the record has no key, or the queue does not order by key.
     #[must_use]
     pub fn key(self) -> Option<KeyHash> {
         NonZeroU64::new(self.0 >> 5).map(KeyHash)
@@ -93,13 +96,13 @@ impl RecordOrder {
         ((self.0 & 15) as u8).min(PRIORITY_MAX)
     }
 
-    /// Checks whether the record was reset, which lifts its delay and its expiry.
+    /// Checks whether an operator has reset the record. The record's delay and expiry time then no longer apply.
     #[must_use]
     pub const fn is_reset(self) -> bool {
         self.0 & 16 != 0
     }
 
-    /// Marks the record as reset.
+    /// Marks the record as reset by an operator, so that its delay and expiry time no longer apply.
     #[must_use]
     pub const fn reset(self) -> Self {
         Self(self.0 | 16)
@@ -122,7 +125,7 @@ impl Delay {
         Self { due_ms: (bits >> 4).cast_signed(), priority: (bits & 15) as u8 }
     }
 
-    /// Packs the delay. Earlier times have smaller values.
+    /// Packs the delay into a value of an `OffsetMap`. The packed values sort by due time.
     #[must_use]
     pub fn bits(self) -> u64 {
         u64::try_from(self.due_ms).unwrap_or(0).min(OffsetMap::VALUE_MAX >> 4) << 4 | u64::from(self.priority & 15)
@@ -132,30 +135,31 @@ impl Delay {
 /// How a record was settled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// It was accepted. Only stored for records above the frontier.
+    /// A member accepted the record. This is stored only at or above the queue's frontier, where an unlisted record
+    /// would count as new.
     Accepted,
-    /// It became a dead letter.
+    /// The queue gave up on the record, which became a dead letter.
     Dead {
-        /// The log entry with its last failure.
+        /// The index of the log entry that stores the record's last failure.
         last_failure: RaftIndex,
     },
-    /// It was cancelled.
+    /// The record was cancelled.
     Cancelled,
-    /// It expired, and was dropped.
+    /// The record expired and was dropped.
     Expired,
-    /// An earlier record has the same message ID.
+    /// The record was skipped, because an earlier record has the same message ID.
     Duplicate {
-        /// The number of offsets back to that record.
+        /// The offset of the duplicate minus the offset of the original record.
         distance: u64,
     },
-    /// Retention deleted it.
+    /// Retention deleted the record before it was settled.
     Missed,
-    /// Compaction removed it.
+    /// Compaction removed the record before it was settled.
     Compacted,
 }
 
 impl Ending {
-    /// Unpacks a value of an [`OffsetMap`]; `None` if it is unknown.
+    /// Unpacks a value of an [`OffsetMap`]; `None` if the bits encode no known variant.
     #[must_use]
     pub const fn from_bits(bits: u64) -> Option<Self> {
         Some(match (bits & 15, bits >> 4) {
@@ -170,7 +174,7 @@ impl Ending {
         })
     }
 
-    /// Packs the ending.
+    /// Packs the outcome into a value of an `OffsetMap`.
     #[must_use]
     pub const fn bits(self) -> u64 {
         let (kind, detail) = match self {

@@ -1,4 +1,4 @@
-//! Lists of offsets as runs, which take few bytes in memory and in the log.
+//! Run-length encoded lists of offsets, which take few bytes in memory and in the log.
 
 use prost::encoding::{decode_varint, encode_varint};
 use tidelog_proto::ids::Offset;
@@ -12,7 +12,7 @@ pub struct Run {
     pub count: u64,
 }
 
-/// A list of offsets in ascending order. No two runs touch each other.
+/// An ascending list of offsets, stored as runs of consecutive offsets. Adjacent runs are always merged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Runs(Vec<Run>);
 
@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn malformed_runs_are_rejected() {
-        // Truncated, a length of 1, runs that touch, and an end above the largest offset.
+        // Decoding must reject truncated input, an explicit run length of 1, adjacent runs that are not merged, and an
+        // offset that is out of range.
         for bytes in [&[0x80][..], &[1], &[1, 1], &[2, 0], &[0xff; 10]] {
             assert_eq!(Runs::decode(bytes), None, "{bytes:?}");
         }

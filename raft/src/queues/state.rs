@@ -22,13 +22,14 @@ pub struct PartitionQueues {
 pub struct QueueState {
     /// The unsettled records that are neither in `summary.delayed` nor in `summary.blocked`.
     pub unsettled: BTreeMap<Offset, UnsettledRecord>,
-    /// The recent message IDs below the frontier, ordered by offset.
+    /// The message IDs of records that the queue has recently read, ordered by offset. Used to detect duplicates.
     pub message_ids: VecDeque<MessageId>,
-    /// Locks up to this one are invalid because of a seek.
+    /// A seek has invalidated all record locks with an ID up to and including this one.
     pub fenced_locks: u64,
-    /// How many blocks of 2^32 lock IDs a new leader skips, because earlier leaders have used more than their own.
+    /// Keeps lock IDs unique across leaders. Lock IDs come in blocks of 2^32, and a new leader starts at block
+    /// `leader epoch + lock_blocks`. A leader that needs more than one block raises this number.
     pub lock_blocks: u64,
-    /// The rest of the state.
+    /// The part of the state that is cheap to clone.
     pub summary: QueueSummary,
 }
 
@@ -37,30 +38,34 @@ pub struct QueueState {
 pub struct QueueSummary {
     /// The number of applied changes.
     pub version: u64,
-    /// Records that the state does not list are settled below this offset, and new from it on.
+    /// The offset at which new records begin. A record without an entry in the state counts as settled if it is below
+    /// this offset, and as not yet delivered otherwise.
     pub frontier: Offset,
-    /// Records that wait for their time, each with a [`Delay`](super::Delay).
+    /// Records that are not due for delivery yet, each with its [`Delay`](super::Delay).
     pub delayed: OffsetMap,
-    /// Records that wait for their key, each with its [`RecordOrder`](super::RecordOrder).
+    /// Records that wait for another record with the same key to be settled, each with its
+    /// [`RecordOrder`](super::RecordOrder).
     pub blocked: OffsetMap,
-    /// Settled records, each with its [`Ending`].
+    /// Settled records, each with an [`Ending`] that says how it was settled.
     pub endings: OffsetMap,
-    /// The offset from which on `endings` is complete: other settled records were accepted or filtered out.
+    /// `endings` is complete from this offset on. In that range, a settled record without an entry in `endings` was
+    /// accepted or filtered out.
     pub known_from: Offset,
-    /// Accepted records with a result, each with the index of the log entry that contains it.
+    /// Maps each accepted record that has a result to the index of the log entry that stores the result.
     pub results: OffsetMap,
-    /// `None` before the first dead letter.
+    /// The producer that writes to the dead-letter topic; `None` before the first dead letter.
     pub dead_letter_writer: Option<DeadLetterWriter>,
-    /// The settled records since the queue was created.
+    /// Counts of the records settled since the queue was created.
     pub totals: Totals,
 }
 
-/// The number of records by their [`Ending`].
+/// Counts of settled records, one for each kind of [`Ending`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the fields are the variants of `Ending`")]
 pub struct Totals {
     pub accepted: u64,
-    /// Includes records that are still being copied, so it is also the next dead-letter number.
+    /// The number of dead letters, including those still being copied to the dead-letter topic. It is also the sequence
+    /// number of the next dead letter.
     pub dead: u64,
     pub cancelled: u64,
     pub expired: u64,
@@ -70,7 +75,7 @@ pub struct Totals {
 }
 
 impl PartitionQueues {
-    /// Returns the state of a queue; `None` if no change of it was committed.
+    /// Returns the state of a queue; `None` if no change to that queue has been committed in this partition.
     #[must_use]
     pub fn get(&self, queue: QueueNumber) -> Option<&Arc<QueueState>> {
         self.queues.get(&queue)
@@ -81,13 +86,14 @@ impl PartitionQueues {
         self.queues.iter().map(|(number, state)| (*number, state))
     }
 
-    /// Checks whether there is no state.
+    /// Checks whether no queue has state in this partition.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.queues.is_empty()
     }
 
-    /// Applies the change of the log entry at `index`. Returns `false` if it was decided on another version.
+    /// Applies the change from the log entry at `index`. Ignores the change and returns `false` if it is based on
+    /// another version of the queue's state.
     pub fn apply(&mut self, change: &QueueChange, index: RaftIndex) -> bool {
         if change.is_deleted {
             self.queues.remove(&change.queue);
@@ -132,7 +138,8 @@ impl QueueState {
     }
 
     fn seek(&mut self, Seek { offset, last_lock }: Seek) {
-        // Dead letters must be written without gaps in their numbers.
+        // Keep the records that are being copied to the dead-letter topic. They already have sequence numbers there,
+        // and dropping them would leave a gap.
         self.unsettled.retain(|_, record| matches!(record.phase, RecordPhase::Dead { .. }));
         self.message_ids.retain(|id| id.offset < offset);
         self.fenced_locks = self.fenced_locks.max(last_lock);
@@ -143,9 +150,9 @@ impl QueueState {
         summary.results.remove(offset..Offset::MAX);
     }
 
-    /// Removes all state of some records.
+    /// Removes everything that the state stores about the records in `range`, except their message IDs.
     fn remove(&mut self, range: Range<Offset>) {
-        // A range may cover far more offsets than there are unsettled records.
+        // Visit the map's entries rather than each offset, because the range may be far larger than the map.
         while let Some(offset) = self.unsettled.range(range.clone()).next().map(|(offset, _)| *offset) {
             self.unsettled.remove(&offset);
         }
@@ -155,7 +162,8 @@ impl QueueState {
 
     fn forget(&mut self, forget: Forget) {
         let summary = &mut self.summary;
-        // Above the frontier, only its ending marks a record as settled.
+        // Keep the `endings` from the frontier on. Without its entry, a settled record there would count as new and be
+        // delivered again.
         let endings_below = forget.endings_below.min(summary.frontier);
         summary.endings.remove(Offset::ZERO..endings_below);
         summary.known_from = summary.known_from.max(endings_below);
@@ -166,7 +174,7 @@ impl QueueState {
 }
 
 impl QueueSummary {
-    /// Returns an upper bound of the size, both encoded and in memory.
+    /// Returns an upper bound in bytes for both the encoded size and the memory use.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.delayed.bytes() + self.blocked.bytes() + self.endings.bytes() + self.results.bytes() + size_of::<Self>()

@@ -21,7 +21,8 @@ mod messages {
     include!("../generated/tidelog.queues.rs");
 }
 
-/// The maximum number of records in the runs of a change or a state. Limits the memory for decoding arbitrary bytes.
+/// The maximum number of unsettled records that a decoded change or state may list. It bounds memory use, because a run
+/// of a few bytes can stand for any number of records.
 const NAMED_MAX: u64 = 1_000_000;
 
 /// Error from decoding the state of queues. Permanent: do not retry.
@@ -45,8 +46,8 @@ impl QueueChange {
     /// Decodes a change. Safe for arbitrary bytes.
     ///
     /// # Errors
-    /// Fails if the bytes are not exactly what [`QueueChange::encode`] returns. In a committed entry, this means that
-    /// it is from a later release. It must not be skipped, because replicas would diverge.
+    /// Fails if the bytes are not exactly what [`QueueChange::encode`] returns. A committed entry that fails to decode
+    /// was written by a later release. The caller must not skip such an entry, because replicas would diverge.
     pub fn decode(bytes: &[u8]) -> Result<Self, StoredQueueError> {
         let change = Self::restored(messages::Change::decode(bytes).map_err(|_| StoredQueueError)?, "change")?;
         if change.is_valid() && change.encode() == bytes { Ok(change) } else { Err(StoredQueueError) }

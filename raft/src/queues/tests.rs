@@ -45,7 +45,7 @@ fn empty(version: u64) -> QueueChange {
     QueueChange { queue: QUEUE, version, ..QueueChange::default() }
 }
 
-/// Returns a change with every field and every phase.
+/// Returns a change that exercises every field, with a record in each `RecordPhase`.
 fn full_change() -> QueueChange {
     let (order, previous) = (RecordOrder::new(Some(1 << 21), 7), Some(RaftIndex::new(4)));
     let locked = |is_cancelled| record(RecordPhase::Locked { since_ms: 5, is_cancelled });
@@ -105,7 +105,8 @@ fn changes_and_state_have_their_golden_bytes() {
 
 #[test]
 fn a_partition_without_queues_has_the_snapshot_of_cluster_version_1() {
-    // Entry 9 of term 2, no members, high watermark 5 and log start offset 2.
+    // A snapshot as cluster version 1 writes it: last applied entry 9 in term 2, no members, high watermark 5, log
+    // start offset 2.
     let version_1 = hex("0a0408021009 220408051002");
     let mut state = StoredState::decode(version_1.clone()).unwrap();
     let StateContent::Data(content) = &mut state.content else { panic!("the snapshot is of a partition") };
@@ -156,7 +157,7 @@ fn malformed_states_are_rejected() {
     }
 }
 
-/// One acknowledgement shares its frame with others, and should cost few bytes.
+/// Many acknowledgements share one log entry. Each should add at most about one byte to that entry.
 #[test]
 fn an_acknowledgement_takes_few_bytes() {
     let mut acked = QueueChange { frontier: at(1_000_000), accepted: 256, ..empty(10_000) };
@@ -229,7 +230,7 @@ fn naive() -> impl Strategy<Value = Naive> {
     ]
 }
 
-/// Returns what each part of the state says about a record.
+/// Returns one item for each collection in the state that lists the record at `offset`.
 fn listings(state: &QueueState, offset: Offset) -> Vec<Naive> {
     let summary = &state.summary;
     let mut found = Vec::from_iter(state.unsettled.get(&offset).copied().map(Naive::Unsettled));
@@ -242,7 +243,7 @@ fn listings(state: &QueueState, offset: Offset) -> Vec<Naive> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// The model stores the state of every offset, and no frontier.
+    /// Compares the compact state with a naive model that stores the state of every offset explicitly.
     #[test]
     fn the_state_agrees_with_a_map_of_all_offsets(
         rounds in prop::collection::vec(prop::collection::btree_map(0_u64..30, naive(), 1..10), 0..20),

@@ -41,7 +41,8 @@ impl OpenGroupError {
     /// Checks whether data of the replica is damaged or missing.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
-            // `NotFound`: the log is missing, but its votes are not.
+            // `NotFound` means that the log was lost: it is missing, although the journal shows that the replica
+            // existed.
             Self::Io(error) => error.kind() == io::ErrorKind::NotFound || is_damage(error),
             Self::File(error) => error.is_damage(),
             Self::State(error) => !error.is_of_later_release(),

@@ -12,26 +12,29 @@ use crate::consensus::type_config::LogId;
 use crate::replica::Replica;
 use crate::replica_id::ReplicaId;
 
-/// The maximum lag of a successor, in entries. The successor receives them while the leader accepts no proposals.
+/// The maximum number of entries by which the target of a leadership transfer may lag. Writes are paused while the
+/// target catches up.
 const LAG_MAX: u64 = 128;
 
 /// The timeout for the successor to take over. An ordinary election would follow soon after.
 const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(3);
 
-/// The timeout for the successor to commit the proposals pending here: a round trip and a sync.
+/// How long a former leader waits for its successor to commit the pending proposals. That normally takes one round trip
+/// and one sync.
 const DECIDED_WITHIN: Duration = Duration::from_secs(3);
 
-/// How long a transfer waits for all [`TransferDelay`]s.
+/// The maximum time that a leadership transfer waits for all [`TransferDelay`]s to be dropped.
 const PREPARED_WITHIN: Duration = Duration::from_secs(1);
 
-/// Delays a planned transfer of the leadership until it is dropped, so that a queue can commit its locks first.
+/// A guard that delays a planned leadership transfer for as long as the guard exists. A queue holds it while it commits
+/// its record locks for the next leader.
 #[derive(Debug)]
 pub struct TransferDelay {
     _alive: mpsc::Sender<()>,
 }
 
 impl Replica {
-    /// Transfers the leadership to the most up-to-date replica that is up and accepted by `is_wanted`. Waits until it
+    /// Transfers the leadership to the most up-to-date live replica that `is_wanted` accepts. Waits until that replica
     /// leads.
     ///
     /// # Errors
@@ -59,8 +62,8 @@ impl Replica {
         if self.serving().map_or(true, |now| now.epoch != led.epoch) {
             return Err(TransferError::NotLeader);
         }
-        // This replica accepts no more proposals in this term, even if the successor is never elected. In that case,
-        // any replica may be elected.
+        // From here on, this replica rejects proposals for the rest of the term. If the successor fails to take over,
+        // an ordinary election picks the next leader.
         self.given_up.store(led.epoch.get().into(), Ordering::Relaxed);
         self.raft.trigger().transfer_leader(target).await.map_err(|_| TransferError::NotLeader)?;
         let mut leadership = self.leadership.clone();
@@ -82,8 +85,9 @@ impl Replica {
         timeout(PREPARED_WITHIN, dropped.recv()).await.ok();
     }
 
-    /// Waits until every proposal made here is answered, which is when the new leader's first entry is applied. Stops
-    /// waiting after [`DECIDED_WITHIN`]; returns at once if there is no new leader.
+    /// After a leadership transfer, waits until all proposals of this replica have an outcome. They do once the new
+    /// leader's first entry is applied here. Gives up after [`DECIDED_WITHIN`], and returns at once if there is no new
+    /// leader.
     pub(crate) async fn drained(&self) {
         let now = *self.leadership.borrow();
         if now.leader.is_some_and(|leader| leader != self.id.broker()) {

@@ -19,11 +19,11 @@ use crate::election::leader_lease::Lease;
 use crate::replica::Replica;
 use crate::replica_id::ReplicaId;
 
-/// A replica counts as caught up if it lacks only entries younger than this.
+/// A replica counts as caught up if it has every entry that the leader had this long ago.
 const LAG_MAX_TIME: Duration = Duration::from_millis(500);
 
-/// The maximum age of a sampled log end. Comparing with an older sample would let a replica with a large lag count as
-/// caught up.
+/// Samples of the leader's last index expire after this time. Comparing a follower with an older sample could make it
+/// count as caught up despite a large lag.
 const ENDS_KNOWN_FOR: Duration = Duration::from_secs(2);
 
 /// The timeout for committing the no-op that proves that replicas have caught up.
@@ -34,9 +34,9 @@ const PROOF_TIMEOUT: Duration = Duration::from_secs(2);
 struct Members {
     voters: BTreeSet<ReplicaId>,
     learners: BTreeSet<ReplicaId>,
-    /// A change of voters is incomplete: decisions need a majority of both the old and the new voters.
+    /// Whether the group is in joint consensus, where decisions need a majority of both the old and the new voters.
     is_joint: bool,
-    /// The replicas whose lag is small enough.
+    /// The replicas that have caught up closely enough to become voters.
     caught_up: BTreeSet<ReplicaId>,
 }
 
@@ -47,19 +47,19 @@ enum Step {
     Done,
     /// A replica has to catch up first.
     Wait,
-    /// Add these as learners.
+    /// Add these replicas as learners.
     AddLearners(BTreeSet<ReplicaId>),
-    /// Make exactly these the voters.
+    /// Replace the set of voters with these replicas.
     SetVoters(BTreeSet<ReplicaId>),
-    /// Transfer the leadership to one of these: the leader is to be removed.
+    /// Transfer the leadership to one of these replicas, because the current leader is to be removed.
     HandOver(BTreeSet<ReplicaId>),
     /// Remove these learners.
     Remove(BTreeSet<ReplicaId>),
 }
 
 impl Members {
-    /// Returns the next step towards the members in `wanted`, of which `voter_count` become voters. Prefers `me`, then
-    /// current voters, then replicas that have caught up.
+    /// Returns the next step towards a group of the members in `wanted`, with `voter_count` voters. Voters are chosen
+    /// in this order: the leader `me`, current voters, and replicas that have caught up.
     fn next_step(&self, wanted: &[ReplicaId], voter_count: usize, me: ReplicaId) -> Step {
         let all: BTreeSet<ReplicaId> = wanted.iter().copied().collect();
         let missing: BTreeSet<_> =
@@ -87,7 +87,7 @@ impl Members {
     }
 }
 
-/// Recent log ends with the time at which they were read, oldest first.
+/// Recent samples of the leader's last log index, each with the time of sampling, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct RecentEnds(VecDeque<(Instant, u64)>);
 
@@ -125,9 +125,11 @@ impl Replica {
         replicas.iter().all(|id| *id == self.id || is_near(id))
     }
 
-    /// Proves that these replicas have caught up. The leader's knowledge may be outdated if a replica restarted empty
-    /// under its old id. That happens only in a group of two, which cannot commit without both replicas, so committing
-    /// a no-op is the proof.
+    /// Confirms that the replicas in `joining` have caught up.
+    ///
+    /// The progress recorded by the leader is not enough, because a replica may have restarted with an empty log under
+    /// its old ID. That happens only in a group of two. Such a group needs both replicas to commit, so this method
+    /// commits a no-op as proof.
     pub(crate) async fn confirm_caught_up(&self, joining: &[ReplicaId]) -> bool {
         if joining.is_empty() {
             return true;
@@ -251,7 +253,7 @@ mod tests {
         brokers.iter().copied().map(id).collect()
     }
 
-    /// Applies a step as the group would. New learners have caught up by the next step.
+    /// Simulates the effect of a step on the members. Assumes that new learners catch up before the next step.
     fn take(members: &mut Members, step: &Step) {
         match step {
             Step::Done | Step::Wait | Step::HandOver(_) => {}

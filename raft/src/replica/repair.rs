@@ -17,10 +17,10 @@ use crate::consensus::storage_requests::ask_writer;
 use crate::peers::Peers;
 use crate::peers::segment_transfer::{SegmentRepairError, blocking};
 
-/// The first and the longest delay between attempts to repair.
+/// The initial and the maximum back-off between repair attempts.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 
-/// Bytes of entries per read from the local log.
+/// A repair reads the local log in parts of about this many bytes.
 const PART_BYTES: u64 = 1024 * 1024;
 
 /// Starts to watch a log for damage, which is repaired once the group is open.
@@ -105,13 +105,13 @@ async fn try_repair(
 
 /// Why a broker did not provide all missing entries.
 enum NotProvided {
-    /// Its segment was compacted, so the original entries no longer exist.
+    /// The broker has compacted its copy of the segment, so the original entries no longer exist there.
     Compacted,
-    /// It is unreachable, lacks the entries or has a damaged log itself. Holds the reason.
+    /// The broker is unreachable, lacks the entries, or has a damaged log too. The string says which.
     Other(String),
 }
 
-/// Copies the entries after the damage from the damaged segment itself.
+/// Copies missing entries from the intact part of the damaged local segment.
 async fn copy_local_entries(log: &ReplicaLog, mut repair: Repair) -> Result<Repair, SegmentRepairError> {
     let mut source = log.reader.source(repair.missing());
     blocking(move || {

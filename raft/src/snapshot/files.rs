@@ -1,7 +1,8 @@
-//! Snapshot files of a group: its applied state as of an entry, next to its log in `state/{index:020}.state`.
+//! Snapshot files of a group. Each holds the applied state as of one entry, and is stored next to the log as
+//! `state/{index:020}.state`.
 //!
 //! A partition writes a snapshot whenever a segment is sealed and when the group is closed. After a restart, at most
-//! one segment is replayed. Segments are deleted only up to a snapshot, which replaces them.
+//! one segment is replayed. A segment is deleted only after a snapshot covers its entries.
 
 use std::io;
 use std::path::{Path, PathBuf};

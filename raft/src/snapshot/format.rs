@@ -23,7 +23,7 @@ mod messages {
 pub(crate) struct StoredState {
     /// Last applied entry.
     pub(crate) applied: LogId,
-    /// Latest membership at or before that entry.
+    /// The membership in effect at the last applied entry.
     pub(crate) membership: StoredMembership,
     /// State of the group's state machine.
     pub(crate) content: StateContent,
@@ -41,7 +41,7 @@ pub(crate) enum StateContent {
 /// State of a partition.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct DataContent {
-    /// Offset after the last record of the applied entry.
+    /// The offset after the last record that the snapshot covers.
     pub(crate) high_watermark: Offset,
     pub(crate) log_start_offset: Offset,
     /// Idempotent producers.
@@ -235,8 +235,8 @@ impl StateError {
 mod tests {
     use super::*;
 
-    /// Field 15 of a later release, added to `State`, `Data` and `Producer` in turn. Regression: prost ignored
-    /// the field, so the replica started and wrote its next snapshot without it.
+    /// Simulates a later release by adding an unknown field 15 to `State`, `Data` and `Producer` in turn. Regression:
+    /// prost ignored such a field, so the replica started and wrote its next snapshot without it.
     #[test]
     fn unknown_field_from_a_later_release_is_rejected_at_every_level() {
         let mut content = DataContent::empty();
@@ -269,7 +269,7 @@ mod tests {
         let mut changed = [outer, field].concat();
         let added = u8::try_from(field.len()).expect("the field is short");
         let ends_with = |at: usize| usize::from(outer[at]) == outer.len() - at - 1;
-        // The length prefix of an enclosing message is the byte before it.
+        // Each enclosing message is preceded by a one-byte length. Increase those lengths by the size of the new field.
         for at in 0..=outer.len() - inner.len() {
             if at > 0 && ends_with(at - 1) {
                 changed[at - 1] += added;

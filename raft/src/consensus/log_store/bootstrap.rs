@@ -15,11 +15,11 @@ use crate::consensus::type_config::{LogId, StoredMembership, Vote};
 use crate::replica_id::ReplicaId;
 
 impl LogStore {
-    /// Writes the initial voters to an empty log, durably. Each of them writes the same entry. Does nothing if the log
-    /// has entries.
+    /// Durably writes the first entry of an empty log, which lists the initial voters. Every initial voter writes an
+    /// identical entry. Does nothing if the log has entries.
     ///
-    /// openraft could initialize the group itself. But a crash midway might leave a vote without members, which no
-    /// replica can repair.
+    /// openraft's own initialization is not used, because a crash in the middle of it might leave a replica with a vote
+    /// but no membership, a state that cannot be repaired.
     ///
     /// # Errors
     /// The log is empty although the replica has voted. A replica votes only after its log is initialized, so the log
@@ -33,7 +33,7 @@ impl LogStore {
         }
         let members = Membership::new_with_defaults(vec![initial_voters.clone()], []);
         let entry = LogEntry::new(log_id(RaftTerm::new(0), RaftIndex::ZERO), Payload::Membership(members));
-        // The append time must be the same on all initial voters.
+        // Use 0 as the append time, because every initial voter must write an identical entry.
         let entry = self.place(entry, 0)?;
         self.append_own(&entry).await
     }
@@ -78,7 +78,7 @@ impl LogStore {
         self.append_own(&entry).await
     }
 
-    /// Appends an entry that no leader proposed.
+    /// Appends an entry that this replica created itself, bypassing Raft.
     async fn append_own(&self, entry: &LogEntry) -> io::Result<()> {
         let frames = entry.frame().cloned().into_iter().collect();
         self.shared.append_synced(frames).await?.map_err(io::Error::other)?;

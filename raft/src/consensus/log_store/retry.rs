@@ -26,7 +26,7 @@ impl SharedStore {
                 self.runtime.spawn(try_again(Arc::downgrade(self)));
             }
             AppendError::DiskFull { .. } | AppendError::Chain { .. } if was_stalled => {
-                // Appends in flight fail in log order. Later appends may wait already, and must stay behind them.
+                // Keep the queue in log order: later appends may have been queued while this one was still in flight.
                 let place = waiting.appends.partition_point(|other| other.end_index < append.end_index);
                 waiting.appends.insert(place, append);
             }

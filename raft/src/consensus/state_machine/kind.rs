@@ -64,7 +64,7 @@ impl Machine {
         }
     }
 
-    /// Replaces the state by that of a snapshot.
+    /// Replaces the state with the content of a snapshot.
     ///
     /// # Errors
     /// The snapshot belongs to another kind of group.

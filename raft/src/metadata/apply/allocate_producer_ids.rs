@@ -5,7 +5,7 @@ use tidelog_proto::ids::{BrokerId, ProducerId};
 use super::{Applied, MetadataError, MetadataLimit, MetadataOutcome, MetadataState};
 use crate::metadata::ProducerIdBlock;
 
-/// End of the producer IDs (exclusive). The last one is the largest that a batch can store.
+/// The exclusive upper bound of producer IDs. A record batch cannot store an ID above `i64::MAX`.
 pub(crate) const PRODUCER_IDS_END: u64 = i64::MAX.unsigned_abs() + 1;
 
 impl MetadataState {

@@ -28,8 +28,8 @@ impl MetadataState {
         let held_before = old.replicas.len();
         let held = old.replicas.into_iter().chain(old.leaving);
         let (staying, leaving): (Vec<_>, Vec<_>) = held.partition(|replica| replicas.contains(replica));
-        // A replica that has not caught up stays in `joining` even if it is now leaving: a later reassignment may bring
-        // it back, and it must not count as caught up then.
+        // Keep the replicas that are still in `joining` (not caught up), even if this reassignment removes them. A
+        // later reassignment may bring such a replica back, and must not treat it as caught up.
         let new = replicas.iter().filter(|replica| !staying.contains(replica)).copied();
         let joining = new.chain(old.joining).collect();
         let (initial_voters, left) = (old.initial_voters, old.left);
@@ -54,7 +54,8 @@ impl MetadataState {
         Arc::clone(topic)
     }
 
-    /// Completes a reassignment. Ignores reports about replicas that are no longer the assigned ones.
+    /// Completes a reassignment. Does nothing if `replicas`, as reported by the leader, differs from the current
+    /// assignment.
     pub(super) fn note_moved(&mut self, log: LogIdentity, replicas: &[ReplicaId]) -> Applied {
         let mut moved = self.known_partition(log)?.1.clone();
         if !moved.is_moving || moved.replicas != replicas || moved.awaits_removal() {
@@ -85,15 +86,17 @@ impl MetadataState {
         Ok((topic, topic.partition(partition).ok_or_else(unknown)?))
     }
 
-    /// Returns the next replica ID of a broker.
+    /// Returns the ID that the next new replica on this broker will get.
     pub(super) fn next_replica(&self, broker_id: BrokerId) -> Result<ReplicaId, MetadataError> {
         let broker = self.broker(broker_id).ok_or(MetadataError::UnknownBroker { broker_id })?;
-        // Check now that the counter can be incremented when this ID is issued.
+        // Fail now if the broker's incarnation counter would overflow, because `note_issued` increments it later and
+        // cannot fail.
         broker.next_incarnation.checked_add(1).ok_or(MetadataError::IncarnationsUsedUp { broker_id })?;
         Ok(ReplicaId::new(broker_id, broker.next_incarnation))
     }
 
-    /// Records that these replica IDs are used, at most one per broker.
+    /// Marks replica IDs as used by advancing their brokers' incarnation counters. `replicas` has at most one ID per
+    /// broker.
     pub(super) fn note_issued(&mut self, replicas: &[ReplicaId]) {
         let brokers = Arc::make_mut(&mut self.brokers);
         for replica in replicas {
@@ -103,7 +106,7 @@ impl MetadataState {
         }
     }
 
-    /// Replaces a partition that [`Self::known_partition`] has returned.
+    /// Overwrites the metadata of a partition. The caller has checked with [`Self::known_partition`] that it exists.
     pub(super) fn put_partition(&mut self, log: LogIdentity, new: Partition) -> Applied {
         let topics = Arc::make_mut(&mut self.topics);
         let topic = topics.get_mut(&log.topic_id).ok_or(MetadataError::UnknownTopic { topic_id: log.topic_id })?;

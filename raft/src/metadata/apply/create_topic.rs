@@ -24,7 +24,7 @@ impl MetadataState {
         let first = command.assignments.first().ok_or(MetadataError::NoPartitions)?;
         MetadataLimit::ReplicasPerPartition.check(first.brokers.len())?;
         let first_partition = PartitionId::new(0);
-        // Fits into `u32`: the limit of replicas was just checked.
+        // The conversion cannot fail, because the number of replicas was just checked against its limit.
         let replication_factor = u32::try_from(first.brokers.len()).unwrap_or(u32::MAX);
         let new = self.new_partitions(first_partition, replication_factor, &command.assignments)?;
 

@@ -1,4 +1,4 @@
-//! Deletion of a topic, until every broker has deleted its files.
+//! Deletion of a topic. The metadata tracks a deleted topic until every broker has deleted its files.
 
 use std::sync::Arc;
 
@@ -8,8 +8,9 @@ use super::{Applied, MetadataError, MetadataLimit, MetadataOutcome, MetadataStat
 use crate::metadata::DeletedTopic;
 
 impl MetadataState {
-    /// Every registered broker must confirm, including those without a replica: an earlier reassignment may have left
-    /// files there. Brokers that register later never had the topic.
+    /// Deletes a topic, and records that every registered broker must confirm the deletion of its files. That includes
+    /// brokers without a replica, because an earlier reassignment may have left files there. Brokers that register
+    /// later never had the topic.
     pub(super) fn delete_topic(&mut self, topic_id: TopicId) -> Applied {
         let topic = Arc::clone(self.changeable_topic(topic_id)?);
         MetadataLimit::DeletedTopics.check(self.deleted.len() + 1)?;

@@ -17,7 +17,7 @@ use crate::metadata::{
 };
 use crate::replica_id::ReplicaId;
 
-/// A random step. Uses few names and numbers, so that steps affect each other.
+/// A random step of the model test. Names and numbers come from small ranges, so that steps often hit the same objects.
 #[derive(Clone, Debug)]
 enum Step {
     Format(u8),
@@ -31,7 +31,7 @@ enum Step {
     Allocate { broker: u32, count: u32 },
     Confirm { broker: u32, topic: u32 },
     Assign { topic: u32, partition: u32, brokers: Vec<u32> },
-    // Reports about a reassignment: it is complete, or a replica's data is deleted.
+    // Reports that the reassignment of a partition is complete.
     Moved { topic: u32, partition: u32 },
     Removed { topic: u32, partition: u32 },
     Replace(u32),
@@ -44,9 +44,9 @@ enum Step {
 
 #[derive(Clone, Copy, Debug)]
 enum IdChoice {
-    /// Never used before.
+    /// An ID that no earlier step has used.
     New,
-    /// Possibly used before.
+    /// An ID that an earlier step may have used.
     Used(u32),
 }
 
@@ -63,7 +63,7 @@ fn queue_config() -> impl Strategy<Value = ConfigChange> {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    // Mostly one replica each, so that enough assignments are valid.
+    // Give most partitions a single replica, because longer random broker lists are often invalid.
     let replicas =
         || prop_oneof![4 => prop::collection::vec(1..6_u32, 1..2), 1 => prop::collection::vec(1..6_u32, 0..4)];
     let brokers = move || prop::collection::vec(replicas(), 0..4);
@@ -305,14 +305,15 @@ impl Run {
         }
     }
 
-    /// Records the directory of a broker. After it changed, none of the broker's replicas may keep its ID.
+    /// Records a broker's data directory in the model. If the directory changed, checks that the broker's replicas got
+    /// new IDs.
     fn note_directory(&mut self, command: &RegisterBroker) {
         let known = self.directories.insert(command.broker_id, command.directory_id);
         if known.is_none_or(|known| known == command.directory_id) {
             return;
         }
-        // In a partition with two replicas, the replica keeps its ID: every quorum includes the other replica, so
-        // losing its votes is harmless.
+        // Skip partitions with two replicas, where a lost replica keeps its ID. Every quorum there includes the
+        // surviving replica, so the lost votes do no harm.
         let is_one_of_two = |held: &&Partition| held.replicas.len() == 2;
         let partitions = self.cluster.state.topics().flat_map(|topic| &topic.partitions);
         for partition in partitions.filter(|held| !is_one_of_two(held)) {

@@ -10,8 +10,8 @@ use crate::metadata::state::Cluster;
 use crate::metadata::{BootId, Broker, DirectoryId, FIRST_INCARNATION, RemovedBroker};
 
 impl MetadataState {
-    /// A known broker must register with its known directory, and that directory's start counter must have increased.
-    /// Otherwise it may have lost votes, and must not vote.
+    /// Registers a broker. A known broker must present the same data directory as before, with a higher boot counter.
+    /// Otherwise it is rejected, because it may have forgotten Raft votes that it cast.
     pub(super) fn register_broker(&mut self, cluster: Cluster, command: &RegisterBroker) -> Applied {
         let broker_id = command.broker_id;
         if command.cluster_version_max < cluster.version {
@@ -73,10 +73,10 @@ impl Broker {
         RemovedBroker { directory_id: self.directory_id, next_incarnation: self.next_incarnation }
     }
 
-    /// Checks that a broker still has the votes it cast: it uses the registered directory, and this is either the
-    /// process run that registered last or a later one.
+    /// Checks that a starting broker still has the Raft votes that it cast. The broker must use its registered data
+    /// directory. It must also be the process that registered last, or have a higher boot counter.
     ///
-    /// If the registered directory is retired, only another directory is accepted.
+    /// If an operator has retired the registered directory, the broker must use a different directory instead.
     ///
     /// # Errors
     /// Fails if the directory is a different one or an older copy.

@@ -7,8 +7,8 @@ use tidelog_proto::ids::BrokerId;
 use super::{Applied, MetadataError, MetadataOutcome, MetadataState};
 
 impl MetadataState {
-    /// The broker must hold no replicas, except replicas that only await deletion. Their files are discarded with the
-    /// broker's data directory.
+    /// Removes a broker from the cluster. Fails while the broker holds replicas. Replicas that only await deletion do
+    /// not count, because their files are discarded with the broker's data directory.
     pub(super) fn remove_broker(&mut self, broker_id: BrokerId) -> Applied {
         let Some(broker) = self.broker(broker_id) else {
             let unknown = Err(MetadataError::UnknownBroker { broker_id });

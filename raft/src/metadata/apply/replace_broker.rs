@@ -9,8 +9,8 @@ use crate::metadata::Partition;
 use crate::replica_id::ReplicaId;
 
 impl MetadataState {
-    /// Allows the broker to register with another directory. Its replicas are replaced only when it does, because until
-    /// then a process may still use the old directory.
+    /// Allows the broker to register with a new data directory. The broker's replicas are not replaced until that
+    /// registration, because a process may still be running on the old directory.
     pub(super) fn replace_broker(&mut self, broker_id: BrokerId) -> Applied {
         let broker = self.broker(broker_id).ok_or(MetadataError::UnknownBroker { broker_id })?;
         if broker.is_replaced {
@@ -22,8 +22,8 @@ impl MetadataState {
         Ok(MetadataOutcome::BrokerReplaced(broker_id))
     }
 
-    /// Returns the broker's next unused incarnation after each of its replicas has received a new one, counting from
-    /// `first`.
+    /// Returns the value that the broker's incarnation counter will have once all its replicas have new IDs. Each
+    /// replica takes one incarnation number, starting at `first`.
     pub(super) fn incarnations_end(&self, broker_id: BrokerId, first: u32) -> Result<u32, MetadataError> {
         let held = u32::try_from(self.replicas_on(broker_id).count()).unwrap_or(u32::MAX);
         first.checked_add(held).ok_or(MetadataError::IncarnationsUsedUp { broker_id })
@@ -43,7 +43,7 @@ impl MetadataState {
                 continue;
             }
             for partition in &mut Arc::make_mut(topic).partitions {
-                // These replicas were deleted with the directory.
+                // Forget the broker's replicas that were due for deletion: their files are gone with the old directory.
                 partition.left.retain(|replica| !is_held(replica));
                 partition.leaving.retain(|replica| !is_held(replica));
                 let has_other = partition.joining.iter().all(is_held);

@@ -10,16 +10,16 @@ use crate::metadata::command::Assignment;
 use crate::metadata::{AssignmentError, Partition};
 use crate::replica_id::ReplicaId;
 
-/// Validated new partitions, and the next incarnations of their brokers.
+/// Validated new partitions, and the updated incarnation counters from which their replica IDs were drawn.
 pub(super) struct NewPartitions {
     pub(super) partitions: Vec<Partition>,
-    /// Only contains brokers that get a replica.
+    /// The next unused incarnation number of each broker that gets a replica.
     next_incarnations: BTreeMap<BrokerId, u32>,
 }
 
 impl MetadataState {
-    /// Creates replicas for assignments, each with an incarnation that its broker never used before. Does not change
-    /// the state.
+    /// Builds the partitions for a list of assignments, without changing the state. Each replica gets an incarnation
+    /// number that its broker has never used.
     pub(super) fn new_partitions(
         &self,
         first_partition: PartitionId,
@@ -61,8 +61,8 @@ impl MetadataState {
             if self.broker(broker_id).is_none() {
                 return Err(AssignmentError::UnknownBroker { broker_id });
             }
-            // This linear search is short: the earlier brokers are all registered and distinct, so the cluster size
-            // bounds it.
+            // A linear search is cheap enough. The brokers before `position` are registered and distinct, so there are
+            // no more of them than brokers in the cluster.
             if brokers[..position].contains(&broker_id) {
                 return Err(AssignmentError::Twice { broker_id });
             }
@@ -70,7 +70,8 @@ impl MetadataState {
         Ok(())
     }
 
-    /// Stores the next incarnations and returns the partitions.
+    /// Marks the replica IDs of new partitions as used, by storing the updated incarnation counters. Returns the
+    /// partitions.
     pub(super) fn issue(&mut self, new: NewPartitions) -> Vec<Partition> {
         let brokers = Arc::make_mut(&mut self.brokers);
         for (broker_id, next_incarnation) in new.next_incarnations {

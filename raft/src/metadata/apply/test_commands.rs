@@ -29,7 +29,7 @@ pub(crate) fn format() -> MetadataCommand {
     MetadataCommand::FormatCluster { cluster_id: ClusterId::new([0xc1; 16]), cluster_version: ClusterVersion::FIRST }
 }
 
-/// Registration of a broker on its `boot`th start, with its own directory.
+/// Builds the registration of broker `number` with the boot counter `boot`. Each broker has a distinct directory ID.
 pub(crate) fn start(number: u32, boot: u64) -> RegisterBroker {
     let mut boot_id = [0xb0; 16];
     boot_id[8..].copy_from_slice(&boot.to_be_bytes());
@@ -131,7 +131,7 @@ pub(crate) fn alter(topic: u32, changes: &[ConfigChange]) -> MetadataCommand {
     MetadataCommand::AlterTopicConfigs { topic_id: topic_id(topic), changes: changes.to_vec() }
 }
 
-/// A queue whose dead letters go to its own topic.
+/// Builds a `PutQueue` command that uses `topic` both as the source and as the dead-letter topic.
 pub(crate) fn put_queue(name: &str, topic: u32, starts: &[u64], configs: &[ConfigChange]) -> MetadataCommand {
     MetadataCommand::PutQueue(PutQueue {
         name: GroupId::new(name).unwrap(),
@@ -182,7 +182,7 @@ impl Cluster {
         self.state.apply(RaftIndex::new(self.last_index), command).unwrap();
     }
 
-    /// Encodes, decodes and applies a command, and checks the invariants of every command.
+    /// Encodes, decodes and applies a command. Also checks the invariants that must hold after any command.
     pub(crate) fn apply(&mut self, command: &MetadataCommand) -> Result<MetadataOutcome, MetadataError> {
         let decoded = MetadataCommand::decode(&command.encode().unwrap()).unwrap();
         assert_eq!(&decoded, command);

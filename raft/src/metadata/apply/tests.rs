@@ -1,4 +1,4 @@
-//! Each command: its effect, its effect when repeated, and the errors that it returns.
+//! Tests each metadata command for its effect, its effect when repeated, and its errors.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;
@@ -458,7 +458,8 @@ fn only_one_replica_of_a_partition_is_replaced_at_a_time() {
     assert!(matches!(other, Err(MetadataError::PartitionMoving { .. })), "{other:?}");
     cluster.apply(&moved(1, 0, &now.replicas)).unwrap();
     cluster.apply(&replace_replica(1, 0, old[2])).unwrap();
-    // A joining replica can be replaced again, because it is already the only incomplete one.
+    // Only one replica may be rebuilt at a time. Replacing the replica that is already being rebuilt is therefore
+    // allowed.
     let joining = cluster.partition(1).joining[0];
     cluster.apply(&replace_replica(1, 0, joining)).unwrap();
     assert_eq!(cluster.partition(1).joining.len(), 1);
@@ -494,7 +495,7 @@ fn one_of_two_replicas_keeps_its_id_while_it_is_rebuilt() {
     let early = cluster.apply(&moved(1, 0, &[first, second]));
     assert_eq!(early, Ok(MetadataOutcome::Unchanged), "the old files are not removed yet");
     cluster.apply(&removed(1, 0, first)).unwrap();
-    // Its broker loses its data directory before the replica is rebuilt.
+    // Broker 1 loses its data directory while its replica is still being rebuilt.
     cluster.apply(&replace(1)).unwrap();
     let new = RegisterBroker { directory_id: DirectoryId::new([0xee; 16]), ..start(1, 1) };
     registered(&mut cluster, new).unwrap();

@@ -1,4 +1,4 @@
-//! Reassignments that balance the replicas between brokers, or remove all replicas from one.
+//! Plans reassignments that balance replicas across brokers, or that move all replicas off one broker.
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::BrokerId;
@@ -9,7 +9,7 @@ use crate::metadata::{Assignment, BrokerLoad, MetadataState, PlacementError};
 /// A reassignment: a partition and its new brokers.
 pub type Move = (LogIdentity, Assignment);
 
-/// Partitions and brokers while reassignments are computed.
+/// A working copy of the replica placement, modified while reassignments are planned.
 struct Balance {
     loads: Vec<BrokerLoad>,
     /// Every partition with the positions of its brokers in `loads`, preferred leader first.
@@ -77,7 +77,7 @@ impl Balance {
                 if self.loads[from].replicas <= self.loads[to].replicas + 1 {
                     break;
                 }
-                // Prefer replicas that also balance the leaderships.
+                // Prefer to move a replica whose move also evens out the number of leaders per broker.
                 let wants_leader = self.loads[from].leaders > self.loads[to].leaders;
                 let candidates = (0..self.partitions.len()).filter_map(|partition| {
                     let place = self.place_of(partition, from).filter(|_| self.place_of(partition, to).is_none())?;

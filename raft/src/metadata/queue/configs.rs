@@ -154,7 +154,8 @@ impl QueueConfigKey {
     }
 }
 
-/// Parses a filter without a clock. [`canonical_queue_config`] has already replaced its relative times.
+/// Parses a stored filter. The clock is a dummy, because [`canonical_queue_config`] has already made relative times
+/// absolute.
 fn stored_filter(text: &str) -> Result<Filter, FilterError> {
     Filter::parse(text, &Clock::utc(0))
 }
@@ -176,7 +177,7 @@ impl QueueConfigs {
         Ok(altered)
     }
 
-    /// Lists the set values, ordered by key.
+    /// Lists the explicitly set configs, ordered by key.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, &str)> {
         self.set.iter().map(|(key, value)| (*key, value.as_str()))
     }
@@ -187,7 +188,7 @@ impl QueueConfigs {
         self.set.get(key.name).map_or(key.default, String::as_str)
     }
 
-    /// Returns the effective configs. Compiles the filter, so callers keep the result.
+    /// Returns the effective configs. Each call compiles the filter, so callers should cache the result.
     #[must_use]
     pub fn policy(&self) -> QueuePolicy {
         let text = |name| find(name).map_or(NONE, |key| self.in_force(&key));

@@ -16,7 +16,7 @@ impl MetadataCommand {
     /// Encodes the command. Equal commands have equal encodings.
     ///
     /// # Errors
-    /// [`StoredError::TooLarge`] if the command is so large that it would exceed a limit.
+    /// [`StoredError::TooLarge`] if the encoding exceeds 1 MiB.
     pub fn encode(&self) -> Result<Bytes, StoredError> {
         let stored = messages::Command { verb: Some(self.stored()) };
         let bytes = stored.encoded_len();
@@ -29,8 +29,8 @@ impl MetadataCommand {
     /// Decodes a command. Safe for arbitrary bytes, with memory bounded by [`COMMAND_BYTES_MAX`].
     ///
     /// # Errors
-    /// Fails if the bytes are not exactly what [`MetadataCommand::encode`] returns. In a committed entry, this means
-    /// that it is from a later release. It must not be skipped, because replicas would diverge.
+    /// Fails if the bytes are not exactly what [`MetadataCommand::encode`] returns. A committed entry that fails to
+    /// decode was written by a later release. The caller must not skip such an entry, because replicas would diverge.
     pub fn decode(bytes: &Bytes) -> Result<Self, StoredError> {
         let stored: messages::Command = decode(bytes.clone(), COMMAND_BYTES_MAX)?;
         let command = Self::restored(stored.verb.ok_or(StoredError::NotOurs)?, "verb")?;

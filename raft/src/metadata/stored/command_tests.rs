@@ -148,7 +148,7 @@ proptest! {
         }
     }
 
-    /// Bytes that differ from a valid command in one byte.
+    /// Changes one byte of a valid command. Decoding must then fail or return a different command.
     #[test]
     fn damaged_command_decodes_to_another_command_or_an_error(
         which in 0..9_usize,

@@ -12,10 +12,10 @@ use crate::metadata::{
 };
 use crate::replica_id::ReplicaId;
 
-/// An inconsistency that no sequence of commands leads to.
+/// An inconsistency in a decoded state. No sequence of commands can produce one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Contradiction {
-    /// The state has content but no cluster.
+    /// The state is not empty, although no cluster has been created.
     #[error("snapshot has content but no cluster record")]
     NoCluster,
     /// The metadata version does not match the state, or exceeds the maximum index.
@@ -27,7 +27,7 @@ pub enum Contradiction {
         /// One of the brokers.
         broker_id: BrokerId,
     },
-    /// A broker does not support the cluster version, or has an invalid incarnation.
+    /// A broker does not support the cluster version, or its incarnation counter is invalid.
     #[error("broker {broker_id} does not support the cluster version, or has an invalid incarnation")]
     Broker {
         /// Broker ID.
@@ -82,10 +82,11 @@ pub enum Contradiction {
         /// Topic ID.
         topic_id: TopicId,
     },
-    /// More producer IDs are allocated than exist.
+    /// The next producer ID to allocate lies beyond the range of valid IDs.
     #[error("more producer IDs are allocated than exist")]
     ProducerIds,
-    /// A queue has an unknown topic or the number of another queue, or the cluster version does not support queues.
+    /// A queue is invalid: its topic is unknown, it shares its numeric ID with another queue, or the cluster version
+    /// does not support queues.
     #[error("queue {name} is inconsistent")]
     Queue {
         /// Name.
@@ -111,7 +112,8 @@ impl MetadataState {
         for topic in self.topics.values() {
             self.check_topic(topic)?;
             for partition in &topic.partitions {
-                // A replica that is rebuilt under the same ID is in both `replicas` and `left`.
+                // Deduplicate the IDs, because a replica that is rebuilt under the same ID is listed in both `replicas`
+                // and `left`.
                 let held: BTreeSet<ReplicaId> = partition.all_replicas().copied().collect();
                 for replica in held {
                     self.check_replica(replica)?;

@@ -98,7 +98,8 @@ fn unseal(bytes: Bytes) -> Result<Bytes, SnapshotError> {
     stored.content.filter(is_intact).ok_or(SnapshotError::Checksum)
 }
 
-/// Encodes each entry on its own, so that [`MetadataState::decode`] can count them before it decodes them.
+/// Encodes each map entry separately, so that [`MetadataState::decode`] can check the number of entries before it
+/// decodes any.
 fn encode_entries<K, V: StoredEntry<K, M>, M: Message>(entries: &BTreeMap<K, V>) -> Vec<Bytes> {
     entries.iter().map(|(key, value)| value.stored_entry(key).encode_to_vec().into()).collect()
 }

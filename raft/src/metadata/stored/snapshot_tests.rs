@@ -40,7 +40,7 @@ fn decode(state: &MetadataState) -> Result<MetadataState, SnapshotError> {
     MetadataState::decode(state.encode())
 }
 
-/// Returns the content of a snapshot without the enclosing format, checksum and two-byte length.
+/// Returns the content of a snapshot, stripped of its envelope: the format version, the checksum and a two-byte length.
 fn content(state: &MetadataState) -> Bytes {
     let bytes = state.encode();
     assert!(bytes[8] >= 0x80 && bytes[9] < 0x80, "the length takes two bytes");
@@ -162,7 +162,8 @@ fn oversized_snapshot_is_not_decoded() {
     let bytes = SNAPSHOT_BYTES_MAX + 1;
     let error = StoredError::TooLarge { bytes, bytes_max: SNAPSHOT_BYTES_MAX };
     assert_eq!(MetadataState::decode(vec![0; bytes].into()), Err(SnapshotError::Stored(error)));
-    // More topics than allowed, two bytes each. They are counted, not decoded.
+    // Build a snapshot with one topic too many, each an empty message. The limit must be checked before any topic is
+    // decoded.
     let topics = seal(b"\x22\x00".repeat(10_001).into());
     let passed = LimitPassed { limit: MetadataLimit::Topics, actual: 10_001 };
     let error = SnapshotError::Contradiction(Contradiction::Limit(passed));

@@ -25,7 +25,7 @@ pub enum TopicConfigError {
     },
     /// The value is invalid or out of bounds.
     Value {
-        /// Key. Its kind defines the allowed values.
+        /// The config's key, which determines the allowed values.
         key: TopicConfigKey,
         /// Value as written.
         value: String,
@@ -33,7 +33,7 @@ pub enum TopicConfigError {
 }
 
 impl TopicConfigError {
-    /// Checks whether the key is a Kafka config without a counterpart.
+    /// Checks whether the rejected key is a Kafka config that has no equivalent in Tidelog.
     #[must_use]
     pub fn is_without_counterpart(&self) -> bool {
         matches!(self, Self::UnknownKey { key, .. } if missing_counterpart(key).is_some())

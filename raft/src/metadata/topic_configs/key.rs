@@ -15,15 +15,17 @@ const SECOND_MS: u64 = 1000;
 const HOUR_MS: u64 = 60 * 60 * SECOND_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// Maximum for numbers without a tighter bound. Leaves room to add to it without overflow.
+/// Upper bound for numeric configs without a tighter one. It is half the `u64` range, so that adding two values cannot
+/// overflow.
 const NUMBER_MAX: u64 = i64::MAX.unsigned_abs();
 
-/// Maximum `batch_bytes_max`: a gRPC message of 8 MiB, minus room for the fields around the batch.
+/// The highest value allowed for the config `batch_bytes_max`. The batch and its surrounding fields must fit into a
+/// gRPC message of 8 MiB.
 pub const TOPIC_BATCH_BYTES_MAX: u64 = 8 * MIB - 64 * KIB;
 
 const _: () = assert!(TOPIC_BATCH_BYTES_MAX <= BATCH_BYTES_MAX as u64, "every batch fits a frame");
 
-/// Maximum `headers_max`.
+/// The highest value allowed for the config `headers_max`.
 const HEADERS_MAX: u64 = 4096;
 
 /// Defines all configs from one table, ordered by key.
@@ -74,7 +76,7 @@ macro_rules! topic_config_keys {
                 }
             }
 
-            /// Returns a description of one sentence.
+            /// Returns a one-sentence description of the config.
             #[must_use]
             pub const fn description(self) -> &'static str {
                 match self {

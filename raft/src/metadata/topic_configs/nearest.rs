@@ -3,8 +3,10 @@
 /// Maximum number of characters compared. Every config name is shorter.
 const COMPARED_CHARS_MAX: usize = 64;
 
-/// Returns the known name with the smallest edit distance to `name`, preferring names that start with `name` and `_`.
-/// Case is ignored, and `.` and `-` count as `_`. `None` if `known` is empty.
+/// Returns the known name with the smallest edit distance to `name`; `None` if `known` is empty.
+///
+/// Names that extend `name` are preferred, such as `retention_ms` for `retention`. The comparison ignores case, and
+/// treats `.` and `-` as `_`.
 pub fn nearest<N: AsRef<str>>(name: &str, known: impl IntoIterator<Item = N>) -> Option<N> {
     let folded = fold(name);
     known.into_iter().min_by_key(|known| {

@@ -8,7 +8,7 @@ use tidelog_proto::text::{DurationText, SizeText, annotated_bytes, annotated_ms,
 /// What a numeric config measures, which decides the unit suffixes that it accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Counted {
-    /// A duration in units of this many milliseconds.
+    /// A duration. The field is the length of the config's unit in milliseconds.
     Time(u64),
     Bytes,
     Things,
@@ -24,8 +24,8 @@ fn counted(unit: Option<&str>) -> Counted {
     }
 }
 
-/// Parses a numeric config value: digits, or a duration or size if `unit` is one. Returns `None` if the text is
-/// invalid, or not a whole number of the unit.
+/// Parses a numeric config value. If `unit` is a time or size unit, the text may have a suffix, as in `7d` or `1GB`.
+/// Returns `None` if the text is invalid, or does not amount to a whole number of `unit`.
 #[must_use]
 pub fn parse_quantity(text: &str, unit: Option<&str>) -> Option<u64> {
     let text = text.trim();
@@ -43,7 +43,7 @@ pub fn parse_quantity(text: &str, unit: Option<&str>) -> Option<u64> {
     }
 }
 
-/// Returns the number with a readable form: `604800000 (7 days)`.
+/// Formats a number followed by its human-readable form: `604800000 (7 days)`.
 #[must_use]
 pub fn annotated_quantity(number: u64, unit: Option<&str>) -> String {
     match counted(unit) {
@@ -53,14 +53,15 @@ pub fn annotated_quantity(number: u64, unit: Option<&str>) -> String {
     }
 }
 
-/// Describes the allowed values of a number, to follow "it must be".
+/// Formats the allowed values of a numeric config. The text completes an error message that ends in "it must be".
 #[derive(Clone, Copy, Debug)]
 pub struct QuantityRule<'a> {
     /// Unit of the number.
     pub unit: Option<&'a str>,
     /// Minimum and maximum, inclusive.
     pub range: (u64, u64),
-    /// Rejected text. If it is a number, the message contains the range, otherwise the expected form.
+    /// The rejected text. If it parses as a number, the message states the allowed range. Otherwise it states the
+    /// expected syntax.
     pub text: &'a str,
 }
 
@@ -73,7 +74,7 @@ impl fmt::Display for QuantityRule<'_> {
             Counted::Things => number.to_string(),
         };
         if parse_quantity(text, unit).is_some() {
-            // Omit the maximum if it is only the largest representable number.
+            // Omit the maximum if it is merely the limit of the integer type.
             return match i64::try_from(max) {
                 Ok(i64::MAX) | Err(_) => write!(f, "at least {}", show(min)),
                 Ok(_) => write!(f, "from {} to {}", show(min), show(max)),

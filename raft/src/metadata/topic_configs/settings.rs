@@ -26,7 +26,7 @@ pub struct TopicSettings {
     pub min_cleanable_dirty_ratio: f64,
     /// Minimum age of a segment's last record before the segment is compacted.
     pub min_compaction_lag_ms: u64,
-    /// Minimum number of bytes kept of a partition; `None` keeps all.
+    /// Size-based retention keeps at least this many bytes of each partition; `None` disables it.
     pub retention_bytes: Option<u64>,
     /// Minimum time that records are kept; `None` keeps them forever.
     pub retention_ms: Option<u64>,
@@ -43,9 +43,9 @@ pub struct TopicSettings {
 /// When a replica acknowledges a record (`flush_mode`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlushMode {
-    /// After it is synced.
+    /// A replica acknowledges a record after syncing it to disk.
     Commit,
-    /// After it is written. It is synced later, so a power loss may lose it.
+    /// A replica acknowledges a record after writing it, and syncs later. A power loss in between may lose the record.
     Interval,
 }
 
@@ -122,7 +122,8 @@ impl TopicSettings {
 
     /// Returns the limits for a batch that is produced at `now_ms` by the broker's clock.
     ///
-    /// A compacted topic requires keys, so its compressed batches are checked too.
+    /// Every record of a compacted topic needs a key, so for such a topic even the records in compressed batches are
+    /// checked.
     #[must_use]
     pub fn produce_limits(&self, now_ms: i64) -> ProduceLimits {
         let ahead_ms = match self.timestamp_type {

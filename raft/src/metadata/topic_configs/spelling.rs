@@ -1,19 +1,21 @@
-//! Converts configs as written by users to their canonical form, which commands contain.
+//! Converts configs as written by users to the canonical form used in metadata commands.
 //!
-//! Every broker, including older releases, must reach the same state from a command. So only the broker that receives a
-//! request accepts other spellings, and proposes the canonical one.
+//! The broker that receives a request converts them before it proposes the command. The state machine must not do the
+//! conversion, because an older release may know fewer spellings and would reach a different state.
 
 use super::{ConfigKind, TopicConfigKey, parse_quantity};
 use crate::metadata::command::ConfigChange;
 
-/// Kafka names of configs that have another name here, with underscores.
+/// Maps Kafka config names to the configs that Tidelog names differently. Dots in the Kafka names are written as
+/// underscores.
 const ALIASES: [(&str, TopicConfigKey); 3] = [
     ("max_message_bytes", TopicConfigKey::BatchBytesMax),
     ("message_timestamp_after_max_ms", TopicConfigKey::TimestampAheadMaxMs),
     ("message_timestamp_type", TopicConfigKey::TimestampType),
 ];
 
-/// Kafka configs without a counterpart, with underscores, and the reason.
+/// Kafka configs that Tidelog lacks, each with an explanation for the user. Dots in the names are written as
+/// underscores.
 const WITHOUT_COUNTERPART: [(&str, &str); 18] = [
     ("compression_type", "batches keep the compression of their producer; set it there"),
     ("min_insync_replicas", "every acknowledged record is on a majority of the replicas"),
@@ -73,7 +75,7 @@ fn canonical_value(key: TopicConfigKey, value: &str) -> Option<String> {
         ConfigKind::Number { .. } | ConfigKind::NumberOrNone { .. } => {
             parse_quantity(value, key.unit()).map(|number| number.to_string())
         }
-        // Kafka writes `CreateTime` for `create_time`. Spaces, as in `compact, delete`, are accepted too.
+        // Ignore case, underscores and spaces, so that Kafka's `CreateTime` and `compact, delete` match too.
         ConfigKind::Word(words) => {
             let plain = |word: &str| word.to_ascii_lowercase().replace(['_', ' '], "");
             words.iter().find(|word| plain(word) == plain(value)).map(|word| (*word).to_owned())

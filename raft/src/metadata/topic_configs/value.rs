@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-/// Number of millionths in 1.
+/// Ratios are stored in millionths, so this value represents the ratio 1.
 const MILLION: u32 = 1_000_000;
 
-/// Number of decimal places of a share.
+/// Maximum number of decimal places in a ratio.
 const DECIMALS: usize = 6;
 
 /// Allowed values of a config.
@@ -25,7 +25,7 @@ pub enum ConfigKind {
         /// Maximum.
         max: u64,
     },
-    /// A share from 0 to 1 with at most six decimal places.
+    /// A ratio from 0 to 1 with at most six decimal places.
     Share,
     /// One of these words.
     Word(&'static [&'static str]),
@@ -33,14 +33,14 @@ pub enum ConfigKind {
 
 /// Value of a config.
 ///
-/// A share is stored in millionths, so that equality does not depend on floating-point rounding.
+/// A ratio is stored in millionths, so that equality does not depend on floating-point rounding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfigValue {
     /// A whole number.
     Number(u64),
     /// No limit.
     Unlimited,
-    /// A share in millionths, at most a million.
+    /// A ratio from 0 to 1, in millionths.
     Millionths(u32),
     /// One of the words allowed for the config.
     Word(&'static str),
@@ -49,8 +49,8 @@ pub enum ConfigValue {
 impl ConfigKind {
     /// Parses a value; `None` if it is not allowed.
     ///
-    /// Numbers consist of decimal digits only. No limit is `none`, or `-1` as in Kafka. The words of `cleanup_policy`
-    /// may be in either order.
+    /// Numbers consist of decimal digits only. An unlimited value is written as `none`, or as `-1` like in Kafka. For
+    /// `cleanup_policy`, `compact` and `delete` may be listed in either order.
     #[must_use]
     pub fn parse(self, text: &str) -> Option<ConfigValue> {
         match self {
@@ -75,7 +75,7 @@ fn number(text: &str) -> Option<u64> {
     if is_digits { text.parse().ok() } else { None }
 }
 
-/// Parses a share such as `0`, `1` or `0.25` to millionths.
+/// Parses a ratio such as `0`, `1` or `0.25` to millionths.
 fn millionths(text: &str) -> Option<u32> {
     let (whole, decimals) = text.split_once('.').unwrap_or((text, "0"));
     if decimals.is_empty() || decimals.len() > DECIMALS {

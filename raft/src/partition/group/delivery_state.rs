@@ -19,13 +19,14 @@ use crate::replicated_log::ProduceError;
 pub struct Hold {
     /// The first record that retention must keep.
     pub offset: Option<Offset>,
-    /// The first entry that must stay readable, because it contains a failure or a result.
+    /// The first Raft entry that must stay readable, because a queue refers to the failure reason or result stored in
+    /// it.
     pub index: Option<RaftIndex>,
 }
 
 impl Group {
-    /// Subscribes to the next planned transfer of the leadership. The transfer starts when the subscriber has dropped
-    /// the [`TransferDelay`], or after a second.
+    /// Returns a receiver that is notified before the next planned leadership transfer. The transfer waits until the
+    /// subscriber drops the [`TransferDelay`] that it receives, but for one second at most.
     pub fn next_transfer(&self) -> oneshot::Receiver<TransferDelay> {
         let (sender, receiver) = oneshot::channel();
         let mut subscribers = self.replica.before_transfer.lock();
@@ -39,17 +40,18 @@ impl Group {
         look(&self.partition.queues())
     }
 
-    /// Commits a change to the delivery state of a queue, and waits until it is applied. Returns the index of its entry.
-    /// If the future is dropped, the change may still be applied. Waits for space on a full disk.
+    /// Commits a change to the delivery state of a queue, and waits until it is applied. Returns the index of its
+    /// entry. If the future is dropped, the change may still be applied. Waits for space on a full disk.
     ///
     /// # Errors
-    /// Fails if this replica does not lead in `epoch`, in which the change was decided, or if the outcome is unknown.
+    /// Fails unless this replica still leads in `epoch`, the leader epoch in which the caller decided on the change.
+    /// Also fails if the outcome is unknown.
     pub fn change_queue(
         &self,
         change: &QueueChange,
         epoch: LeaderEpoch,
     ) -> BoxFuture<'_, Result<RaftIndex, ProduceError>> {
-        // A committed change that cannot be decoded would stop the partition.
+        // Validate the change before proposing it: a committed change that cannot be decoded would stop the partition.
         let is_valid = change.is_valid();
         let proposal = Proposal::QueueChange(change.encode(), RaftTerm::new(epoch.get().into()));
         async move {
@@ -61,11 +63,12 @@ impl Group {
             self.replica.serving()?;
             let (sender, outcome) = oneshot::channel();
             let leadership = self.replica.leadership.clone();
-            // Fails if the caller no longer waits.
+            // The responder ignores a failed send, which only means that the caller has stopped waiting.
             let answer = WriteResponder::new(move |outcome| {
                 let changed = applied(outcome, &leadership).and_then(|applied| match applied.outcome {
                     Outcome::QueueChanged => Ok(applied.index),
-                    // A later leader has replaced the change with an empty entry, or the state has another version.
+                    // The change had no effect: the term changed before the append, or the change was based on another
+                    // version of the queue's state.
                     _ => Err(ProduceError::Behind),
                 });
                 drop(sender.send(changed));
