@@ -125,7 +125,8 @@ try {
   await expect("the axis has local times", `document.querySelector("#traffic .axis time").innerText === new Date(document.querySelector("#traffic .axis time").dateTime).toTimeString().slice(0, 5)`);
   await shoot("overview");
 
-  // A refresh does not replace a section with selected text, and keeps the scroll position and the order of the others.
+  // A refresh must not replace a section in which text is selected. In other sections it must keep the scroll position
+  // and the sort order.
   const cell = `document.querySelector("#brokers tbody td:nth-child(2)")`;
   await run(`{ getSelection().selectAllChildren(${cell}); window.seen = ${cell}; window.traffic = document.querySelector("#traffic figure"); }`);
   await expect("the page refreshes", `document.querySelector("#traffic figure") !== window.traffic`);
@@ -159,7 +160,7 @@ try {
   await expect("a rejected form keeps its input", `document.querySelector("#write-headers-error") && document.querySelector("#write textarea").value === "written here"`);
   await expect("and the page has its own address", `location.pathname === "/topics/orders"`);
   await shoot("write");
-  // Chromium reports the error status of the rejected form.
+  // Chromium logs the status 400 of the rejected form as an error. That error is expected here.
   const reported = problems.findIndex((problem) => problem.includes("400 (Bad Request)"));
   if (reported >= 0) problems.splice(reported, 1);
   await submit("#write form", { headers: "region: eu" });

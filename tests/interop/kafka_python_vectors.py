@@ -61,7 +61,7 @@ SHAPES = [
 
 NEGATIVE = [record(timestamp=t, value=b"x") for t in (-1, -2, 0, -1_000_000_000_000, 5)]
 LARGE = [record(timestamp=t, value=b"x") for t in (I64_MAX, I64_MAX - 1, 2**62, 0)]
-# The first timestamp is the base of the others. No difference may exceed 64 bits.
+# Timestamps are stored as deltas from the first one, and each delta has to fit in 64 bits.
 SMALL = [record(timestamp=t, value=b"x") for t in (I64_MIN, I64_MIN + 1, -(2**62), -1)]
 # Lengths and timestamps whose varints have one, two and more bytes.
 RANGE = [record(timestamp=NOW + delta, key={"hex": "6b", "times": length}, value=LONG)
@@ -103,7 +103,7 @@ def encode(codec, records, lz4_options, batch_options):
     def lz4_encode(payload):
         return lz4.frame.compress(payload, **{"block_linked": False, **lz4_options})
 
-    # gzip writes the current time into its header.
+    # Freeze the clock, because gzip writes the current time into its header and the output must be reproducible.
     with mock.patch("gzip.time.time", return_value=0), mock.patch.object(default_records, "lz4_encode", lz4_encode):
         return bytes(builder.build())
 
@@ -117,7 +117,7 @@ def write(folder):
                     for key in ("producer_id", "producer_epoch", "base_sequence") if key in batch_options}
         batches.append({
             "file": f"{name}.bin",
-            # The stored codec: a batch that compression does not shrink is stored uncompressed.
+            # Report the codec that was actually used: if compression does not shrink a batch, it stays uncompressed.
             "codec": CODECS[DefaultRecordBatch(encoded).compression_type],
             "base_offset": 0,
             "last_offset": len(records) - 1,

@@ -1,5 +1,5 @@
-//! Checks the hexadecimal files of a small log and a small journal in `docs/FORMAT.md`: today's code writes the same
-//! bytes, and can open them.
+//! Checks the hex dumps of a small log and a small journal in `docs/FORMAT.md`. The current code must write the same
+//! bytes, and must be able to open them.
 
 mod journal;
 
@@ -25,7 +25,7 @@ fn open(machine: &SimulatedEnvironment) -> Log {
     Log::open(Arc::new(machine.clone()), Path::new("/log"), IDENTITY, config).expect("the log opens")
 }
 
-/// Writes the log of the document: a no-op and a batch of two records, then a clean shutdown.
+/// Writes the example log that `docs/FORMAT.md` shows: a no-op entry and a batch of two records, then a clean shutdown.
 fn write_log(machine: &SimulatedEnvironment) {
     let stamp = |index, append_time_ms| FrameStamp {
         term: RaftTerm::new(1),

@@ -1,4 +1,5 @@
-//! Compares documents that are generated from the code. `TIDELOG_UPDATE_DOCUMENTS=1` updates them.
+//! Checks that the documents that are generated from the code are up to date. `TIDELOG_UPDATE_DOCUMENTS=1` updates
+//! them.
 
 mod configs;
 mod dashboard;

@@ -41,11 +41,12 @@ use seen::Seen;
 
 use crate::running::PATIENCE;
 
-/// Maximum memory growth after all rows. The largest row sends a decompression bomb of 65 MiB, some of which stays with
-/// the allocator. A leak of the largest message in each row would exceed this limit.
+/// The maximum memory growth after all test cases. The largest case sends a decompression bomb of 65 MiB, and the
+/// allocator keeps some of that memory. If every case leaked a message of the maximum size, the growth would exceed
+/// this limit.
 const GROWTH_BYTES_MAX: u64 = 192 * 1024 * 1024;
 
-/// Minimum number of rows.
+/// The minimum number of test cases that the table must have.
 const ROWS_MIN: usize = 300;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -74,13 +75,13 @@ async fn every_row_has_its_expected_result_and_leaks_nothing() {
     host.stop().await;
 }
 
-/// Runs a row or a check; `None` if it panics or times out, so that the other rows still run.
+/// Runs a test case or a check. Returns `None` if it panics or times out, so that the remaining cases still run.
 async fn unharmed<T>(tried: impl Future<Output = T>) -> Option<T> {
     let tried = AssertUnwindSafe(tried).catch_unwind();
     tokio::time::timeout(PATIENCE, tried).await.ok()?.ok()
 }
 
-/// Returns all rows.
+/// Returns all test cases.
 fn table() -> Vec<Row> {
     [
         names::rows(),

@@ -29,7 +29,8 @@ const PATHS: [&str; 6] = ["build", "build-lz4", "read-records", "validate", "app
 /// Environment variable that names the hot path that the process under valgrind runs.
 const VARIABLE: &str = "TIDELOG_COUNTED_PATH";
 
-/// Allowed increase. Copies and checksums use other instructions on other processors.
+/// How far an instruction count may exceed the expected one. Counts vary by processor, because memory copies and
+/// checksums use different instructions.
 const MARGIN_PERCENT: u64 = 10;
 
 const RECORDS: usize = 64;
@@ -74,7 +75,7 @@ fn prepare(path: &str) -> Box<dyn FnMut()> {
             records.for_each(|record| drop(black_box(record.unwrap())));
         })),
         "validate" => repeat(Box::new(move || {
-            // A batch from the network, which is not verified yet.
+            // Parse the bytes again to get an unverified batch, like one that has just arrived from the network.
             let received = RecordBatch::parse(batch.bytes().clone()).unwrap();
             drop(black_box(validate_produced(received, &ProduceLimits::default()).unwrap()));
         })),
@@ -110,7 +111,8 @@ fn take_path(path: &mut dyn FnMut()) {
     path();
 }
 
-/// Runs a path under valgrind. Does nothing in a normal test run.
+/// Runs the hot path that `VARIABLE` names. The variable is set only for the child process under valgrind, so a normal
+/// test run does nothing here.
 #[test]
 fn the_measured_path_runs() {
     if let Ok(path) = env::var(VARIABLE) {

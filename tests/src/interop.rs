@@ -58,7 +58,8 @@ fn our_encoder_writes_the_same_bytes_as_kafka_python() {
             continue;
         }
         let mut bytes = rewrite(&theirs).bytes().to_vec();
-        // kafka-python writes epoch 0 where we write none. The CRC does not cover this field.
+        // kafka-python writes the leader epoch 0, whereas we leave it unset. Overwriting it is safe: the CRC does not
+        // cover this field.
         bytes[12..16].fill(0);
         assert_eq!(bytes, vector.bytes, "{}", vector.file);
         written += 1;

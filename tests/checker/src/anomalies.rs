@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Examples that are kept of each anomaly.
+/// The maximum number of examples that are kept for each violated rule.
 const EXAMPLES_MAX: usize = 5;
 
 /// Defines the rules, each with its name in the output.
@@ -51,7 +51,7 @@ rules! {
     OffsetRealtime = "offset-realtime",
     /// An offset that was acknowledged twice.
     OffsetReuse = "offset-reuse",
-    /// A log end offset before a record that is known to be stored.
+    /// A reported log end offset that is too low: a record at or after it was already known to be stored.
     EndStale = "end-stale",
     /// A log start offset that moved back.
     StartStale = "start-stale",
@@ -65,15 +65,15 @@ rules! {
     LostCommit = "lost-commit",
     /// A record before the committed offset that no member received.
     GroupSkip = "group-skip",
-    /// A delivery, a dead letter or a status of a record that is not in the topic.
+    /// A queue reported a record that is not in its topic: in a delivery, in a dead letter or in a status.
     QueuePhantom = "queue-phantom",
     /// A record that a queue delivered again after it was durably accepted or rejected.
     SettledRedelivery = "settled-redelivery",
-    /// A record that a queue has settled although no member and no config asked for it.
+    /// A record that a queue treats as finished, although no member settled it and no config explains why.
     LostRecord = "lost-record",
-    /// A confirmed accept or reject that the final state lacks.
+    /// The queue confirmed an accept or a reject, but the record's final state does not reflect it.
     LostSettlement = "lost-settlement",
-    /// A task whose result is not that of an accept.
+    /// A record whose stored result differs from every result that a member sent when it accepted the record.
     WrongResult = "wrong-result",
     /// A record that was delivered again while its lock was valid, and no fault occurred.
     DoubleLock = "double-lock",
@@ -81,9 +81,9 @@ rules! {
     LockReuse = "lock-reuse",
     /// A delivery after the last allowed attempt.
     ExcessAttempt = "excess-attempt",
-    /// A failure that was not counted, or an attempt number that decreased.
+    /// A failed delivery that the queue did not count as an attempt, or an attempt number that decreased.
     LostAttempt = "lost-attempt",
-    /// A release that was counted as a failure.
+    /// A member released a record (returned it without a failure), but the queue counted a failed attempt.
     CountedRelease = "counted-release",
     /// A record that was delivered while an earlier record blocked its key.
     KeyOrder = "key-order",
@@ -93,7 +93,7 @@ rules! {
     DuplicateDeadLetter = "duplicate-dead-letter",
     /// A dead letter whose key, value, timestamp or headers differ from its record.
     AlteredDeadLetter = "altered-dead-letter",
-    /// A dead letter whose cause did not occur.
+    /// A dead letter that states a cause, such as a reject, for which the history has no evidence.
     UnfoundedDeadLetter = "unfounded-dead-letter",
     /// A record that was delivered before the end of its delay.
     EarlyDelivery = "early-delivery",
@@ -101,19 +101,19 @@ rules! {
     ExpiredDelivery = "expired-delivery",
     /// A delivery of a record that is filtered out, malformed or a duplicate.
     UnwantedDelivery = "unwanted-delivery",
-    /// An available record that waited although a member had credit, and no fault occurred.
+    /// An available record that was not delivered in time, although a member had room for it and no fault occurred.
     Stall = "stall",
     /// A record that stays unsettled after all faults have healed.
     Unfinished = "unfinished",
     /// A member that held more records than its prefetch.
     ExcessDelivery = "excess-delivery",
-    /// Counts of an idle queue that change with its leader.
+    /// An idle queue that reports different record counts depending on which broker leads the partition.
     DivergentState = "divergent-state",
     /// Counts of a queue that contradict the states of its records.
     WrongCount = "wrong-count",
-    /// A queue whose state is larger than its records explain.
+    /// A queue whose state takes more bytes than are needed to track its records.
     OversizedState = "oversized-state",
-    /// A record that a member or a consumer received with other fields than it was sent with.
+    /// A record whose fields changed between the producer and a queue member or a consumer.
     AlteredRecord = "altered-record",
     /// An offset without a record in the topic of a queue.
     OffsetGap = "offset-gap",

@@ -64,7 +64,7 @@ fn check_acked(history: &History, partition: &str, log: &Log, anomalies: &mut An
     }
 }
 
-/// Finds brokers that lack records of other brokers after all faults have healed.
+/// Finds brokers that, after all faults have healed, lack records that other brokers have.
 fn check_brokers(history: &History, logs: &Logs<'_>, anomalies: &mut Anomalies) {
     let drains = history.operations.iter().filter_map(|operation| match &operation.action {
         Action::Drained { partitions } => Some((operation.process, operation.broker?, partitions)),

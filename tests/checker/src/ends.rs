@@ -1,4 +1,4 @@
-//! Finds log end offsets before acknowledged records, and log start offsets that move back.
+//! Finds reported log end offsets that exclude an acknowledged record, and log start offsets that move back.
 
 use std::collections::HashMap;
 

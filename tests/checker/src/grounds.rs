@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::history::{Action, FaultState, History, Outcome};
 use crate::logs::Logs;
 
-/// Records that have to be acknowledged and read in each partition.
+/// The minimum number of records that have to be acknowledged and read in each partition.
 const RECORDS_MIN: usize = 10;
 
 /// Percentage of operations that have to succeed while there is no fault.
@@ -14,7 +14,8 @@ const CALM_SUCCESS_MIN: usize = 95;
 /// Time after a fault in which operations may still fail, in nanoseconds.
 const SETTLING: u64 = 5_000_000_000;
 
-/// Lists the reasons why a history proves nothing. `has_failover`: the members of a queue noticed a fault.
+/// Lists the reasons why a history is inconclusive. `has_failover` is true if the members of a queue saw a leader
+/// change after a fault.
 pub(crate) fn doubts(history: &History, logs: &Logs<'_>, has_failover: bool) -> Vec<String> {
     let mut doubts = Vec::new();
     if logs.is_empty() {
@@ -49,7 +50,8 @@ fn faults(history: &History, has_failover: bool) -> Vec<String> {
     let idle =
         acted.iter().filter(|(_, acted)| !**acted).map(|(name, _)| format!("the fault {name} had no observed effect"));
     let mut doubts: Vec<String> = idle.collect();
-    // The settlements of a crashed member have an unknown outcome without any fault.
+    // An operation with an unknown outcome shows that a client noticed a fault. Queue operations do not count: a member
+    // that crashes leaves unknown outcomes even without a fault.
     let mut of_log = history.operations.iter().filter(|operation| !matches!(operation.action, Action::Queue(_)));
     let is_felt = has_failover || of_log.any(|operation| operation.outcome == Outcome::Unknown);
     if !acted.is_empty() && !is_felt {

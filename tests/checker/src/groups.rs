@@ -111,7 +111,8 @@ struct Heard {
     offset: Option<u64>,
     begun: usize,
     ended: usize,
-    /// Whether this is the start offset of a member. Without a commit, the group's reset policy sets this offset.
+    /// Whether a member received this offset as its start position. If the group has not committed yet, that position
+    /// comes from the reset policy.
     is_start: bool,
 }
 
@@ -164,14 +165,14 @@ impl Commits {
         let mut by_offset: HashMap<u64, Vec<Written>> = HashMap::new();
         self.written.iter().for_each(|written| by_offset.entry(written.offset).or_default().push(*written));
         for heard in &self.heard {
-            // Commits that ended before this request started.
+            // Count the commits that ended before this request started.
             let done = by_end.partition_point(|written| written.ended.is_some_and(|ended| ended < heard.begun));
             let is_right = match heard.offset {
                 _ if done == 0 && heard.is_start => true,
                 None => done == 0,
                 Some(offset) => {
-                    // Among those commits, find the last to start that wrote a different offset. It has overwritten
-                    // every commit of `offset` that ended before it started.
+                    // Among the commits that ended before the request, find the last to start that wrote a different
+                    // offset. It has overwritten every commit of `offset` that ended before it started.
                     let replaced = done.checked_sub(1).and_then(|last| {
                         latest[last].iter().flatten().find(|(_, other)| *other != offset).map(|(begun, _)| *begun)
                     });
@@ -193,8 +194,9 @@ impl Commits {
     }
 }
 
-/// For a prefix of the commits: the one that started last, and the last to start among those with a different offset.
-/// Each is a pair of its start line in the history and its offset.
+/// Two commits out of those that have ended by some point. The first is the commit that started last. The second
+/// started last among the commits whose offset differs from the first's. Each is given as (history line of its start,
+/// offset).
 type Latest = [Option<(usize, u64)>; 2];
 
 fn latest_begun(by_end: &[Written]) -> Vec<Latest> {

@@ -49,7 +49,8 @@ pub(crate) enum Action {
     Poll { records: BTreeMap<String, Vec<(Value, u64)>> },
     /// The process reads these partitions from now on: from an offset, or from its current position.
     Assign { partitions: BTreeMap<String, Option<u64>> },
-    /// The process owns these partitions as a group member from now on. It reads new ones from the committed offset.
+    /// The process owns these partitions as a group member from now on. It reads newly assigned partitions from the
+    /// committed offset.
     Own { group: String, epoch: u64, partitions: BTreeMap<String, Option<u64>> },
     /// A member commits offsets.
     Commit { group: String, epoch: u64, offsets: BTreeMap<String, u64> },
@@ -97,7 +98,7 @@ pub(crate) struct Operation {
     /// arrived.
     pub(crate) begun: usize,
     pub(crate) ended: usize,
-    /// The times of these lines. `ended_at` is `begun_at` if the outcome never arrived.
+    /// The times at which the operation starts and ends. `ended_at` equals `begun_at` if the outcome never arrived.
     pub(crate) begun_at: u64,
     pub(crate) ended_at: u64,
     pub(crate) action: Action,

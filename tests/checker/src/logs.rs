@@ -20,9 +20,11 @@ pub(crate) struct Log {
     pub(crate) places: Vec<(u64, Value)>,
     /// The latest log start offset that a client fetched. Records before it were deleted.
     pub(crate) start: u64,
-    /// The end offset of the final read and the line where it ended; `None` without a final read.
+    /// The offset up to which the partition was read at the end of the run, and the history line that records this
+    /// read; `None` if there was no such read.
     pub(crate) drained: Option<(u64, usize)>,
-    /// All offsets with an observed record. The index of an offset is its rank: offsets may have gaps, ranks have none.
+    /// All offsets at which a record was observed, in ascending order. The index of an offset in this list is called
+    /// its rank. Unlike offsets, ranks have no gaps.
     offsets: Vec<u64>,
     /// The lowest and highest rank (index in `offsets`) at which each value was observed.
     ranks: HashMap<Value, (usize, usize)>,

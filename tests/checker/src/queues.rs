@@ -41,7 +41,7 @@ use crate::anomalies::Anomalies;
 use crate::history::History;
 use crate::logs::Logs;
 
-/// Records that each queue has to deliver.
+/// The minimum number of records that each queue has to deliver for the history to be conclusive.
 const DELIVERED_MIN: usize = 10;
 
 /// What a history shows about its queues, besides anomalies. Empty without queues.

@@ -53,7 +53,8 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Checks records in their order. Returns the rank of the last one.
+    /// Checks that the records of one poll continue after `last` without a skip or a step back. `last` and the returned
+    /// position of the last record are ranks: indexes into the partition's observed offsets.
     fn follow(&self, mut last: Option<usize>, records: &[(Value, u64)], anomalies: &mut Anomalies) -> Option<usize> {
         let mut is_first = true;
         for (value, offset) in records {
@@ -78,7 +79,7 @@ impl Reader<'_> {
         last
     }
 
-    /// Returns whether all records up to a rank were known to be deleted.
+    /// Returns whether the record at `rank`, an index into the observed offsets, is before the known log start offset.
     fn is_deleted(&self, rank: usize) -> bool {
         self.log_start.zip(self.log.offset_at(rank)).is_some_and(|(start, offset)| offset < start)
     }

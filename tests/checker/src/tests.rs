@@ -117,9 +117,9 @@ fn story() -> Story {
 fn every_record_was_sent_by_a_client() {
     story().polled(2, &[(10, 0)]).breaks(&[Rule::Phantom]);
     story().sent(1, &[(10, 0)]).polled(2, &[(10, 0)]).breaks_nothing();
-    // The outcome was unknown, and the record was stored.
+    // A record may be read although its send ended with an unknown outcome.
     story().sent_and(1, 10, Kind::Info).polled(2, &[(10, 0)]).breaks_nothing();
-    // The outcome has not arrived yet.
+    // A record may be read while its send is still in flight.
     story().send(1, Kind::Invoke, &[(10, None)]).polled(2, &[(10, 0)]).breaks_nothing();
 }
 
@@ -150,7 +150,7 @@ fn a_failed_send_stores_nothing() {
 fn consumers_do_not_skip_acknowledged_records() {
     let sent = story().sent(1, &[(10, 0)]).sent(1, &[(11, 1)]).sent(1, &[(12, 2)]);
     sent.clone().polled(2, &[(10, 0), (12, 2)]).breaks(&[Rule::LostWrite, Rule::InnerPollSkip]);
-    // Consumers have not reached the last record yet.
+    // Record 12 does not count as lost, because no consumer has read as far as its offset.
     sent.clone().polled(2, &[(10, 0), (11, 1)]).breaks_nothing();
     sent.polled(3, &[(12, 2)]).polled(2, &[(10, 0), (11, 1)]).breaks_nothing();
 }
@@ -161,9 +161,10 @@ fn the_final_read_returns_every_acknowledged_record() {
     sent.clone().drained(2, 2).breaks(&[Rule::Unseen]);
     sent.clone().drained(2, 1).breaks(&[Rule::Unseen]);
     sent.clone().polled(2, &[(11, 1)]).drained(2, 2).breaks_nothing();
-    // The unread record was deleted before the final read.
+    // The final read may miss record 11 at offset 1, because the log start offset has moved to 2.
     sent.clone().listed(3, 2, 2).drained(2, 2).breaks_nothing();
-    // An acknowledgement without an offset counts too: the broker may no longer know the offset of a duplicate.
+    // Record 12 is acknowledged without an offset, as can happen to a retried send. The final read must still return
+    // it.
     let repeated = sent.polled(2, &[(11, 1)]).sent_and(1, 12, Kind::Ok);
     repeated.clone().drained(2, 2).breaks(&[Rule::Unseen]);
     repeated.polled(2, &[(12, 2)]).drained(2, 3).breaks_nothing();
@@ -178,7 +179,7 @@ fn every_broker_has_every_record_in_the_end() {
     sent.polled(3, &[(10, 0)]).drained(3, 1).breaks_nothing();
 }
 
-/// Three records that one consumer has already read.
+/// Returns a history with records at offsets 0, 4 and 5, which one consumer has already read.
 fn three() -> Story {
     story().sent(1, &[(10, 0), (11, 4), (12, 5)]).polled(2, &[(10, 0), (11, 4), (12, 5)])
 }
@@ -187,9 +188,9 @@ fn three() -> Story {
 fn a_consumer_skips_no_record() {
     three().polled(3, &[(10, 0)]).polled(3, &[(12, 5)]).breaks(&[Rule::PollSkip]);
     three().polled(3, &[(10, 0), (12, 5)]).breaks(&[Rule::InnerPollSkip]);
-    // Offsets may have gaps.
+    // Moving from offset 0 to offset 4 is no skip, because there are no records in between.
     three().polled(3, &[(10, 0)]).polled(3, &[(11, 4)]).polled(3, &[]).polled(3, &[(12, 5)]).breaks_nothing();
-    // A new consumer starts anywhere, and a new assignment sets the position.
+    // A new consumer may start at any offset. A consumer may also jump ahead if it is assigned an explicit offset.
     three().polled(3, &[(12, 5)]).breaks_nothing();
     three().polled(3, &[(10, 0)]).assigned(3, Some(5)).polled(3, &[(12, 5)]).breaks_nothing();
     three().polled(3, &[(10, 0)]).assigned(3, None).polled(3, &[(12, 5)]).breaks(&[Rule::PollSkip]);
@@ -198,7 +199,7 @@ fn a_consumer_skips_no_record() {
 #[test]
 fn a_consumer_may_skip_deleted_records() {
     three().polled(3, &[(10, 0)]).listed(4, 5, 6).polled(3, &[(12, 5)]).breaks_nothing();
-    // The records were skipped before they were deleted.
+    // The consumer skips offset 4 before that record is known to be deleted, which is a violation.
     three().polled(3, &[(10, 0)]).polled(3, &[(12, 5)]).listed(4, 5, 6).breaks(&[Rule::PollSkip]);
     three().polled(3, &[(10, 0)]).listed(4, 4, 6).polled(3, &[(12, 5)]).breaks(&[Rule::PollSkip]);
 }
@@ -227,7 +228,7 @@ fn records_of_a_process_are_stored_in_order() {
 fn a_later_record_has_a_higher_offset_than_an_acknowledged_one() {
     story().sent(1, &[(10, 5)]).sent(2, &[(11, 3)]).breaks(&[Rule::OffsetRealtime]);
     story().sent(1, &[(10, 5)]).sent(2, &[(11, 6)]).breaks_nothing();
-    // Both requests were in flight at the same time.
+    // Both requests were in flight at the same time, so their records may be stored in either order.
     let begun = story().send(2, Kind::Invoke, &[(11, None)]);
     begun.sent(1, &[(10, 5)]).send(2, Kind::Ok, &[(11, Some(3))]).breaks_nothing();
 }
@@ -246,7 +247,8 @@ fn partition_offsets_only_grow() {
     story().listed(2, 0, 6).listed(3, 0, 5).breaks(&[Rule::EndStale]);
     story().listed(2, 3, 6).listed(3, 2, 6).breaks(&[Rule::StartStale]);
     story().listed(2, 3, 6).listed(3, 4, 7).breaks_nothing();
-    // A request that started before the acknowledgement may miss the record.
+    // A `ListOffsets` request that started before a record was acknowledged may return an end offset that excludes the
+    // record.
     let list = |end| Action::ListOffsets { partition: PARTITION.to_owned(), start: 0, end };
     let asked = story().event(2, Kind::Invoke, list(0)).sent(1, &[(10, 5)]);
     asked.event(2, Kind::Ok, list(0)).breaks_nothing();
@@ -265,12 +267,12 @@ fn a_replaced_member_reads_nothing() {
     let replaced = owned.clone().owns(2, 8, Some(0));
     replaced.clone().polled(1, &[(2, 1)]).breaks(&[Rule::ZombieRead]);
     replaced.polled(1, &[]).polled(2, &[(1, 0)]).breaks_nothing();
-    // The poll started before the rebalance.
+    // A poll that started before the rebalance may still return records to the old owner.
     let poll =
         |records: &[(Value, u64)]| Action::Poll { records: BTreeMap::from([(PARTITION.to_owned(), records.to_vec())]) };
     let polling = owned.clone().event(1, Kind::Invoke, poll(&[])).owns(2, 8, Some(0));
     polling.event(1, Kind::Ok, poll(&[(2, 1)])).breaks_nothing();
-    // The member no longer owns the partition, although the partition has no new owner yet.
+    // A member must not read a partition that it has given up, even if the partition has no new owner yet.
     let own_nothing = Action::Own { group: GROUP.to_owned(), epoch: 7, partitions: BTreeMap::new() };
     owned.event(1, Kind::Ok, own_nothing).polled(1, &[(2, 1)]).breaks(&[Rule::ZombieRead]);
 }
@@ -281,7 +283,7 @@ fn a_replaced_member_commits_nothing() {
     replaced.clone().committed(1, 7, 0).breaks(&[Rule::ZombieCommit]);
     replaced.clone().commit(1, Kind::Invoke, 7, 0).commit(1, Kind::Fail, 7, 0).breaks_nothing();
     replaced.committed(2, 8, 0).breaks_nothing();
-    // The commit started before the rebalance.
+    // A commit by the old owner may succeed if it started before the rebalance.
     let committing = story().owns(1, 7, Some(0)).commit(1, Kind::Invoke, 7, 0).owns(2, 8, Some(0));
     committing.commit(1, Kind::Ok, 7, 0).breaks_nothing();
 }
@@ -293,10 +295,10 @@ fn clients_receive_the_last_committed_offset() {
     committed.clone().fetched(2, None).breaks(&[Rule::LostCommit]);
     committed.clone().fetched(2, Some(4)).breaks(&[Rule::LostCommit]);
     committed.clone().fetched(2, Some(5)).breaks_nothing();
-    // The next member also starts at the last committed offset.
+    // A member that takes over the partition must start at the last committed offset, 5.
     committed.clone().owns(2, 2, Some(3)).breaks(&[Rule::LostCommit]);
     committed.clone().owns(2, 2, Some(5)).breaks_nothing();
-    // It is unknown whether and when the last commit took effect.
+    // The commit of offset 7 has an unknown outcome, so a fetch may return 5 or 7, but not the older offset 3.
     let unsure = committed.commit(1, Kind::Invoke, 1, 7).commit(1, Kind::Info, 1, 7);
     unsure.clone().fetched(2, Some(5)).fetched(2, Some(7)).breaks_nothing();
     unsure.fetched(2, Some(3)).breaks(&[Rule::LostCommit]);
@@ -317,10 +319,10 @@ fn a_group_receives_every_record_before_its_committed_offset() {
     let member = three().owns(5, 1, Some(0));
     member.clone().polled(5, &[(10, 0)]).committed(5, 1, 5).breaks(&[Rule::GroupSkip]);
     member.clone().polled(5, &[(10, 0), (11, 4)]).committed(5, 1, 5).breaks_nothing();
-    // Another member has read the rest.
+    // The group skips nothing if one member reads offset 0 and its successor reads offset 4.
     let other = member.polled(5, &[(10, 0)]).committed(5, 1, 1).owns(6, 2, Some(1));
     other.polled(6, &[(11, 4)]).committed(6, 2, 5).breaks_nothing();
-    // The group started after these records.
+    // The group starts at offset 5, so it does not have to read the records before that offset.
     three().owns(5, 1, Some(5)).polled(5, &[(12, 5)]).committed(5, 1, 6).breaks_nothing();
 }
 
@@ -362,7 +364,8 @@ fn operations_succeed_while_there_is_no_fault() {
     assert_eq!(status(unsure(grounded())), Status::Unknown);
     let broken = grounded().fault(FaultState::Begun).fault(FaultState::Acted);
     assert_eq!(status(unsure(broken.clone())), Status::Valid);
-    // Operations succeed again some seconds after a fault has healed.
+    // A few seconds after a fault has healed, operations must succeed again. These sends do not, so the history is
+    // inconclusive.
     let healed = broken.sent_and(1, 200, Kind::Info).fault(FaultState::Healed);
     assert_eq!(status(unsure(healed.polled(4, &[]).polled(4, &[]).polled(4, &[]))), Status::Unknown);
 }

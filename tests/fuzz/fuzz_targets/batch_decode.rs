@@ -52,7 +52,8 @@ fuzz_target!(|bytes: &[u8]| {
     }
 });
 
-/// Checks that compressed records equal `plain`, if our decoder and a second one accept them.
+/// Checks that our decoder turns `compressed` into `plain`, the output of a second decoder, if both decoders accept the
+/// input.
 fn check_same(header: [u8; BATCH_HEADER_BYTES], codec: u8, compressed: &[u8], plain: Option<&[u8]>, choices: [u8; 8]) {
     let batch_of = |codec: u8, records: &[u8]| {
         let mut batch = [&header, records].concat();

@@ -18,7 +18,7 @@ use tidelog_proto::frame::{Frame, FrameError, FrameHeader, FrameView};
 use tidelog_proto::ids::{Offset, PartitionId};
 use tidelog_proto::segment_header::SegmentHeader;
 
-/// Another partition. Frames of `IDENTITY` must fail its checks.
+/// The identity of another partition. A frame that was written for `IDENTITY` must be invalid in this partition.
 const OTHER: LogIdentity = LogIdentity { topic_id: IDENTITY.topic_id, partition: PartitionId::new(4) };
 
 fuzz_target!(|bytes: &[u8]| {
@@ -104,7 +104,7 @@ fn check_frame(bytes: &Bytes, change: u16) -> Option<usize> {
     Some(frame.frame_bytes())
 }
 
-/// Checks that a refusal matches the actual checksums and lengths.
+/// Checks that the checksums and lengths that a decode error reports match the bytes.
 fn check_error(error: &FrameError, bytes: &[u8]) {
     assert!(!error.to_string().is_empty());
     match error {
@@ -152,7 +152,8 @@ fn check_sound(frame: &Frame, bytes: &Bytes, change: u16) {
         (batch, payload) => panic!("batch: {batch:?}, payload: {payload:?}"),
     };
     assert_eq!(&made_again, frame);
-    // Changes to the type or the length are left out: they change what a checksum covers, so it might match by chance.
+    // Flip one bit, but not in the type (byte 4) or the length (bytes 8 to 11). Those fields decide which bytes the
+    // checksum covers, so it might match by chance.
     let at = usize::from(change) / 8 % bytes.len();
     if at != 4 && !(8..12).contains(&at) {
         encoded[at] ^= 1 << (change % 8);

@@ -47,18 +47,18 @@ fuzz_target!(|bytes: &[u8]| {
     }
 });
 
-/// The state of the files next to the segments.
+/// The state of the indexes, the checkpoint and the compaction manifest after the damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum State {
     /// All files that the log needs are intact.
     Sound,
     /// The checkpoint or the manifest is damaged.
     Refused,
-    /// Forged bytes have valid checksums.
+    /// A file was changed but has valid checksums, so the log cannot detect the change.
     Forged,
 }
 
-/// Damages a file next to the segments, or creates a manifest.
+/// Damages an index, the checkpoint or the compaction manifest. May also create a manifest where there was none.
 fn damage(sample: &SampleLog, machine: &SimulatedEnvironment, input: &mut Input<'_>) {
     let none = (Path::new(DIR).join("compaction"), Vec::new());
     let (path, original) = sample.others.get(input.below(sample.others.len() + 1)).unwrap_or(&none);
@@ -92,8 +92,8 @@ fn state_of(sample: &SampleLog, machine: &SimulatedEnvironment) -> State {
         Some(image) if is_index(path) => index_state(&image, original),
         Some(image) => small_file_state(&image),
         None if is_index(path) => State::Sound,
-        // Without the manifest, the segment swap never started, so the log still holds the records that compaction
-        // removed.
+        // If the manifest is deleted, the log does not know that it has to swap in the compacted segment. It then keeps
+        // records that the expected contents lack.
         None if *path == manifest => State::Forged,
         None => State::Refused,
     });
@@ -106,11 +106,12 @@ fn small_file_state(image: &[u8]) -> State {
 
 /// Returns `Forged` if the log may use this index: its checksums are valid, and it names the right segment.
 fn index_state(image: &[u8], original: &[u8]) -> State {
-    // Magic, version, identity and segment. The index of the active segment has no header yet.
+    // `name` extracts the header fields that tie an index to its segment: magic, version, log identity and segment. The
+    // index of the active segment has no header yet, so there is nothing to compare.
     let name = |image: &[u8]| Some([image.get(..10)?, image.get(12..48)?].concat());
     let may_fit = name(image) == name(original) || original.len() < INDEX_HEADER_BYTES || !is_sealed_index(original);
-    // A valid header makes the log use its summary of the segment, even if the entries are invalid. The header of
-    // another version of the segment therefore counts as forged.
+    // The log trusts the segment summary in a valid index header, even if the index entries are invalid. So a valid
+    // header that differs from the original counts as forged.
     let is_other_header = image.get(..INDEX_HEADER_BYTES) != original.get(..INDEX_HEADER_BYTES);
     let is_believed = is_sealed_index(image) || is_other_header && is_sealed_index_header(image);
     if is_believed && may_fit { State::Forged } else { State::Sound }

@@ -13,7 +13,7 @@ fuzz_target!(|bytes: &[u8]| {
     let message = Bytes::copy_from_slice(message);
     match CHECKS.get(usize::from(*which)) {
         Some(check) => check(message),
-        // The error details in the trailers of a response.
+        // Decode the input as the error details that a response carries in its gRPC trailers.
         None => drop(decode_status_details(message)),
     }
 });

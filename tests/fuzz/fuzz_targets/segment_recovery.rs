@@ -94,8 +94,8 @@ fn damaged(sample: &SampleLog, segment: &SegmentFile, input: &mut Input<'_>) -> 
     image
 }
 
-/// Returns whether the image has a frame with a valid header that is not in the sample. Such a frame may have any
-/// offset, because only the header defines the offset.
+/// Returns whether the damaged file has a frame with a valid header that the original log does not have. Such a frame
+/// can claim any offset, so the contents of the log are then unpredictable.
 fn is_forged(sample: &SampleLog, image: &[u8]) -> bool {
     let own_frames = || sample.segments.iter().flat_map(|segment| segment.frames.iter().map(|(_, frame)| frame));
     let is_known = |view: &FrameView<'_>| {
@@ -132,8 +132,8 @@ fn frames_anywhere(image: &[u8]) -> Vec<(usize, Frame)> {
 struct Expected {
     /// Number of frames that remain after opening; `None` if opening has to fail.
     opened: Option<usize>,
-    /// Position and first lost entry that a refusal has to name. `None` if opening has to succeed, or does not read the
-    /// segment.
+    /// The byte position and the first lost entry that the error must report if opening fails. `None` if opening has to
+    /// succeed, or does not read the segment.
     refused: Option<(u64, RaftIndex)>,
     /// What reads may return after opening.
     trust: Trust,

@@ -18,8 +18,8 @@ use tidelog_raft::coordinator::{CoordinatorCommand, CoordinatorState, GroupError
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataError, MetadataOutcome, MetadataState};
 use tidelog_raft::queues::{PartitionQueues, QueueChange};
 
-/// The longest run of records in a change. Like `unsettled_max` on a leader, it keeps the state within the limit of a
-/// snapshot.
+/// The maximum number of consecutive unsettled records that one run in a `QueueChange` may describe. Without a limit,
+/// which `unsettled_max` provides on a real leader, the state could outgrow the maximum snapshot size.
 const RUN_RECORDS_MAX: u64 = 64;
 
 fuzz_target!(|bytes: &[u8]| {
@@ -112,7 +112,8 @@ impl StateMachine for PartitionQueues {
     }
 
     fn apply_at(&mut self, index: RaftIndex, command: &Self::Command) -> Self::Answer {
-        // The state ignores a change for another version, which would be almost every change.
+        // A queue ignores a change whose version differs from its own. A fuzzed version would almost never match, so
+        // replace it with the current one.
         let version = self.get(command.queue).map_or(0, |state| state.summary.version);
         self.apply(&QueueChange { version, ..command.clone() }, index)
     }

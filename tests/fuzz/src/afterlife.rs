@@ -7,11 +7,12 @@ use crate::input::Input;
 use crate::readback::{Content, Trust, check_all, check_some};
 use crate::sample_logs::{SampleLog, sample_frame};
 
-/// Highest offset for appends. A forged log may end beyond it.
+/// The test stops appending once the offset or the Raft index exceeds this limit. Fuzzed frames with valid checksums
+/// can claim far higher values.
 const PLACE_MAX: u64 = 1 << 32;
 
-/// Reads a log on `machine` that has to hold `content`, changes it as `input` determines, crashes the machine, and
-/// opens the log again.
+/// Checks that `log` holds `content`. Then makes the changes that `input` selects, crashes `machine`, and opens the log
+/// again.
 ///
 /// # Panics
 /// If the log does not hold `content`, or loses synced data, unless `trust` allows that.

@@ -1,4 +1,4 @@
-//! Compares all code that reads or rewrites record batches.
+//! Checks that all functions that read or rewrite record batches agree with each other.
 
 use bytes::Bytes;
 use tidelog_proto::batch::{
@@ -51,7 +51,7 @@ pub fn read(batch: &RecordBatch, limits: DecodeLimits) -> (Vec<Record>, Option<B
     (records, error)
 }
 
-/// Returns the memory of a record's parts, in bytes.
+/// Returns the total size of a record's key, value and headers, in bytes.
 fn held_bytes(record: &Record) -> usize {
     let parts = [&record.key, &record.value].into_iter().flatten().map(Bytes::len).sum::<usize>();
     let headers = record.headers.iter().map(|header| header.key.len() + header.value.map_or(0, <[u8]>::len));
@@ -179,7 +179,8 @@ fn check_emptied(batch: &RecordBatch) {
 fn check_same_place(batch: &RecordBatch, rewritten: &RecordBatch) {
     let (old, new) = (batch.header(), rewritten.header());
     assert_eq!(new.attributes().with_compression(old.compression()), old.attributes());
-    // Ranges: base offset; leader epoch and magic; last offset delta to base sequence.
+    // The header bytes 0..8 hold the base offset, 12..17 the leader epoch and the magic byte, and 23..57 the fields
+    // from the last offset delta to the base sequence.
     for range in [0..8, 12..17, 23..57] {
         assert_eq!(old.as_bytes()[range.clone()], new.as_bytes()[range]);
     }

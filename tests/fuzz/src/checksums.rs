@@ -17,7 +17,7 @@ pub const INDEX_HEADER_BYTES: usize = 128;
 /// Length of an entry of both index files.
 pub const INDEX_ENTRY_BYTES: usize = 16;
 
-/// Bytes of a batch that its own CRC does not cover.
+/// The number of bytes at the start of a batch that its CRC does not cover.
 const BATCH_PREFIX_BYTES: usize = 21;
 const SMALL_FILE_HEADER_BYTES: usize = 16;
 

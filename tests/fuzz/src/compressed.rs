@@ -31,7 +31,7 @@ pub fn gzip(plain: &[u8]) -> Vec<u8> {
     encoder.finish().expect("writing to memory never fails")
 }
 
-/// Compresses as an LZ4 frame with the options of `descriptor`.
+/// Compresses `plain` into an LZ4 frame. The bits of `descriptor` select the frame options.
 ///
 /// # Panics
 /// Never: writing to memory does not fail.
@@ -139,7 +139,7 @@ fn decode_block(
     }
 }
 
-/// Reads the rest of a length that starts with `nibble`.
+/// Decodes an LZ4 length. `nibble` is its 4-bit part from the token; if that is 15, more bytes follow in `block`.
 fn length(block: &mut &[u8], nibble: u8) -> Option<usize> {
     let mut length = usize::from(nibble);
     if nibble == 15 {

@@ -63,7 +63,7 @@ pub fn edit(input: &mut Input<'_>, file: &mut Vec<u8>, donors: &[&[u8]]) {
     }
 }
 
-/// Overwrites the file from `at` on, which is at most its length.
+/// Writes `bytes` into the file at position `at`, which must not be past the end of the file.
 fn overwrite(file: &mut Vec<u8>, at: usize, bytes: &[u8]) {
     let over = bytes.len().min(file.len() - at);
     file[at..at + over].copy_from_slice(&bytes[..over]);

@@ -11,8 +11,8 @@
 //! - [`readback`]: checks reads from a damaged log
 //! - [`afterlife`]: continues to use a log that was opened after damage
 //!
-//! Most inputs start with one or two bytes that choose a mode. Modes that fix checksums after a change let coverage
-//! reach the code after these checks.
+//! Most inputs start with one or two bytes that choose a mode. Some modes recompute the checksums after a change, so
+//! that the fuzzer reaches the code behind the checksum validation.
 
 #![forbid(unsafe_code)]
 

@@ -16,14 +16,14 @@ pub struct Content {
     pub end_offset: Offset,
     /// The entries, starting at `raft_start`.
     pub entries: Vec<Frame>,
-    /// Index of the first entry, or of the next one if there is none.
+    /// The index of the first entry. In a log without entries, the index that the next entry will get.
     pub raft_start: RaftIndex,
     batches: Vec<RecordBatch>,
     /// Offset and timestamp of each record outside control batches.
     records: Vec<(Offset, i64)>,
 }
 
-/// How far the contents of a log are known after damage.
+/// What reads from a damaged log are expected to return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trust {
     /// The damage does not matter: all data is there.
@@ -31,7 +31,8 @@ pub enum Trust {
     /// Bytes changed, but their checksums are invalid: reads return the original data, or an error. The number counts
     /// the entries between the Raft start index and the damage, which must be readable.
     Damaged(usize),
-    /// Forged bytes have valid checksums: reads have to terminate, and return whole batches.
+    /// Bytes changed and have valid checksums, so the contents are unknown. Reads only have to terminate and return
+    /// whole batches.
     Forged,
 }
 
@@ -168,7 +169,7 @@ pub fn check_some(reader: &LogReader, content: &Content, trust: Trust, input: &m
     }
 }
 
-/// Reads batches, and returns the offset of the next read; `None` after a refusal.
+/// Reads batches and compares them with `content`. Returns the offset of the next read; `None` if the read failed.
 fn check_batches(
     reader: &LogReader,
     content: &Content,
@@ -204,7 +205,7 @@ fn check_batches(
     Some(read.next_offset)
 }
 
-/// Reads entries; `None` after a refusal.
+/// Reads Raft entries and compares them with `content`. Returns `None` if the read failed.
 fn check_entries(
     reader: &LogReader,
     content: &Content,

@@ -22,7 +22,7 @@ use tidelog_raft::queues::{
 const TOPIC: TopicId = TopicId::new([0xaa; 16]);
 const PARTITION: PartitionId = PartitionId::new(0);
 
-/// Encoded commands, each with the snapshot after it.
+/// Encoded commands, each paired with a snapshot of the state after the command was applied.
 type Commands = Vec<(Bytes, Bytes)>;
 
 /// Returns the commands of a cluster, from its first broker to the deletion of its topic.

@@ -22,7 +22,7 @@ pub const IDENTITY: LogIdentity =
 /// The directory of a sample.
 pub const DIR: &str = "/log";
 
-/// Timestamp close to those of all samples.
+/// The base time from which the record timestamps in the sample logs are derived.
 const TIME_MS: i64 = 1_700_000_000_000;
 
 /// What happened to a sample before it is damaged.
@@ -30,7 +30,7 @@ const TIME_MS: i64 = 1_700_000_000_000;
 pub enum Past {
     /// The process crashed. Opening the log reads the whole last segment.
     Crashed,
-    /// It was shut down cleanly. Opening reads no segment.
+    /// The log was shut down cleanly, so opening it reads no segment.
     Closed,
     /// The process crashed after a compaction of sealed segments.
     Compacted,
@@ -45,24 +45,24 @@ pub struct SampleLog {
     pub past: Past,
     machine: SimulatedEnvironment,
     config: LogConfig,
-    /// Its contents.
+    /// The entries and batches that the log holds.
     pub content: Content,
-    /// Its segment files, including compacted ones that are not in use yet. The last one is the active segment.
+    /// The log's segment files, including compacted ones that are not in use yet. The last one is the active segment.
     pub segments: Vec<SegmentFile>,
-    /// All other files of its directory.
+    /// The path and the contents of each file in the log directory that is not a segment.
     pub others: Vec<(PathBuf, Vec<u8>)>,
-    /// The first index after the durable entries of its checkpoint.
+    /// The index after the last entry that the log's checkpoint records as durable.
     pub durable_end: RaftIndex,
 }
 
 /// A segment file of a sample.
 #[derive(Debug)]
 pub struct SegmentFile {
-    /// Its path.
+    /// The path of the file.
     pub path: PathBuf,
-    /// Its contents.
+    /// The bytes of the file.
     pub image: Vec<u8>,
-    /// Its frames with their positions.
+    /// The frames in the file, each with its byte position.
     pub frames: Vec<(usize, Frame)>,
 }
 
@@ -85,7 +85,7 @@ pub fn pick(number: u8) -> &'static SampleLog {
 }
 
 impl SampleLog {
-    /// Copies the machine of this log.
+    /// Returns a copy of the simulated machine that stores this log.
     #[must_use]
     pub fn machine(&self) -> SimulatedEnvironment {
         self.machine.duplicate()
@@ -99,7 +99,7 @@ impl SampleLog {
         open(machine, &self.config)
     }
 
-    /// Lists the segment files that differ from this sample, on a copy of its machine.
+    /// Lists the segment files whose contents on `machine` differ from the sample's original files.
     #[must_use]
     pub fn changed_segments(&self, machine: &SimulatedEnvironment) -> Vec<PathBuf> {
         let changed = |segment: &&SegmentFile| machine.read_contents(&segment.path).as_ref() != Some(&segment.image);
@@ -137,7 +137,8 @@ impl SampleLog {
             compaction_buffer_bytes: 16 * 1024,
             ..LogConfig::default()
         };
-        // Each iteration runs one more operation of the swap, until the power fails with a manifest on disk.
+        // Each iteration cuts the power one disk operation later during the segment swap. The loop ends when the crash
+        // leaves the compaction manifest on disk.
         for operations in 0.. {
             let machine = SimulatedEnvironment::new(1);
             let mut log = open(&machine, &config).expect("a new log opens");

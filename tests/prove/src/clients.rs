@@ -22,8 +22,8 @@ pub const TOPIC: &str = "t";
 /// Number of partitions of [`TOPIC`].
 pub const PARTITIONS: u32 = 4;
 
-/// The delivery timeout of each producer. Most are short, so records end with an unknown outcome. The last producer
-/// retries until its records are stored.
+/// The delivery timeout of each producer. The first two are short, so that faults cause sends with an unknown outcome.
+/// The last producer retries until its records are stored.
 const DELIVERY_TIMEOUTS: [Duration; 3] =
     [Duration::from_millis(400), Duration::from_millis(400), Duration::from_secs(20)];
 
@@ -59,7 +59,7 @@ pub fn rack(broker: u32) -> String {
 pub struct Clients {
     /// Writes the history.
     pub recorder: Arc<Recorder>,
-    /// Connects to the cluster.
+    /// The client that is connected to the cluster.
     pub client: Client,
     /// Opens connections for consumers that use the API without the client library; `None` starts no such consumers.
     pub connect: Option<Connect>,
@@ -102,7 +102,8 @@ impl Polled {
     /// Adds a record. Returns whether the poll has room for more.
     pub(crate) fn add(&mut self, partition: u32, value: Option<&[u8]>, offset: u64) -> bool {
         let value = value.and_then(|value| std::str::from_utf8(value).ok()?.parse().ok());
-        // No producer sends the value u64::MAX. It marks records that the clients did not write.
+        // If the value is not a number, record u64::MAX. No producer sends that value, so the checker will report the
+        // record.
         let read = (value.unwrap_or(u64::MAX), offset);
         self.records.entry(name(partition)).or_default().push(read);
         self.count += 1;
@@ -143,8 +144,10 @@ impl Clients {
         admin.create_topic(topic).await.expect("a topic");
     }
 
-    /// Starts three producers, a consumer that reads from the leaders, three consumers that each read from one replica,
-    /// consumers without the client library at each broker, members of two groups, and a client that fetches offsets.
+    /// Starts all clients: three producers, the members of two groups, a client that fetches offsets, and consumers.
+    ///
+    /// One consumer reads from the leaders, and three read from one replica each. If `connect` is set, further
+    /// consumers read from each broker without the client library.
     #[must_use]
     pub fn resume(&self) -> Vec<JoinHandle<()>> {
         let mut tasks: Vec<_> =
@@ -196,7 +199,7 @@ impl Clients {
         }
     }
 
-    /// Sends records with these values as one operation. Returns whether all were acknowledged.
+    /// Sends the records, and writes them to the history as one operation. Returns whether all were acknowledged.
     pub(crate) async fn send_together(
         &self,
         process: u64,
@@ -267,7 +270,7 @@ impl Clients {
         let member = self.client.consumer().group(WATCHED).subscribe([TOPIC]).start(Position::Start);
         let member = member.auto_commit(AutoCommit::Off, Duration::from_secs(1)).build().await;
         let mut member = member.expect("a member");
-        // The member owns its partitions once it has received a record.
+        // Wait for a first record, which shows that the member has been assigned its partitions.
         member.next().await.expect("the stream has no end").expect("stored records are readable");
         for offset in 1_u64.. {
             if self.is_over() {
@@ -286,7 +289,7 @@ impl Clients {
         drop(member.close().await);
     }
 
-    /// Fetches the offsets of partitions, and the committed offsets of the group.
+    /// Repeatedly fetches the start and end offsets of a random partition, and the committed offsets of a group.
     async fn look(self) {
         let (process, admin) = (self.recorder.next(), self.client.admin());
         while !self.is_over() {
@@ -348,7 +351,8 @@ impl Clients {
         self.read_to_end(PARTITIONS, |_| ()).await;
     }
 
-    /// Records the final read, and passes each record to `inspect`.
+    /// Reads all partitions to their end, and marks this in the history as the final read. Passes each record to
+    /// `inspect`.
     pub(crate) async fn read_to_end(&self, partitions: u32, inspect: impl Fn(&ConsumedRecord)) {
         let (process, mut consumer) = (self.recorder.next(), self.client.consumer());
         let mut ends = BTreeMap::new();

@@ -15,16 +15,16 @@ use tokio::time::sleep;
 
 use crate::until;
 
-/// The topic of the load.
+/// The topic to which the numbered records are sent.
 pub const LOAD_TOPIC: &str = "load";
 
-/// Maximum records of a partition in flight: more than the load sends during any fault.
+/// The maximum number of records in flight per partition. It exceeds what the producer sends during any fault.
 const IN_FLIGHT_MAX: usize = 100_000;
 
-/// Longer than any fault.
+/// The producer's delivery timeout. It is longer than any fault, so no send fails.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The acknowledgements or the reads of a partition.
+/// Counts either the acknowledgements or the reads of one partition, and tracks the longest pause between them.
 #[derive(Clone, Copy, Debug, Default)]
 struct Events {
     count: u64,
@@ -112,7 +112,8 @@ impl Load {
         .await;
     }
 
-    /// Returns the longest time without acknowledgements, and without records, of any partition since the last call.
+    /// Returns the longest pause between two acknowledgements and the longest pause between two reads, over all
+    /// partitions and since the previous call.
     #[must_use]
     pub fn take_gaps(&self) -> (Duration, Duration) {
         let mut observed = lock(&self.observed);
@@ -142,7 +143,7 @@ impl Load {
                 let observed = lock(&self.observed);
                 (sum(&observed.acks), sum(&observed.reads))
             };
-            // Only the consumer still runs.
+            // All records are sent once the consumer's task is the only one left.
             let is_sent = self.tasks.len() == 1;
             assert!(!is_sent || read <= acked, "{read} records were read, {acked} were acknowledged");
             (is_sent && read == acked).then_some(acked)

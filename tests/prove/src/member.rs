@@ -10,13 +10,13 @@ use tokio::time::{sleep, timeout};
 
 use crate::clients::{Clients, POLL, Polled, SHARED, TOPIC, commit, name};
 
-/// Short enough for sessions to expire during a run.
+/// The session timeout of group members. It is short enough for sessions to expire during a run.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Polls of a member before it leaves.
+/// The range from which a member picks how many times it polls before it leaves the group.
 const TURNS: std::ops::Range<u32> = 20..300;
 
-/// Polls between two commits.
+/// The number of polls between two commits.
 const COMMITS_EVERY: u32 = 5;
 
 /// A member, and the partitions that it owns as far as it knows.
@@ -81,13 +81,13 @@ impl<'a> Member<'a> {
         }
         self.own.clear();
         self.note_own(&[]);
-        // Half of the members leave without closing.
+        // Half of the members close their consumer cleanly. The others just drop it.
         if fastrand::bool() {
             drop(self.consumer.close().await);
         }
     }
 
-    /// Polls until the assignment changes.
+    /// Polls once. Stops early and returns the rebalance event if the assignment changes.
     async fn poll(&mut self) -> Option<Rebalance> {
         if let Some(waiting) = self.rebalances.next().now_or_never() {
             return waiting;
@@ -98,7 +98,8 @@ impl<'a> Member<'a> {
         let rebalance = loop {
             let next = async {
                 tokio::select! {
-                    // An assignment has to be recorded before records of its partitions.
+                    // Check for a rebalance first: the history must show an assignment before any record from the
+                    // assigned partitions.
                     biased;
                     rebalance = self.rebalances.next() => Err(rebalance),
                     record = self.consumer.next() => Ok(record),
@@ -132,7 +133,8 @@ impl<'a> Member<'a> {
         self.note_own(&[]);
     }
 
-    /// Records the owned partitions. New ones have their start offset, if it is known.
+    /// Writes the member's current partitions to the history. For the partitions in `new`, includes the start offset if
+    /// it is known.
     fn note_own(&self, new: &[AssignedPartition]) {
         let position = |partition: u32| {
             let is_new = !self.is_ahead && new.iter().any(|assigned| assigned.partition.get() == partition);
@@ -144,7 +146,8 @@ impl<'a> Member<'a> {
         self.clients.recorder.note(self.process, &action);
     }
 
-    /// Returns the next offsets of some partitions.
+    /// Returns the next offset to read for each of `partitions`. Omits partitions from which the member has read
+    /// nothing.
     fn read_of(&self, partitions: &[AssignedPartition]) -> Vec<(u32, u64)> {
         let next = |assigned: &AssignedPartition| {
             let partition = assigned.partition.get();

@@ -33,7 +33,8 @@ pub fn connect(address: String) -> BoxFuture<'static, Result<Channel, Error>> {
 }
 
 impl Clients {
-    /// Reads a partition from the broker with this index in the list of brokers, until the run is over.
+    /// Reads a partition from one broker until the run is over. `place` is the broker's index in the cluster's broker
+    /// list.
     pub(crate) async fn read_plain(self, connect: Connect, (place, partition): (usize, u32)) {
         let process = self.recorder.next();
         self.recorder.note(process, &json!({ "action": "assign", "partitions": { name(partition): 0 } }));

@@ -40,7 +40,8 @@ pub struct QueueClients {
     queues: Vec<Queue>,
     /// The clients that end when the run is over.
     tasks: Vec<JoinHandle<()>>,
-    /// One member of each queue, which stays to finish the remaining records.
+    /// The tasks of one member per queue. These members keep running after the others have stopped, to process the
+    /// remaining records.
     finishers: Vec<JoinHandle<()>>,
 }
 
@@ -82,8 +83,9 @@ impl QueueClients {
         planned_transfer(&self.clients.recorder, partition..partition + 1, transfer).await.is_ok()
     }
 
-    /// Waits until the run is over and the queues are idle. Then records the topic, the state of each record, the dead
-    /// letters, and the counts under each replica as the leader.
+    /// Waits until the run is over and the queues are idle. Then writes the final state to the history: the topic's
+    /// records, the state of each record, and the dead letters. Also makes each replica the leader in turn, and writes
+    /// the counts that it reports.
     ///
     /// # Errors
     /// Fails if a client has panicked, or the cluster does not answer.
@@ -100,7 +102,8 @@ impl QueueClients {
             clients.recorder.note(0, &event("read", read));
         });
         read.await;
-        // The records are listed after the transfers, so their states come from a leader that has just taken over.
+        // This call transfers the leaderships. Do it first, so that the record states below come from a leader that has
+        // just taken over.
         let descriptions = inspection::describe_under_each_leader(&clients, &queues).await?;
         for queue in &queues {
             inspection::record_states(&clients, queue).await?;

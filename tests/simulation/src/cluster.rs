@@ -31,11 +31,11 @@ const LEFT_BYTES_MAX: u64 = 128 * 1024;
 /// Delay before the restart of a broker that found no disk space at its start.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
-/// Largest jump of a wall clock. It is small because, after a jump backwards, no segment is sealed by age until the
-/// clock has passed the timestamp of the last entry again.
+/// Largest jump of a wall clock. It is small because a jump backwards suspends time-based segment rolls until the clock
+/// has caught up with the last entry's timestamp.
 const CLOCK_JUMP_MS_MAX: i64 = 10_000;
 
-/// Any error. The simulated network accepts no other type.
+/// The boxed error type that the simulator requires from its hosts and clients.
 pub(crate) type AnyError = Box<dyn Error>;
 
 /// Brokers 1 to `count`, each on its own host.
@@ -45,9 +45,9 @@ pub(crate) struct Cluster {
     is_traced: bool,
 }
 
-/// A machine across restarts.
+/// The simulated machine of one broker. It persists across restarts of the broker.
 struct SimulatedMachine {
-    /// The environment of the running broker, or of its next start.
+    /// The simulated disk and clocks that the broker uses now or, if it is down, at its next start.
     life: RefCell<SimulatedEnvironment>,
     slowness: Rc<Cell<Duration>>,
 }
@@ -82,10 +82,10 @@ impl Cluster {
         Ok(Self { machines, is_traced })
     }
 
-    /// Moves the clocks that stamp log entries to 1970, where the clock of the simulated process starts. Queues compare
-    /// the times in record headers with both.
+    /// Sets each machine's clock, which timestamps log entries, close to the simulated system clock, which starts in
+    /// 1970. Queues compare the times in record headers with both clocks.
     pub(crate) fn align_clocks(&self) {
-        // No series of jumps makes a clock negative.
+        // Start slightly after 1970, so that backward clock jumps cannot make the time negative.
         self.machines.iter().for_each(|machine| machine.life.borrow().set_now_ms(4 * CLOCK_JUMP_MS_MAX));
     }
 
@@ -124,7 +124,8 @@ impl Cluster {
         if self.is_traced {
             next.start_trace();
         }
-        // The next environment was created first, so that the broker's remaining tasks fail on the old one.
+        // Creating `next` has shut down the old environment, so the broker's tasks cannot write to the disk while they
+        // are dropped here.
         sim.crash(host(id));
         *life = next;
     }
@@ -134,7 +135,7 @@ impl Cluster {
         sim.bounce(host(id));
     }
 
-    /// Delays each step of a disk by up to `by`.
+    /// Delays each operation of the broker's disk by a random time of at most `by`.
     pub(crate) fn slow_down(&self, id: u32, by: Duration) {
         self.machine(id).slowness.set(by);
     }
@@ -204,7 +205,7 @@ async fn serve(machine: Rc<SimulatedMachine>, settings: Settings) -> Result<(), 
         let machine = Platform { environment: disk, listen: network::listen, connector };
         match Broker::start_on(machine, &settings).await {
             Ok(broker) => break broker,
-            // A new broker needs space for its first files. It restarts later, as under a supervisor.
+            // A new broker cannot start on a full disk. Try again later, as a process supervisor would.
             Err(_) if environment.free_bytes(Path::new(DATA_DIR)).is_ok_and(|free| free <= LEFT_BYTES_MAX) => {
                 sleep(RESTART_AFTER).await;
             }

@@ -8,10 +8,11 @@ use std::time::Duration;
 use tidelog_log::environment::simulated::SimulatedEnvironment;
 use tokio::time::{Instant, sleep};
 
-/// Maximum duration of a step of the write and sync threads on a normal disk, in milliseconds.
+/// The longest time, in milliseconds, that one step of the simulated write and sync threads takes on a healthy disk.
 const STEP_MS_MAX: u64 = 2;
 
-/// Runs the steps of a disk forever. Each step takes a random time, plus a random delay of at most `slowness`.
+/// Runs the pending write and sync work of a simulated disk, one step at a time, forever. Each step takes a random
+/// time, plus a random delay of at most `slowness`.
 pub(crate) async fn work(environment: SimulatedEnvironment, slowness: Rc<Cell<Duration>>) {
     loop {
         poll_fn(|context| environment.poll_ready(context)).await;

@@ -18,7 +18,7 @@ const FAULTS: u32 = 8;
 /// Faults per short run.
 const SHORT_FAULTS: u32 = 3;
 
-/// Divides the duration of faults and pauses in a short run.
+/// The factor by which faults and the pauses between them are shortened in a short run.
 const SHORT_SPEEDUP: u32 = 2;
 
 /// How long a leader has to be isolated until the others replace it.
@@ -63,7 +63,8 @@ enum Fault {
     Missing(u32),
 }
 
-/// Brokers that lost their disks, and those whose replacement the cluster has accepted.
+/// Two sets of broker IDs: the brokers that lost their disks, and those among them that the cluster has allowed to
+/// rejoin with an empty disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replacements(Arc<Mutex<(BTreeSet<u32>, BTreeSet<u32>)>>);
 
@@ -92,17 +93,18 @@ impl Replacements {
     }
 }
 
-/// The faults of a run over time.
+/// Schedules the faults of a run, and tracks which are active.
 pub(crate) struct Faults {
     next_at: Duration,
     left: u32,
-    /// Divides the duration of faults and pauses.
+    /// The factor by which faults and the pauses between them are shortened.
     speedup: u32,
-    /// The leader that the next fault deposes; `None`: any fault.
+    /// The broker that must lose its leadership through the next fault. With `None`, the next fault is random.
     victim: Option<u32>,
     acting: Vec<(Duration, Fault)>,
     replacements: Replacements,
-    /// Whether a segment is corrupt or a disk was removed. The remaining copies then have to stay intact.
+    /// Whether a fault has already corrupted a segment or removed a disk. Only one such fault is allowed per run, so
+    /// that the other replicas stay intact.
     has_lost_a_copy: bool,
     over_since: Option<Duration>,
 }
@@ -173,7 +175,8 @@ impl Fault {
     }
 
     /// Picks a duration. Isolation lasts longest, so that sessions of group members expire, and the other replicas
-    /// delete entries that the isolated replica lacks. In a short run, it only outlasts an election.
+    /// delete entries that the isolated replica lacks. In a short run, isolation lasts only a little longer than an
+    /// election.
     fn lasts(&self, speedup: u32) -> Duration {
         let lasts = Duration::from_millis(fastrand::u64(DURATION_MS)) / speedup;
         match self {
@@ -229,7 +232,8 @@ fn others(cluster: &Cluster, id: u32) -> impl Iterator<Item = u32> + use<> {
 }
 
 impl Faults {
-    /// Schedules the first fault at `begin`. Brokers that are not founders join during the faults.
+    /// Schedules the first fault at `begin`. Brokers beyond the initial three join the cluster while faults are being
+    /// injected.
     pub(crate) fn new(begin: Duration, cluster: &Cluster, replacements: Replacements) -> Self {
         let late = cluster.brokers().filter(|id| *id > FOUNDERS);
         let acting = late.map(|id| (begin + Duration::from_millis(fastrand::u64(DURATION_MS)) * 2, Fault::Missing(id)));

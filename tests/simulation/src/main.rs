@@ -55,10 +55,10 @@ struct Arguments {
     /// Output file for the history of the clients.
     #[arg(long, required_unless_present = "seeds")]
     history: Option<PathBuf>,
-    /// Runs members of queues instead of consumer groups, for a shorter time.
+    /// Tests queues instead of consumer groups, in a shorter run.
     #[arg(long)]
     queues: bool,
-    /// Runs this many seeds from SEED on, one for each available core at a time, and prints those that fail.
+    /// Runs COUNT consecutive seeds, starting at SEED, in parallel on all cores. Prints the seeds that fail.
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["history", "trace", "log"])]
     seeds: Option<u64>,
     /// Output file for all disk operations.
@@ -111,7 +111,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs each seed in a process of its own, because clocks and random numbers belong to the process.
+/// Runs each seed in a separate process, because the simulated clock and the random number generator are global to a
+/// process.
 fn simulate_range(arguments: &Arguments) -> Result<Status, AnyError> {
     let (count, dir) = (arguments.seeds.unwrap_or(1), tempfile::tempdir()?);
     let options: &[&str] = if arguments.queues { &["--queues"] } else { &[] };
@@ -130,7 +131,8 @@ fn simulate_range(arguments: &Arguments) -> Result<Status, AnyError> {
 
 fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
     let network_seed = fastrand::u64(..);
-    // Messages arrive at the next tick at the earliest. Short ticks cost the most CPU time.
+    // The tick is the simulation's time step, and so the minimum latency of a message. Shorter ticks cost more CPU
+    // time.
     let tick = Duration::from_millis(fastrand::u64(if arguments.queues { 4..=10 } else { 1..=10 }));
     let latency = Duration::from_millis(fastrand::u64(1..20));
     let mut sim = turmoil::Builder::new()
@@ -193,7 +195,7 @@ fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
     Ok(verdict.status())
 }
 
-/// Registers brokers that restart with empty disks as replaced.
+/// Asks the cluster to replace each broker that has lost its disk, so that the broker may rejoin with an empty one.
 async fn replace(client: Client, replacements: Replacements) {
     loop {
         if let Some(id) = replacements.next()

@@ -27,7 +27,7 @@ pub(crate) fn dial(address: String) -> BoxFuture<'static, io::Result<Box<dyn Soc
     async { Ok(Box::new(connect(address).await?) as _) }.boxed()
 }
 
-/// Returns the connector between brokers.
+/// Returns the connector with which brokers reach each other over the simulated network.
 pub(crate) fn connector() -> Connector {
     let connect = |uri: Uri| async move {
         let address = uri.authority().map(ToString::to_string).unwrap_or_default();

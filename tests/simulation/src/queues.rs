@@ -1,4 +1,4 @@
-//! A short run with members of queues: a calm start, planned transfers, and then faults.
+//! A short run that tests queues: first without faults, then with planned leadership transfers, then with faults.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -13,7 +13,8 @@ use crate::network;
 /// The time before each planned transfer and before the first fault, in milliseconds.
 const PAUSE_MS: std::ops::Range<u64> = 100..1200;
 
-/// Runs the clients until the faults are over. Sets `victim` to a leader when the faults are to begin.
+/// Runs the clients until the faults are over. To start the faults, sets `victim` to the ID of the leader that the
+/// first fault should hit.
 ///
 /// `hop` is the longest time that a message takes.
 pub(crate) async fn run(
@@ -30,7 +31,8 @@ pub(crate) async fn run(
         // A small prefetch builds a backlog, in which priorities and expiry matter.
         prefetch: if fastrand::u8(..4) == 0 { 4 } else { 64 },
         lock_ms: 1_000,
-        // A delivery may wait for a commit, and for credit.
+        // Allow six network hops, because a delivery may have to wait for a Raft commit and for the member to request
+        // more records.
         latency_max_ms: 100 + 6 * u64::try_from(hop.as_millis())?,
         addresses,
         dial: network::dial,

@@ -13,7 +13,8 @@ use crate::cluster::AnyError;
 /// The entries of all partitions, by log and index.
 type Entries = BTreeMap<(LogIdentity, u64), Frame>;
 
-/// Compares the replicas on these disks. Returns the number of entries on more than one disk.
+/// Compares the replicas on these disks. Returns the number of entries that could be compared because more than one
+/// disk has them.
 pub(crate) fn compare(disks: &[SimulatedEnvironment]) -> Result<usize, AnyError> {
     let (mut known, mut compared) = (Entries::new(), 0);
     for disk in disks {
@@ -36,7 +37,8 @@ pub(crate) fn compare(disks: &[SimulatedEnvironment]) -> Result<usize, AnyError>
     Ok(compared)
 }
 
-/// Reads the committed entries of one replica. Returns none for a corrupt replica, which only a running broker repairs.
+/// Reads the committed entries of one replica. Returns no entries if the replica is corrupt, because only a running
+/// broker could repair it.
 fn committed(disk: &SimulatedEnvironment, dir: &Path, identity: LogIdentity) -> Vec<Frame> {
     let Ok(log) = Log::open(Arc::new(disk.clone()), dir, identity, LogConfig::default()) else { return Vec::new() };
     let reader = &log.reader;

@@ -33,7 +33,7 @@ async fn a_topic_is_created_described_extended_and_deleted() {
     assert!(admin.describe_topic("orders").await.is_err());
     until("its files go", async || (topic_dirs() <= 1).then_some(())).await;
 
-    // A topic with the same name starts empty.
+    // A topic that is recreated under the name of a deleted topic starts empty.
     create(&client, "orders", 1).await;
     assert_eq!(read_all(&client, "orders", 1).await[&0], Vec::<String>::new());
 }

@@ -77,7 +77,8 @@ async fn a_waiting_consumer_is_woken_by_the_next_record() {
     let (_running, client) = Running::with_topic("t", 3).await;
     let assigned = (0..3).map(|partition| ("t", partition, Position::End));
     let mut consumer = client.consumer().assign(assigned).build().await.expect("valid settings");
-    // The consumer opens its partitions while records are sent repeatedly.
+    // The consumer looks up the end offsets in the background, and may start after the first records. Keep sending
+    // until one arrives.
     for sent in 0..3000_u32 {
         send(&client, [Record::to("t").partition(sent % 3).value(sent.to_string())]).await;
         if let Ok(record) = timeout(Duration::from_millis(20), consumer.next()).await {

@@ -112,7 +112,7 @@ async fn a_trace_follows_a_record_from_the_producer_to_the_commit() {
         let delivery = producer.send(record).await.expect("the buffer has room");
         delivery.await.expect("the record is stored").offset.expect("an offset").get()
     };
-    // Neither of these records is traced.
+    // Neither of the next two records creates spans: the first has no trace context, and the second is not sampled.
     send(Record::to("t").value("without a trace")).await;
     let unsampled = TraceContext { is_sampled: false, ..TraceContext::parse(CONTEXT).expect("a valid context") };
     send(Record::to("t").value("unsampled").trace(unsampled)).await;

@@ -11,7 +11,7 @@ use tidelog_raft::{HardState, PurgeMark, ReplicaId, Vote};
 
 use super::{IDENTITY, document, fixture, hex};
 
-/// The active file after the first opening.
+/// The file to which a newly created journal writes.
 const FILE: &str = "journal.b";
 
 const DIR: &str = "/data";

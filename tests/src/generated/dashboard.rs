@@ -14,7 +14,8 @@ const COLUMNS: usize = 3;
 
 const PANEL_HEIGHT: usize = 8;
 
-/// Rows with the prefixes of their metrics. The last row takes all remaining metrics.
+/// The rows of the dashboard: a title, and the name prefixes of the metrics in that row. The last row takes all
+/// remaining metrics.
 const ROWS: [(&str, &[&str]); 7] = [
     ("Is all well?", &["alerts_", "partitions", "replica_", "elections_", "metadata_", "group_lag", "disk_"]),
     ("Producers", &["produce_"]),
@@ -96,12 +97,13 @@ fn panel(id: usize, (column, y): (usize, usize), name: &str, described: &Describ
                 query(format!("histogram_quantile({quantile}, {buckets})"), format!("{{{{instance}}}} {share} %"))
             })
             .into(),
-        // Each broker reports the maximum that it knows, so the panel shows the maximum of all.
+        // A metric whose help text starts with "Most" is a maximum per broker, so aggregate it with `max` instead of
+        // `sum`.
         _ if described.help.starts_with("Most ") => vec![query(format!("max by ({by}) ({name})"), legend)],
         _ => vec![query(format!("sum by ({by}) ({name})"), legend)],
     };
     let unit = UNITS.iter().find(|(end, _)| name.ends_with(end)).map_or("short", |(_, unit)| unit);
-    // The rate of a byte count is in bytes per second. The rate of a time is a ratio.
+    // Counters are shown as rates: bytes become bytes per second, and seconds become a percentage of the elapsed time.
     let unit = match (described.kind.as_str(), unit) {
         ("counter", "bytes") => "Bps",
         ("counter", "s") => "percentunit",

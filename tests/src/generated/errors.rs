@@ -6,7 +6,8 @@ use tidelog_proto::error_code::ErrorCode;
 
 use super::{cell, check};
 
-/// Includes the file directly, because the command line is not a library. The file needs no other module.
+/// Includes the CLI's source file directly, because the CLI crate has no library to import. The file depends on no
+/// other module.
 #[path = "../../../cli/src/terminal/exit_status.rs"]
 mod exit_status;
 

@@ -76,7 +76,7 @@ async fn scrape(address: std::net::SocketAddr) -> String {
     body.to_owned()
 }
 
-/// Adds the metrics of one broker.
+/// Parses the `/metrics` output of one broker, and adds its metrics to `told`.
 fn read(text: &str, told: &mut Told) {
     let mut name = "";
     for line in text.lines() {
@@ -106,7 +106,7 @@ async fn all(cluster: &TestCluster) -> Told {
     told
 }
 
-/// Lets a queue deliver a delayed record, which fails and stays unsettled, and a record that is accepted. Returns the
+/// Creates queue activity: one record is accepted, and a delayed one fails and stays unsettled. Returns the queue
 /// member, which is still connected.
 async fn use_a_queue(client: &Client) -> QueueConsumer {
     client.admin().create_topic(NewTopic::new("tasks").partitions(1)).await.expect("the topic is created");
@@ -132,7 +132,7 @@ async fn use_everything(client: &Client) -> Producer {
         let stored = producer.send(record).await.expect("the buffer has room").await;
         stored.expect("the record is stored");
     }
-    // Only brokers may write to this topic.
+    // Cause a produce error: only brokers may write to this topic.
     let refused = producer.send(Record::to("__coordinator").value("mine")).await.expect("the buffer has room").await;
     refused.expect_err("clients cannot write there");
 
@@ -166,7 +166,8 @@ async fn every_documented_metric_is_exported_and_changes() {
     loop {
         let told = all(&cluster).await;
         for (name, (described, _)) in &told {
-            // A metric without current values has no labels.
+            // Collect the labels over all scrapes, because a scrape shows no labels for a metric that has no samples at
+            // that moment.
             let known = known.entry(name.clone()).or_default();
             (known.kind, known.help) = (described.kind.clone(), described.help.clone());
             known.labels.extend(described.labels.iter().cloned());
@@ -181,7 +182,7 @@ async fn every_documented_metric_is_exported_and_changes() {
             cluster.kill(3).expect("there is one");
             has_killed = true;
         }
-        // The outcome of this record does not matter.
+        // Keep producing so that the metrics keep changing. It does not matter whether the record is stored.
         drop(producer.send(Record::to("orders").value("more")).await.expect("the buffer has room"));
         assert!(Instant::now() < deadline, "these metrics did not change: {missing:?}");
         sleep(Duration::from_millis(200)).await;

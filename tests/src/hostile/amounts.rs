@@ -12,10 +12,10 @@ use super::wire::sends_message;
 /// Number of empty elements in a message. Each takes two bytes on the wire, and a hundred in memory.
 const EMPTY_ELEMENTS: usize = 100_000;
 
-/// One mebibyte more than the limit of a message.
+/// A message size that exceeds the broker's limit by 1 MiB.
 const LARGE_BYTES: usize = 9 << 20;
 
-/// Returns a row with a message that exceeds a limit.
+/// Returns a test case that sends `message` and expects an error that names `limit`.
 fn above<M: Message>(limit: &str, method: &'static str, what: &str, message: impl FnOnce() -> M + 'static) -> Row {
     sends_message(what, call(ErrorCode::InvalidRequest).of_limit(limit), method, message)
 }
@@ -84,7 +84,7 @@ pub(super) fn rows() -> Vec<Row> {
     rows
 }
 
-/// These requests fit into a message, but exceed the limits of the call.
+/// Returns test cases whose requests are within the message size limit, but have more items than the call allows.
 fn items_above_the_limit() -> Vec<Row> {
     let topics = |count: usize| vec![by_name(PLAIN); count];
     vec![

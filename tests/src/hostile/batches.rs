@@ -26,7 +26,7 @@ mod at {
     pub(super) const RECORD_COUNT: usize = 57;
 }
 
-/// More than the 64 MiB to which the records of a batch may decompress.
+/// The decompressed size of a decompression bomb. It exceeds the limit of 64 MiB per batch.
 const BOMB_BYTES: usize = 65 << 20;
 
 pub(super) fn rows() -> Vec<Row> {
@@ -58,7 +58,7 @@ fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// Returns the header of a valid batch with other records, and a correct length and CRC.
+/// Builds a batch from a valid header and the given record bytes, with a correct length and CRC.
 fn with_records(attributes: u16, record_count: i32, records: &[u8]) -> Vec<u8> {
     let mut bytes = good_batch()[..BATCH_HEADER_BYTES].to_vec();
     bytes.extend_from_slice(records);
@@ -138,8 +138,8 @@ fn lying() -> Vec<Row> {
     ]
 }
 
-/// Records that are encoded by hand: length, attributes, timestamp delta, offset delta, key, value, header count.
-/// Varints use zigzag encoding: 1 is -1, 2 is 1.
+/// Returns test cases with malformed records that are encoded by hand. The fields are length, attributes, timestamp
+/// delta, offset delta, key, value and header count. Varints use zigzag encoding: the byte 1 means -1, and 2 means 1.
 fn broken_records() -> Vec<Row> {
     let code = ErrorCode::InvalidRecord;
     let one = |what: &str, record: &[u8]| refused(what, code, with_records(0, 1, record));
@@ -190,7 +190,8 @@ fn of_the_topic() -> Vec<Row> {
     ]
 }
 
-/// Compacted topics decompress batches, up to a limit.
+/// Returns test cases with decompression bombs. The broker decompresses batches for a compacted topic, and must stop at
+/// its limit.
 fn bombs() -> Vec<Row> {
     let (zeros, fine) = (vec![0; BOMB_BYTES], "writing to memory never fails");
     let mut gzip = GzEncoder::new(Vec::new(), Level::best());

@@ -35,7 +35,7 @@ fn seek(position: Option<v1::fetch_seek::Position>) -> v1::FetchCommand {
     command(Command::Seek(v1::FetchSeek { position, ..Default::default() }))
 }
 
-/// Sends requests. Returns the error that ends the stream or closes the first partition.
+/// Sends requests on a `Fetch` stream. Returns the first error that ends the stream or closes a partition.
 async fn end_of(host: &Host, requests: Vec<v1::FetchRequest>) -> Result<Seen, Status> {
     let mut pushed = host.fetch(requests).await?;
     while let Some(response) = pushed.message().await? {
@@ -50,7 +50,7 @@ async fn end_of(host: &Host, requests: Vec<v1::FetchRequest>) -> Result<Seen, St
     Ok(Seen::Nothing)
 }
 
-/// Sends one command. Returns the reason why its partition is closed.
+/// Sends one command on a `Fetch` stream. Returns the error with which the broker closes the partition or the stream.
 pub(super) async fn closed_first(host: &Host, sent: Command) -> Result<Seen, Status> {
     end_of(host, vec![granted(1 << 20, vec![command(sent)])]).await
 }

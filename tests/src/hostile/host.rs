@@ -1,4 +1,4 @@
-//! The broker under attack, and the checks after each row.
+//! The broker under attack, and the checks that run after each test case.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,7 +17,8 @@ use tonic::{Status, Streaming};
 use super::seen::{Seen, first_error};
 use crate::running::{PATIENCE, Running};
 
-/// Message limit of the client, which is larger than that of the broker.
+/// The message size limit of the test client. It is above the broker's limit, so that the client can send oversized
+/// messages.
 const CLIENT_MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// A topic without special configs, with two partitions.

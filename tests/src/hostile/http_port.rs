@@ -10,16 +10,18 @@ use tokio::time::timeout;
 
 use super::host::Host;
 
-/// Timeout of a connection. It is slightly longer than the broker's timeout for a request.
+/// How long the test waits for the broker to close a connection. This is slightly longer than the broker's request
+/// timeout.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Concurrent connections. The limit is 64.
+/// The number of connections that the test opens at once. The broker allows 64.
 const AT_ONCE: usize = 32;
 
-/// Existing paths.
+/// The paths that the broker serves.
 const PATHS: [&str; 3] = ["/metrics", "/health/live", "/health/ready"];
 
-/// Requests, and whether each must be answered with its content; `None` where servers may differ.
+/// Returns raw HTTP requests, each with whether the broker must serve it (`true`) or refuse it (`false`). `None` allows
+/// both.
 fn inputs() -> Vec<(Vec<u8>, Option<bool>)> {
     let long = "a".repeat(20_000);
     let methods = ["GET", "get", "POST", "DELETE", "G\0T", "", "GET GET", &long];

@@ -13,7 +13,7 @@ use super::seen::{Seen, body, call, first_error};
 /// Calls that name a partition.
 const WITH_PARTITION: &str = "Produce Fetch ListOffsets ProduceRecords FetchRecords DeleteRecords";
 
-/// Other calls that name a topic.
+/// Calls that name a topic, but no partition.
 const OF_TOPICS: &str = "Metadata DescribeTopics DeleteTopics AlterTopicConfigs CreatePartitions DescribeConfigs";
 
 /// Invalid topics, each with a description, its reference, the expected error, and the limit that it exceeds.
@@ -40,7 +40,8 @@ pub(super) fn rows() -> Vec<Row> {
     let mut rows = Vec::new();
     for about in WITH_PARTITION.split(' ').chain(OF_TOPICS.split(' ')) {
         for (what, topic, code, limit) in bad_topics() {
-            // For calls about a single topic, a malformed name fails the whole call. Others report it in the body.
+            // For calls about a single topic, a malformed name fails the whole call. All other errors are reported in
+            // the response body.
             let is_malformed = matches!(code, ErrorCode::InvalidRequest | ErrorCode::InvalidTopic);
             let is_single = ["ProduceRecords", "FetchRecords"].contains(&about);
             let must = if is_malformed && is_single { call(code) } else { body(code) };

@@ -14,7 +14,7 @@ use super::host::{Host, PLAIN, by_name};
 use super::row::Row;
 use super::seen::{Seen, answered, body, call};
 
-/// More elements than a request may have, in few bytes.
+/// An element count above the limit for one request. The elements are tiny, so the message stays within the size limit.
 const ELEMENTS: usize = 200_001;
 
 pub(super) fn rows() -> Vec<Row> {
@@ -39,17 +39,18 @@ async fn introduction(host: &Host) -> Result<peer::Introduction, Status> {
     })
 }
 
-/// Returns a request to the replica of this partition.
+/// Returns a peer request that is addressed to the broker's replica of partition 0 of `PLAIN`.
 async fn request(host: &Host, message: Option<Message>) -> Result<peer::Request, Status> {
     let request = v1::DescribeTopicsRequest { topics: vec![by_name(PLAIN)] };
     let described = host.admin().describe_topics(request).await?.into_inner().results.remove(0);
     let Some(v1::describe_topics_result::Result::Topic(topic)) = described.result else { panic!("{described:?}") };
-    // The first replica on broker 1.
+    // The replica ID of the first replica on broker 1.
     let to_replica = 1 << 32 | 1;
     Ok(peer::Request { request_id: 5, topic_id: topic.topic_id, partition: 0, to_replica, message })
 }
 
-/// Opens a link with an introduction, and sends requests. Returns the result of the last message.
+/// Opens a broker-to-broker stream, and sends the handshake (`introduction`) and then the requests. Returns the result
+/// of the last message.
 async fn link(
     host: &Host,
     introduction: Option<peer::Introduction>,
@@ -190,8 +191,8 @@ fn logs() -> Vec<Row> {
     rows.chain([missing]).collect()
 }
 
-/// Returns test cases with invalid Raft proposals. They must be rejected before they commit, or every broker would
-/// apply them, again after each restart.
+/// Returns test cases with invalid Raft proposals. They must be rejected before they commit. Otherwise every broker
+/// would apply them, and would do so again after each restart.
 fn proposals() -> Vec<Row> {
     let commands = [("nothing", vec![]), ("random bytes", vec![0xff; 100]), ("an unknown field", vec![0xfa, 0x3e, 0])];
     let rows = commands.into_iter().map(|(what, command)| {

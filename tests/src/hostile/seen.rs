@@ -38,7 +38,7 @@ pub(super) fn call(code: ErrorCode) -> Seen {
     Seen::Call(Refused { code, limit: None })
 }
 
-/// Converts a response whose content does not matter.
+/// Maps any successful response to `Seen::Answered`.
 pub(super) fn answered<T>(_: T) -> Seen {
     Seen::Answered
 }
@@ -79,7 +79,8 @@ impl From<Status> for Seen {
         let details = bytes::Bytes::copy_from_slice(status.details());
         let Some(error) = decode_status_details(details) else { return Self::Status(status.code()) };
         let refused = Refused::of(&error);
-        // Clients that split large requests depend on this status.
+        // An oversized message must get `ResourceExhausted`, because clients rely on that status to split large
+        // requests.
         let is_too_large = refused.limit.as_deref().is_some_and(|limit| limit.starts_with("message_"));
         let expected = if is_too_large { Code::ResourceExhausted as i32 } else { grpc_status(refused.code) };
         assert_eq!(status.code() as i32, expected, "the status of {refused:?}");

@@ -11,13 +11,14 @@ use super::host::{Host, PLAIN, good, good_batch};
 use super::row::Row;
 use super::seen::{Seen, body};
 
-/// The partition of these rows.
+/// The partition to which the test cases of this file produce.
 const PARTITION: u32 = 1;
 
 /// Epoch and sequence of a batch.
 type Place = (u16, u32);
 
-/// Stores some batches of a new producer, then sends others in one request. The last batch has the expected result.
+/// Returns a test case in which a new producer first stores the batches `stored`, and then sends the batches `sent` in
+/// one request. `must` is the expected result of the last batch.
 fn row(what: &str, must: Seen, stored: Vec<Place>, sent: &'static [Place]) -> Row {
     Row::new(format!("a producer with {what}"), must, async move |host: &Host| {
         let answer = host.broker().init_producer_id(v1::InitProducerIdRequest {}).await?;
@@ -55,7 +56,8 @@ pub(super) fn rows() -> Vec<Row> {
         row("a batch that is too old for its offset to be known", repeated(), many, &[(0, 0)]),
         row("a batch of an older epoch", body(ErrorCode::InvalidProducerEpoch), vec![(1, 0)], &[(0, 0)]),
         row("a newer epoch that does not start with 0", gap(), vec![(0, 0)], &[(1, 1)]),
-        // The first batch is refused because of a gap. The second batch follows the refused batch, not a stored one.
+        // Sequence 5 is refused because it leaves a gap. Sequence 6 continues from that refused batch, so it must fail
+        // too.
         row("a valid batch after a refused one", body(ErrorCode::NotLeader), vec![(0, 0)], &[(0, 5), (0, 6)]),
     ]
 }

@@ -46,7 +46,7 @@ pub(super) fn rows() -> Vec<Row> {
         Row::new("200 silent connections that close", Seen::Answered, async |host: &Host| {
             let silent = (0..SILENT).map(|_| TcpStream::connect(host.address()));
             let _silent = futures_util::future::try_join_all(silent).await.expect("the port is open");
-            // Other connections are served in the meantime.
+            // The broker must still serve other clients while the silent connections are open.
             host.check("200 silent connections").await;
             Ok(Seen::Answered)
         }),

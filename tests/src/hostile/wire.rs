@@ -40,7 +40,7 @@ pub(super) fn rows() -> Vec<Row> {
     rows
 }
 
-/// Sends bytes on a connection, and reads until the broker closes it.
+/// Returns a test case that sends `bytes` on a new connection, and expects the broker to close it.
 fn closes(what: &str, bytes: Vec<u8>) -> Row {
     Row::new(format!("a connection with {what}"), Seen::ConnectionEnds, async move |host: &Host| {
         let mut connection = TcpStream::connect(host.address()).await.expect("the port is open");
@@ -59,7 +59,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Returns the preface, settings and frames of a connection.
+/// Returns the bytes that start an HTTP/2 connection (the preface and empty settings), followed by `frames`.
 fn connection(frames: &[Vec<u8>]) -> Vec<u8> {
     [PREFACE.to_vec(), frame(SETTINGS, 0, 0, &[]), frames.concat()].concat()
 }
@@ -118,7 +118,7 @@ fn not_http2() -> Vec<Row> {
     ]
 }
 
-/// A body of at most one part, and optional trailers.
+/// An HTTP body with at most one data frame, and optional trailers.
 struct Part(Option<Bytes>, Option<HeaderMap>);
 
 impl HttpBody for Part {
@@ -161,7 +161,7 @@ fn message(bytes: &[u8]) -> Vec<u8> {
     prefixed(0, u32::try_from(bytes.len()).expect("it is small"), bytes)
 }
 
-/// Returns a message with this flag and declared length in its prefix.
+/// Prepends the gRPC message prefix to `bytes`: a compression flag and a length, which need not be the true length.
 fn prefixed(flag: u8, length: u32, bytes: &[u8]) -> Vec<u8> {
     [&[flag], &length.to_be_bytes()[..], bytes].concat()
 }
@@ -175,7 +175,7 @@ fn sends(what: &str, must: Seen, method: &'static str, bytes: Vec<u8>) -> Row {
     Row::new(format!("{method} {what}"), must, async move |host: &Host| send(host, method, None, body).await)
 }
 
-/// Returns a row that calls a method with one message.
+/// Returns a test case that calls a method with one message.
 pub(super) fn sends_message<M: Message>(
     what: &str,
     must: Seen,

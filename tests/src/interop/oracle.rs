@@ -1,4 +1,5 @@
-//! Compares our batches with the `kafka-protocol` crate. Pure Rust codecs replace those of the crate.
+//! Compares our batches with the `kafka-protocol` crate. The tests pass it pure Rust compression codecs instead of
+//! using its built-in ones.
 
 use std::io::{Read, Write};
 

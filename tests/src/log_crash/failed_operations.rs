@@ -60,7 +60,8 @@ fn fail_one(segment_bytes: u64, target: FaultTarget, number: u64) -> bool {
         assert!(!has_failed, "{number}: a step failed without a fault");
         return false;
     };
-    // A read may return the data before the unreadable position.
+    // The log must report every injected failure, except a failed read: it may then just return the data before the
+    // unreadable position.
     assert!(has_failed || target == FaultTarget::Read, "{number}: the log ignored a failure: {fault}");
     check_refusals(&mut tracked);
     check_readers(&mut tracked);
@@ -68,7 +69,8 @@ fn fail_one(segment_bytes: u64, target: FaultTarget, number: u64) -> bool {
     true
 }
 
-/// Continues after a harmless failure, and stops at a failure that poisons the log. Returns whether a failure occurred.
+/// Runs the steps, and returns whether one failed. Continues after a harmless failure, but stops if the log is poisoned
+/// (refuses all further writes).
 fn run_to_failure(tracked: &mut TrackedLog, target: FaultTarget) -> bool {
     let mut has_failed = false;
     if let Err(failure) = tracked.open(Ending::PowerCut) {
@@ -105,7 +107,7 @@ fn changes_nothing(step: Step, target: FaultTarget) -> bool {
     target == FaultTarget::Read || matches!(step, Step::Compact(_))
 }
 
-/// Checks that the error is the injected one, as the machine returned it.
+/// Checks that the log has passed on the injected I/O error unchanged.
 fn check_failure(failure: &Failure) {
     let error: &io::Error = match failure {
         Failure::Open(OpenError::Io { error, .. } | OpenError::Write(WriteError::Io { error, .. }))
@@ -119,7 +121,7 @@ fn check_failure(failure: &Failure) {
     assert_eq!(error.raw_os_error(), Some(5), "{error}");
 }
 
-/// Checks that a poisoned log refuses all writes without access to the disk.
+/// Checks that a log that is poisoned by an I/O error refuses all writes, and does not touch the disk to do so.
 fn check_refusals(tracked: &mut TrackedLog) {
     let operations = tracked.machine.operations();
     let end = tracked.model.end_index();
@@ -160,7 +162,8 @@ fn check_readers(tracked: &mut TrackedLog) {
     );
 }
 
-/// Crashes the machine in every way, and checks the remaining data.
+/// Simulates several power cuts and a process kill, and checks the data that survives each. `of_directory` is true if
+/// the injected failure hit a directory sync.
 fn check_endings(tracked: &TrackedLog, of_directory: bool) {
     for seed in 1..=POWER_CUTS {
         let mut next = tracked.after_crash(Ending::PowerCut, seed);
@@ -168,7 +171,8 @@ fn check_endings(tracked: &TrackedLog, of_directory: bool) {
     }
     let mut next = tracked.after_crash(Ending::Killed, 0);
     next.open(Ending::Killed).unwrap_or_else(|failure| panic!("killed: {failure}"));
-    // After one failed sync, a directory cannot be synced again, like on a file system that has aborted its journal.
+    // Skip further writes if a directory sync has failed. The simulated directory then cannot be synced again, as on a
+    // file system that has aborted its journal.
     if !of_directory {
         let steps = [Step::Append(2), Step::Sync, Step::PowerCut];
         next.take_all(&steps).unwrap_or_else(|failure| panic!("killed, then power cut: {failure}"));

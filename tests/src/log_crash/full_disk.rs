@@ -23,7 +23,8 @@ fn a_full_disk_has_its_own_error_and_writes_resume_once_there_is_space() {
         .flat_map(|segment_bytes| {
             let pages = pages_needed(segment_bytes);
             let from_the_start = (0..pages).map(move |pages| (segment_bytes, pages, 0));
-            // The disk fills up at a later step, except for a few pages.
+            // In these cases the disk starts with ample space, and is left with only a few free pages when `step`
+            // begins.
             let later = (0..steps().len()).flat_map(move |step| (0..12).map(move |pages| (segment_bytes, pages, step)));
             from_the_start.chain(later)
         })
@@ -34,7 +35,8 @@ fn a_full_disk_has_its_own_error_and_writes_resume_once_there_is_space() {
     });
 }
 
-/// Runs the steps with this number of free pages from a step on, and with ample space after the first error.
+/// Runs the steps, and limits the free space to `free_pages` when step `from_step` begins. Lifts the limit after the
+/// first error.
 fn fill(segment_bytes: u64, free_pages: u64, from_step: usize) {
     let mut tracked = prepare_run(segment_bytes);
     if from_step == 0 {

@@ -1,4 +1,5 @@
-//! Crashes at every operation. `just crash-points` tests all crash points of each operation, with more power cuts.
+//! Crashes the machine at every disk operation of a run. By default each operation gets one crash: before, during or
+//! after it. `just crash-points` tests all three, with more power cuts.
 
 use tidelog_log::environment::simulated::CrashPoint;
 
@@ -8,13 +9,14 @@ use crate::log_fixture::tracked_log::Ending;
 
 const POINTS: [CrashPoint; 3] = [CrashPoint::Before, CrashPoint::Torn, CrashPoint::After];
 
-/// Environment variable that enables all crash points of every operation.
+/// If this environment variable is set, the test crashes before, during and after every operation, instead of at one of
+/// these points.
 const EVERY_POINT: &str = "TIDELOG_CRASH_POINTS";
 
 #[test]
 fn a_crash_before_in_and_after_every_operation_loses_nothing_acknowledged() {
     let is_every_point = std::env::var_os(EVERY_POINT).is_some();
-    // Power cuts after each crash, in addition to a crash of the process alone.
+    // Each crash is checked once as a process kill, and this many times as a power cut with a different seed.
     let power_cuts: u64 = if is_every_point { 5 } else { 2 };
     let mut cases = Vec::new();
     for (life, segment_bytes) in (0..).zip(SEGMENT_BYTES) {

@@ -34,12 +34,12 @@ fn crash_soon(tracked: &TrackedLog, rng: &mut Rng, operations: u64) {
     tracked.machine.crash_at(tracked.machine.operations() + rng.below(operations), point);
 }
 
-/// Opens the log and takes random steps, until the crash or a maximum number.
+/// Opens the log and runs up to 60 random steps. Stops early when the scheduled crash occurs.
 fn run_randomly(tracked: &mut TrackedLog, rng: &mut Rng, ending: Ending) -> Result<(), Failure> {
     tracked.open(ending)?;
     for _ in 0..60 {
         match Step::random(rng) {
-            // Skipped: a restart replaces the simulated machine, on which the crash is scheduled.
+            // Skip restarts: they replace the simulated machine, which would cancel the scheduled crash.
             Step::Kill | Step::PowerCut => {}
             step => tracked.take(step)?,
         }
@@ -47,7 +47,7 @@ fn run_randomly(tracked: &mut TrackedLog, rng: &mut Rng, ending: Ending) -> Resu
     Ok(())
 }
 
-/// Crashes the machine, and sometimes again while the log is opened.
+/// Kills the process or cuts the power. Sometimes crashes again during the recovery that follows.
 fn end_run(tracked: &mut TrackedLog, rng: &mut Rng) -> Ending {
     loop {
         let ending = if rng.percent(25) { Ending::Killed } else { Ending::PowerCut };

@@ -9,8 +9,8 @@ use crate::log_fixture::tracked_log::Step::{
 };
 use crate::log_fixture::tracked_log::{Ending, Failure, TrackedLog};
 
-/// Appends with acknowledgements, rolls, truncations within and across segments, new start offsets, retention,
-/// compaction, checkpoints and clean shutdowns.
+/// The steps of the run. They cover synced appends, segment rolls, truncations within and across segments, new start
+/// offsets, retention, compaction, checkpoints and clean shutdowns.
 const PARTS: [&[Step]; 11] = [
     &[Append(3), Sync, Commit, Append(5), Sync, Append(4), Truncate, Append(2), Sync, Checkpoint, Commit],
     &[Append(9), Roll, Append(1), Sync, Truncate, Append(5), SyncDuringAppends(3), Commit, AdvanceStart],
@@ -30,7 +30,7 @@ pub(super) fn steps() -> Vec<Step> {
     PARTS.concat()
 }
 
-/// Segment sizes of the runs: several segments per page, and several pages per segment.
+/// The segment sizes to test: one much smaller than a 4 KiB page, and one that spans several pages.
 pub(super) const SEGMENT_BYTES: [u64; 2] = [800, 12_000];
 
 /// Prepares a run without creating the log.

@@ -11,7 +11,8 @@ use crate::log_fixture::tracked_log::{Step, TrackedLog};
 /// Block sizes of a disk and of the page cache.
 const BLOCK_BYTES: [usize; 2] = [512, 4_096];
 
-/// Returns a log of several pages, and the same log after a third of its steps.
+/// Returns two copies of one log: the complete log, which spans several pages, and an older copy with a third of the
+/// entries.
 fn aged() -> (Sample, Sample) {
     let mut tracked = create_log(3, config(10_000));
     let grow = |tracked: &mut TrackedLog| {
@@ -84,7 +85,8 @@ fn at_block(bytes: &[u8], block: &Range<usize>) -> Vec<u8> {
     content
 }
 
-/// Replaces a block by `content`. Returns whether that changed any byte.
+/// Overwrites a block of the file with `content`, and checks how the log handles the damage. Returns `false` if the
+/// block already had that content.
 fn check(sample: &Sample, file: &SampleFile, block: &Range<usize>, content: &[u8]) -> bool {
     if file.bytes[block.clone()] == *content {
         return false;

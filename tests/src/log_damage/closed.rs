@@ -1,4 +1,4 @@
-//! Flips each bit and tries each length of every file of a cleanly closed log.
+//! Damages every file of a cleanly closed log, by flipping each bit and by truncating the file to each length.
 
 use std::path::Path;
 

@@ -110,7 +110,7 @@ fn a_log_without_its_checkpoint_is_refused() {
     assert!(matches!(verdict, Verdict::Refused), "{verdict:?}");
 }
 
-/// Entries after an older checkpoint are found by a scan.
+/// If the checkpoint is replaced by an older one, opening the log finds the later entries by scanning the segments.
 #[test]
 fn an_older_checkpoint_loses_nothing() {
     let mut tracked = create_log(6, config(1_000));
@@ -128,7 +128,7 @@ fn an_older_checkpoint_loses_nothing() {
     }
 }
 
-/// Replaces segments by segments of another partition, and by segments of another position.
+/// Replaces each segment file with one from another partition, and with one from another position in the same log.
 #[test]
 fn a_foreign_segment_is_refused() {
     let sample = Sample::closed();
@@ -146,7 +146,8 @@ fn a_foreign_segment_is_refused() {
     }
 }
 
-/// Returns the file at `path` of the same log in another partition: valid, but foreign.
+/// Writes the sample's entries to the log of another partition, and returns that log's file at `path`. The file is
+/// valid, but belongs to the wrong partition.
 fn foreign(sample: &Sample, path: &Path) -> Vec<u8> {
     let identity = LogIdentity { partition: PartitionId::new(IDENTITY.partition.get() + 1), ..IDENTITY };
     let frames: Vec<_> = sample.model.entries.iter().map(|entry| &entry.frame).collect();

@@ -20,11 +20,11 @@ const INDEX_HEADER_BYTES: usize = 128;
 
 /// An intact log.
 pub(super) struct Sample {
-    /// The machine with its files.
+    /// The simulated machine that stores the log's files.
     pub(super) machine: SimulatedEnvironment,
-    /// Its expected contents.
+    /// The expected contents of the log.
     pub(super) model: LogModel,
-    /// Its files, sorted by path.
+    /// The files of the log, sorted by path.
     pub(super) files: Vec<SampleFile>,
 }
 
@@ -54,14 +54,14 @@ impl Sample {
         Self { machine, model: tracked.model.clone(), files }
     }
 
-    /// Copies the machine, with other contents of a file.
+    /// Returns a copy of the machine on which the file at `path` holds `contents`.
     pub(super) fn with(&self, path: &Path, contents: &[u8]) -> SimulatedEnvironment {
         let machine = self.machine.duplicate();
         machine.set_contents(path, contents);
         machine
     }
 
-    /// Copies the machine without some files.
+    /// Returns a copy of the machine on which the files at `paths` are deleted.
     pub(super) fn without<'a>(&self, paths: impl IntoIterator<Item = &'a PathBuf>) -> SimulatedEnvironment {
         let machine = self.machine.duplicate();
         paths.into_iter().for_each(|path| machine.remove_file(path).expect("it is there"));
@@ -88,8 +88,8 @@ impl Sample {
         samples.into_iter().find(Self::is_varied).expect("some seed has such a log")
     }
 
-    /// Returns whether the log has an internal entry, a batch with every codec, and an index with entries for each of
-    /// two or three segments.
+    /// Returns whether the log is varied enough to be a sample. It needs two or three segments with non-empty indexes,
+    /// a batch for each codec, and an entry without a batch.
     fn is_varied(&self) -> bool {
         let batches = || self.model.entries.iter().filter_map(|entry| entry.batch.as_ref());
         let codecs = [Compression::None, Compression::Gzip, Compression::Lz4];
@@ -132,7 +132,7 @@ impl Sample {
         self.segments().into_iter().find(|segment| path_of(*segment, "log") == path)
     }
 
-    /// Returns the positions of the segment header and of all frames, if they overlap `range`.
+    /// Returns the start position of each part of the segment (its header or a frame) that overlaps the byte range.
     pub(super) fn places_in(&self, segment: SegmentName, range: &Range<u64>) -> Vec<Place> {
         let path = path_of(segment, "log");
         let header = 0..SEGMENT_HEADER_BYTES as u64;

@@ -23,7 +23,7 @@ struct Unclosed {
     frames: Vec<FramePlace>,
     /// End of the last frame. Only zeros follow.
     end_bytes: u64,
-    /// The first index after the durable entries of the checkpoint.
+    /// The index after the last entry that the checkpoint records as durable.
     checkpointed_end: RaftIndex,
 }
 
@@ -51,7 +51,8 @@ impl Unclosed {
         Self { path: path_of(ORIGIN, "log"), frames, end_bytes, checkpointed_end, sample }
     }
 
-    /// Returns the end (exclusive) of the entries that the checkpoint or an intact frame proves committed or durable.
+    /// Returns the index before which recovery can tell that entries were durable or committed, from the checkpoint or
+    /// from an intact frame after the damage.
     fn known_end(&self, first_damaged: usize, is_sound: impl Fn(&FramePlace) -> bool) -> RaftIndex {
         let behind = self.frames[first_damaged..].iter().filter(|frame| is_sound(frame));
         let marks = behind.filter_map(|frame| {
@@ -62,8 +63,8 @@ impl Unclosed {
         marks.max().unwrap_or(RaftIndex::ZERO).max(self.checkpointed_end)
     }
 
-    /// Opens the log after damage to `damaged`, and checks the result. Returns the remaining contents after a
-    /// truncation; `None` after a refusal.
+    /// Opens a log whose bytes in the range `damaged` were changed, and checks the result. Returns the remaining
+    /// contents if recovery truncated the log; `None` if the log refused to open.
     fn check(&self, machine: &SimulatedEnvironment, damaged: &Range<u64>) -> Option<LogModel> {
         let meets = |bytes: &Range<u64>| bytes.start < damaged.end && damaged.start < bytes.end;
         if damaged.start < SEGMENT_HEADER_BYTES as u64 {
@@ -174,7 +175,7 @@ fn every_length_of_an_unclosed_log_is_refused_below_the_checkpoint_and_truncated
     }
 }
 
-/// A sealed segment is read on demand only, both after a clean shutdown and after a crash.
+/// Opening does not scan sealed segments, even after a crash. Damage in one is reported when a read reaches it.
 #[test]
 fn every_damaged_byte_of_a_sealed_segment_of_an_unclosed_log_is_refused_at_its_place() {
     let mut tracked = create_log(4, config(1_500));

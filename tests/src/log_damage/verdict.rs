@@ -31,13 +31,13 @@ impl Place {
 /// The result of opening and reading a damaged log.
 #[derive(Debug)]
 pub(super) enum Verdict {
-    /// The log opened. All data was read, except for this number of errors.
+    /// The log opened, and the test tried to read all its data. `refusals` is the number of reads that reported damage.
     Opened { log: Box<Log>, refusals: usize },
     /// The log did not open.
     Refused,
 }
 
-/// Opens a damaged log, and reads all data in every way.
+/// Opens a damaged log, and reads all data by offset, by Raft index and by timestamp.
 ///
 /// # Panics
 /// If a read returns data that is not in `model`, or an error names none of `places`.
@@ -87,14 +87,14 @@ fn check_damage(damage: &Damage, places: &[Place]) {
     assert!(damage.to_string().starts_with(&*damage.path.to_string_lossy()), "{damage}");
 }
 
-/// Counts the results of reads.
+/// Counts the reads that report damage. `places` lists the positions that such an error may name.
 struct Readings<'a> {
     places: &'a [Place],
     refusals: usize,
 }
 
 impl Readings<'_> {
-    /// Returns the result of a read; `None` after an allowed error.
+    /// Returns the data of a successful read; `None` if the read reported damage at an expected position.
     fn take<T>(&mut self, outcome: Result<T, ReadError>) -> Option<T> {
         match outcome {
             Ok(found) => Some(found),
@@ -131,7 +131,7 @@ fn read_offsets(reader: &LogReader, model: &LogModel, readings: &mut Readings<'_
     }
     if let Some(found) = readings.take(reader.read(model.log_start_offset, Offset::MAX, u64::MAX)) {
         let all = model.batches_from(model.log_start_offset, Offset::MAX, u64::MAX);
-        // A read returns the batches before the damage.
+        // In a damaged log, a read may stop early and return only the batches before the damage.
         let whole = found.next_offset == model.end_offset();
         assert!(all.starts_with(&found.batches) && (whole || !readings.places.is_empty()), "to {}", found.next_offset);
         assert!(!whole || found.batches.len() == all.len(), "batches are missing");
@@ -157,7 +157,7 @@ fn read_indexes(reader: &LogReader, model: &LogModel, readings: &mut Readings<'_
     }
 }
 
-/// Looks up each timestamp, and the next higher one.
+/// Looks up the offset for each record's timestamp, and for that timestamp plus 1.
 fn read_timestamps(reader: &LogReader, model: &LogModel, readings: &mut Readings<'_>) {
     let records = model.entries.iter().flat_map(|entry| &entry.records);
     let mut timestamps: BTreeSet<i64> =

@@ -10,7 +10,8 @@ use super::model::LogModel;
 
 const CODECS: [Compression; 3] = [Compression::None, Compression::Gzip, Compression::Lz4];
 
-/// Base values for record timestamps. The records of a batch stay near one of them, so that their deltas fit.
+/// Base values for record timestamps. The records of a batch stay near one of them, so that their timestamp deltas fit
+/// in 64 bits.
 const BASE_TIMESTAMPS: [i64; 7] =
     [1_735_689_600_000, 1_735_689_600_000, 1_735_689_600_000, 0, -62_135_596_800_000, i64::MIN / 2, i64::MAX / 2];
 
@@ -133,7 +134,7 @@ fn log_append_timed(batch: &RecordBatch, append_time_ms: i64) -> RecordBatch {
     RecordBatch::parse(bytes.into()).expect("a valid batch")
 }
 
-/// Encodes the same content with other numbers, or for another partition.
+/// Re-encodes a frame's content with the given Raft metadata (`stamp`), base offset and per-partition checksum seed.
 pub(crate) fn resealed(frame: &Frame, seed: FrameSeed, stamp: FrameStamp, base_offset: Offset) -> Frame {
     let Some(batch) = frame.batch() else {
         let payload = frame.payload().expect("the frame has no batch");

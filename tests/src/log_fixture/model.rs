@@ -15,12 +15,12 @@ pub(crate) struct Entry {
     pub(crate) frame: Frame,
     /// Wall-clock time of the append.
     pub(crate) appended_at_ms: i64,
-    /// Largest timestamp of its original records.
+    /// The largest record timestamp in the entry as it was appended, before any compaction.
     pub(crate) max_timestamp: Option<i64>,
     /// The batch that a read by offset returns; `None` for an internal entry, or after compaction has removed the
     /// batch.
     pub(crate) batch: Option<RecordBatch>,
-    /// The records of that batch. A control batch has none, because applications never receive them.
+    /// The records of `batch`. A control batch has none, because applications never receive them.
     pub(crate) records: Vec<Record>,
 }
 
@@ -54,13 +54,15 @@ pub(crate) struct LogModel {
     /// All entries since the log was created, including deleted entries. The first entry has the index
     /// `created_at.base_index`.
     pub(crate) entries: Vec<Entry>,
-    /// First offset that is served.
+    /// The first offset that can be read.
     pub(crate) log_start_offset: Offset,
-    /// First index that is served.
+    /// The first Raft index that can be read.
     pub(crate) raft_start: RaftIndex,
-    /// A new start that an unfinished operation may have set.
+    /// The log start offset and Raft start index that an operation in progress is setting. After a crash, the log may
+    /// have the old or the new values.
     pub(crate) coming_start: Option<(Offset, RaftIndex)>,
-    /// The start that an unfinished reset may have set.
+    /// The position to which a reset in progress is moving the log. After a crash, the reset may or may not have taken
+    /// effect.
     pub(crate) coming_reset: Option<SegmentName>,
     /// Entries before this index were appended, and survive a crash of the process.
     pub(crate) written_end: RaftIndex,
@@ -68,7 +70,8 @@ pub(crate) struct LogModel {
     pub(crate) durable_end: RaftIndex,
     /// Entries before this index are committed in the cluster, and never truncated. At most `durable_end`.
     pub(crate) committed_end: RaftIndex,
-    /// The end of the committed entries, as passed to the log since it was opened.
+    /// The log itself knows that entries before this index are committed. This can lag behind `committed_end`, and
+    /// falls back to `raft_start` when the log is reopened.
     pub(crate) told_committed_end: RaftIndex,
     /// The names of the segments; `None` while an operation that may change them is in progress.
     pub(crate) segments: Option<Vec<SegmentName>>,
@@ -110,14 +113,14 @@ impl LogModel {
         usize::try_from(distance).unwrap_or(usize::MAX).min(self.entries.len())
     }
 
-    /// Returns the first offset of entry `index`, or the end offset.
+    /// Returns the first offset of entry `index`; the log end offset if `index` is past the last entry.
     pub(crate) fn offset_at(&self, index: RaftIndex) -> Offset {
         self.entries.get(self.number_of(index)).map_or(self.end_offset(), |entry| entry.frame.base_offset())
     }
 
-    // Changes after successful operations.
+    // The following methods update the model after an operation on the log has succeeded.
 
-    /// Appends entries, each to its segment.
+    /// Appends entries, and starts a new segment wherever the real log must.
     pub(crate) fn append(&mut self, entries: impl Iterator<Item = Entry>) {
         for entry in entries {
             if self.must_roll(&entry.frame) {
@@ -128,7 +131,7 @@ impl LogModel {
         self.written_end = self.end_index();
     }
 
-    /// Starts a new segment unless the last one is empty. All earlier entries are durable.
+    /// Starts a new segment unless the last one is empty. Rolling makes all earlier entries durable.
     pub(crate) fn roll(&mut self) {
         let name = SegmentName { base_offset: self.end_offset(), base_index: self.end_index() };
         if let Some(segments) = &mut self.segments
@@ -152,7 +155,7 @@ impl LogModel {
         bytes + frame_bytes(next) > self.config.segment_bytes || age_ms >= self.config.segment_ms
     }
 
-    /// Removes the entries from `from` on, and later segments.
+    /// Removes the entry at index `from` and all later entries, and the segments that start after it.
     pub(crate) fn cut(&mut self, from: RaftIndex) {
         self.entries.truncate(self.number_of(from));
         let end_index = self.end_index();
@@ -180,9 +183,9 @@ impl LogModel {
         *self = Self::new(self.config.clone(), start);
     }
 
-    // Expected results of reads.
+    // The following methods compute what reads from the log must return.
 
-    /// Returns the entries from `from` to `to`, exclusive, with up to `max_bytes`, and at least one.
+    /// Returns the entries in `from..to` that fit in `max_bytes`. The first entry is returned even if it is larger.
     pub(crate) fn entries_between(&self, from: RaftIndex, to: RaftIndex, max_bytes: u64) -> Vec<Frame> {
         let between = self.number_of(from)..self.number_of(to);
         let frames = self.entries.get(between).unwrap_or(&[]).iter().map(|entry| entry.frame.clone());
@@ -194,8 +197,8 @@ impl LogModel {
         up_to(self.batches_between(from, limit), max_bytes, batch_frame_bytes)
     }
 
-    /// Returns the offsets at which the next read may start after the first `read` batches. There are several only if
-    /// compaction left a gap.
+    /// Returns the valid values of `next_offset` for a read that has returned `read` batches. There is more than one
+    /// only if compaction left a gap after those batches.
     pub(crate) fn next_offsets(&self, from: Offset, limit: Offset, read: usize) -> RangeInclusive<Offset> {
         let limit = limit.min(self.end_offset()).max(from);
         let all: Vec<RecordBatch> = self.batches_between(from, limit).collect();
@@ -262,7 +265,7 @@ impl LogModel {
     }
 }
 
-/// Returns items while their total size fits, and at least one.
+/// Returns the leading items that fit in `max_bytes`. The first item is returned even if it is larger.
 fn up_to<T>(items: impl Iterator<Item = T>, max_bytes: u64, bytes_of: impl Fn(&T) -> u64) -> Vec<T> {
     let mut taken = Vec::new();
     let mut bytes = 0;

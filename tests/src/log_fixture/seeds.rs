@@ -18,7 +18,7 @@ pub(crate) fn for_each_seed(count: u64, count_variable: Option<&str>, case: impl
     let next = AtomicU64::new(seeds.start);
     let failed = AtomicBool::new(false);
     let thread = thread::current();
-    // The thread of a test has the name of the test.
+    // The test harness names each thread after the test that it runs.
     let test = thread.name().unwrap_or_default();
     let run_some = || {
         while !failed.load(Ordering::Relaxed) {

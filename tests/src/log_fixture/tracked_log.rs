@@ -32,7 +32,7 @@ const STEPS_AFTER_OPENING: [Step; 9] = [
     Step::Kill,
 ];
 
-/// How a run ended, which determines the remaining data.
+/// How the log was stopped. This determines which data must survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
     /// Clean shutdown: all data is there, and opening reads no segment.
@@ -62,9 +62,10 @@ pub(crate) struct TrackedLog {
     pub(crate) log: Option<Log>,
     pub(crate) rng: Rng,
     pub(crate) maker: EntryMaker,
-    /// Slices that a slow reader holds, each with a copy of its original bytes. The machine panics if they change.
+    /// Bytes that reads returned, kept alive to simulate a slow reader. Each is paired with a copy of its original
+    /// contents. The simulated machine panics if the log overwrites them.
     held: VecDeque<(Bytes, Vec<u8>)>,
-    /// Whether a read may end early, before unreadable data.
+    /// Whether the test injects read failures. A read may then return only the data before the failure.
     pub(crate) reads_may_fail: bool,
     /// All steps so far, which are printed if the test fails.
     steps: Vec<Step>,
@@ -92,7 +93,7 @@ impl TrackedLog {
         self.log.as_mut().expect("the log is open")
     }
 
-    /// Closes the log, and ends the run of the machine.
+    /// Drops the log, and then simulates the process kill or the power cut if `ending` is one.
     pub(crate) fn end_run(&mut self, ending: Ending) {
         self.log = None;
         self.held.clear();
@@ -108,8 +109,8 @@ impl TrackedLog {
         }
     }
 
-    /// Copies the model, and the machine as it is after this run ended. `seed` determines the surviving data, so one
-    /// run can end in several ways.
+    /// Returns a copy of the model and the machine after a crash of the kind `ending`. `seed` decides which unsynced
+    /// data survives, so a test can try several outcomes of one crash.
     pub(crate) fn after_crash(&self, ending: Ending, seed: u64) -> Self {
         let mut next = Self::new(seed, self.model.config.clone(), self.model.created_at);
         next.model = self.model.clone();

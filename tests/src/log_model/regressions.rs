@@ -21,8 +21,8 @@ fn data_frame(index: u64, offset: u64, records: usize) -> Frame {
     Frame::data(IDENTITY.seed(), stamp, batch)
 }
 
-/// The next offset was wrong if the limit was within a batch and another batch followed: the reader received the batch
-/// again.
+/// Regression test: if a read's offset limit fell inside a batch and another batch followed, `next_offset` was too low.
+/// The next read then returned the same batch again.
 #[test]
 fn the_next_offset_is_never_within_a_returned_batch() {
     let mut tracked = TrackedLog::new(1, LogConfig::default(), ORIGIN);

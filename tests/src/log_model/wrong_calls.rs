@@ -80,7 +80,8 @@ fn refuse_append(tracked: &mut TrackedLog, rng: &mut Rng) {
     let count = 1 + rng.index(4);
     let mut frames = tracked.maker.frames(&tracked.model, count, tracked.machine.now_ms());
     let number = rng.index(frames.len());
-    // Term and time are checked against the previous entry. A new or emptied log has none, so it accepts any.
+    // The log checks an entry's term and append time against the previous entry. A new or emptied log has no previous
+    // entry, so it accepts any term and time.
     let last_known = tracked.log().writer.last_append_time_ms().and(tracked.model.entries.last());
     let last = match number.checked_sub(1) {
         Some(before) => Some(frames[before].stamp()),

@@ -1,5 +1,5 @@
 //! Finds import cycles of more than two files. Two files may import each other: a module and its submodule, or two
-//! halves of one idea.
+//! closely related modules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,18 +11,18 @@ pub(super) const CHECKED: [&str; 5] = ["tests", "tests/checker", "tests/prove", 
 /// Maximum number of files in an import cycle.
 const CIRCLE_MAX: usize = 2;
 
-/// Maximum number of re-exports between a path and its item.
+/// The maximum number of re-exports that are followed to find where an item is defined.
 const EXPORTS_MAX: u32 = 8;
 
 #[derive(Default)]
 struct Module {
-    /// The imported and exported names with their paths.
+    /// Maps each name that the module imports or re-exports to the segments of its Rust path.
     imports: BTreeMap<String, Vec<String>>,
-    /// The paths that the code uses.
+    /// The Rust paths that the module's code refers to, split at `::`.
     paths: Vec<Vec<String>>,
 }
 
-/// The modules by their paths without `.rs`. A crate root has the path of its folder.
+/// The modules, keyed by file path without `.rs`. The key of a crate root is its folder.
 type Modules<'a> = BTreeMap<&'a str, Module>;
 
 /// Finds import cycles of more than two files in these crates.
@@ -55,7 +55,8 @@ pub(super) fn complaints(sources: &[Source], crates: &[&str]) -> Vec<String> {
     circles.iter().map(|circle| format!("files import each other in a circle: {}", circle.join(", "))).collect()
 }
 
-/// Returns the module that defines the item of a path; `None` for other crates, and if the path names a module.
+/// Resolves a Rust path that is used in the module `from`, and returns the module that defines the item. Returns `None`
+/// if the path leads to another crate or names a module.
 fn item_module<'a>(modules: &Modules<'a>, from: &str, path: &[String], exports: u32) -> Option<&'a str> {
     let known = |name: &str| modules.get_key_value(name).map(|(name, _)| *name);
     let parent = |of: &&str| of.rsplit_once('/').and_then(|(parent, _)| known(parent));

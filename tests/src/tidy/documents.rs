@@ -5,10 +5,10 @@ use super::source::{Source, contains_words};
 /// Start of an invariant in `docs/ARCHITECTURE.md`.
 const INVARIANT: &str = "**Invariant:**";
 
-/// Text before the names of the code that enforces an invariant.
+/// In an invariant, this text introduces the names of the code that enforces it.
 const KEPT_BY: &str = "Kept by";
 
-/// Finds links within the tree, and quoted paths, that do not exist.
+/// Finds relative links, and paths in backticks, that point to files that do not exist.
 pub(super) fn dead_paths<'a>(
     documents: impl IntoIterator<Item = &'a (String, String)>,
     paths: &[String],
@@ -29,7 +29,7 @@ pub(super) fn dead_paths<'a>(
     complaints
 }
 
-/// Finds invariants that name no code that enforces them, or name missing code.
+/// Finds documented invariants that do not name the code that enforces them, or that name code that does not exist.
 pub(super) fn unkept(architecture: &str, sources: &[Source]) -> Vec<String> {
     let mut complaints = Vec::new();
     // Joins wrapped lines of a list item.

@@ -20,7 +20,7 @@ const LAYERS: [(&str, &str, &str); 13] = [
         "tidelog-proto tidelog-log tidelog-raft tidelog-server tidelog-client tidelog-prove tokio tonic",
     ),
     ("tests", "tidelog-tests", EVERYTHING),
-    // The checker has no dependencies, so that it does not share the bugs of the code that it checks.
+    // The checker depends on none of our crates, so that it does not share the bugs of the code that it checks.
     ("tests/checker", "tidelog-checker", ""),
     ("tests/prove", "tidelog-prove", "tidelog-checker tidelog-client tidelog-proto tokio tonic"),
     ("tests/simulation", "tidelog-simulation", EVERYTHING),
@@ -79,8 +79,8 @@ fn manifest_complaints(manifest: &Manifest) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// Returns the complaints about a manifest that has valid package fields for the crate in `folder`, followed by
-    /// `rest`.
+    /// Checks a test manifest for the crate in `folder`, and returns the violations. The manifest consists of valid
+    /// package fields followed by `rest`.
     fn complaints_about(folder: &str, rest: &str) -> Vec<String> {
         let package = LAYERS.iter().find(|(known, ..)| *known == folder).expect("a known crate").1;
         let inherited = "package.edition.workspace = true\npackage.rust-version.workspace = true\n\

@@ -2,7 +2,8 @@
 
 use super::source::contains_words;
 
-/// Finds requests and responses of `protos` that are missing in `fuzzed`, the list of the fuzz target.
+/// Finds request and response types in the `.proto` files that `fuzzed`, the fuzz target's list of messages, does not
+/// name.
 pub(super) fn not_fuzzed<'a>(protos: impl IntoIterator<Item = &'a str>, fuzzed: &str) -> Vec<String> {
     let calls = protos.into_iter().flat_map(str::lines).filter_map(|line| line.trim().strip_prefix("rpc "));
     let sent = calls.flat_map(|call| call.split(['(', ')']).skip(1).step_by(2));

@@ -6,7 +6,7 @@ const EMPTY_WORDS: [&str; 7] = ["util", "utils", "helper", "helpers", "common", 
 /// Vague words that are not allowed as a whole name.
 const EMPTY_NAMES: [&str; 2] = ["data", "info"];
 
-/// Finds Rust files and folders whose names contain these words.
+/// Finds Rust files and folders with vague names, as listed in `EMPTY_WORDS` and `EMPTY_NAMES`.
 pub(super) fn complaints(paths: &[String]) -> Vec<String> {
     let empty = |path: &&String| {
         let mut names = path.trim_end_matches(".rs").split('/');

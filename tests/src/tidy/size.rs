@@ -5,7 +5,7 @@ use super::source::Source;
 /// Maximum number of lines in a file, not counting its tests.
 const FILE_LINES_MAX: usize = 500;
 
-/// Generated code, which has no limits.
+/// The folder of generated code, which is exempt from the size limit.
 pub(super) const GENERATED: &str = "proto/src/generated/";
 
 /// Finds files above the limit.

@@ -1,4 +1,4 @@
-//! Splits a Rust file into code and text, and finds the lines of its tests.
+//! Separates the code of a Rust file from its comments and literals, and finds the lines of its tests.
 
 use std::ops::Range;
 
@@ -16,7 +16,8 @@ pub(super) struct Source {
     in_test: Vec<bool>,
 }
 
-/// Copies the code of a text, and finds its test items.
+/// Walks the tokens of a source file. Copies everything but comments and literals to `code`, and collects the byte
+/// ranges of test items in `tests`.
 struct Reader<'a> {
     text: &'a str,
     code: Vec<u8>,
@@ -46,7 +47,8 @@ impl Source {
         self.lines_outside_test_items().filter(|_| !self.is_test_file)
     }
 
-    /// Returns the lines of code outside test items, including those of files that are only for tests.
+    /// Returns the lines of code that are not in a test item. Unlike `lines_outside_tests`, does not skip files that
+    /// exist only for tests.
     pub(super) fn lines_outside_test_items(&self) -> impl Iterator<Item = (usize, &str)> {
         self.lines().zip(&self.in_test).filter(|(_, in_test)| !**in_test).map(|(line, _)| line)
     }

@@ -6,12 +6,12 @@ use super::source::{Source, contains_words};
 /// Code that runs in simulations.
 const SIMULATED: [&str; 3] = ["log/src/", "raft/src/journal.rs", "raft/src/journal/"];
 
-/// Names that this code must not use: modules of the standard library and of `rustix` (its error numbers are allowed),
-/// types, and methods that access the file system.
+/// Names that simulated code must not use, because they reach the real system: modules of `std` and `rustix`, clock and
+/// random types, and file system methods. The error numbers of `rustix` are allowed.
 const OUTSIDE_WORLD: &str = "fs thread net process Instant SystemTime RandomState mm memmap2 tempfile exists try_exists \
     metadata read_dir canonicalize is_file is_dir";
 
-/// Exceptions: the real environment, and the memory mapping that it returns.
+/// The files that may access the real system: the production environment, and the memory mapping that it returns.
 const BEHIND_THE_ENVIRONMENT: [&str; 2] = ["log/src/environment/real", "log/src/mapped_file.rs"];
 
 /// Finds names of [`OUTSIDE_WORLD`] outside tests.

@@ -9,7 +9,7 @@ use super::source::Source;
 /// Directories without our files: build output, version control, editors.
 const FOREIGN_DIRECTORIES: [&str; 6] = ["target", ".git", ".venv", "__pycache__", ".idea", ".vscode"];
 
-/// Ends of the paths of text files.
+/// A file counts as a text file if its path has one of these suffixes.
 const TEXT_ENDINGS: [&str; 9] = [".rs", ".toml", ".md", ".sh", ".py", ".yml", ".proto", "justfile", "/run"];
 
 /// The tree from which this test was built.

@@ -1,12 +1,13 @@
-//! Checks that the tree has no unfinished work, and no paths of a single machine.
+//! Checks that the source tree has no markers of unfinished work, and no paths that are specific to one developer's
+//! machine.
 
 use super::source::contains_words;
 
-/// Marks of unfinished work in comments; clippy finds the macros. The strings are split, so that this list does not
-/// match itself.
+/// Markers of unfinished work in comments. Macros with the same purpose are left to clippy. The strings are split, so
+/// that this list does not match itself.
 const MARKS: [&str; 3] = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
 
-/// Prefixes of paths that exist on a single machine.
+/// Prefixes of paths that are specific to one developer's machine.
 const MACHINE_PATHS: [&str; 4] =
     [concat!("/wo", "rk/"), concat!("/ho", "me/"), concat!("/ro", "ot/"), concat!("/tmp/ta", "rget")];
 

@@ -3,7 +3,7 @@
 use super::size::GENERATED;
 use super::source::Source;
 
-/// Generated code, released examples, and this list.
+/// The paths that are exempt from this check: generated code, released examples, and this file.
 const LEFT_OUT: [&str; 3] = [GENERATED, "tests/compat/examples/", "tests/src/tidy/wording.rs"];
 
 /// Ruled-out words and pairs of words.

@@ -1,4 +1,4 @@
-//! Finds failures that are counted wrongly.
+//! Finds records whose failed delivery attempts the queue has counted wrongly.
 
 use super::events::Verb;
 use super::locks::keeps_locks;
@@ -6,7 +6,7 @@ use super::observed::{Delivery, Queue, Record};
 use super::timeline::Timeline;
 use crate::anomalies::{Anomalies, Rule};
 
-/// The number of releases from which a release counts as a failure.
+/// Once a record has been released this many times, the queue counts a release as a failed attempt.
 const RELEASES_MAX: u32 = 100;
 
 pub(super) fn check(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut Anomalies) {
@@ -21,7 +21,7 @@ pub(super) fn check(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut 
             if second.event.attempt < first.event.attempt + u32::from(has_failed) {
                 anomalies.add(Rule::LostAttempt, || format!("{record}: {second} follows {first}"));
             }
-            // A larger step of the delivery count reveals deliveries that no member recorded.
+            // If the delivery count grew by more than 1, there were deliveries in between that no member recorded.
             let is_next = second.event.delivery_count == first.event.delivery_count + 1;
             let is_released = queue.timely_settlement(first).is_some_and(|it| it.event.verb == Verb::Release);
             let is_free = is_next && is_released && first.event.delivery_count < RELEASES_MAX;
@@ -32,10 +32,11 @@ pub(super) fn check(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut 
     }
 }
 
-/// Returns whether the leader of the second delivery knew of a retry of the first.
+/// Returns whether a member answered `first` with a retry, and the leader that sent `second` must have known that.
 fn is_retried(queue: &Queue<'_>, record: &Record<'_>, first: &Delivery<'_>, second: &Delivery<'_>) -> bool {
     let confirmed = first.settlement.filter(|it| it.event.verb == Verb::Retry).and_then(|it| it.confirmed);
-    // A retry is confirmed without an effect if the record is settled, or if a new leader has released it.
+    // A confirmation alone does not prove that the retry took effect. The queue also confirms a retry if the record is
+    // already settled, or if a new leader has released the record.
     second.event.delivery_count <= first.event.delivery_count
         && confirmed.is_some_and(|at| queue.follows(second, at) && record.final_settlements().all(|it| it.begun > at))
 }
@@ -46,7 +47,7 @@ fn is_lost(queue: &Queue<'_>, first: &Delivery<'_>, second: &Delivery<'_>) -> bo
     let has_left = !member.has_crashed && member.ended.is_some_and(|at| at < second.received);
     match first.settlement.filter(|it| it.begun < second.received).map(|it| it.event.verb) {
         _ if has_left => false,
-        // A new leader releases the locks that no member reports.
+        // A new leader releases each record whose lock no member reports to it, and does not count that as a failure.
         _ if first.event.epoch != second.event.epoch && queue.timely_settlement(first).is_none() => false,
         Some(verb) => verb == Verb::Retry,
         None => second.received.ms >= queue.locked_until_ms(first),

@@ -10,25 +10,28 @@ use serde::Deserialize;
 pub(crate) enum QueueEvent {
     /// A queue was created.
     Create(Policy),
-    /// All fields of the record that a producer is about to send with this value.
+    /// A producer is about to send a record. `value` identifies the record, and `content` has all its fields.
     Submit { partition: String, value: u64, content: Content },
     /// All fields of a record, as a plain consumer of the topic read them.
     Read { partition: String, value: u64, content: Content },
-    /// The process becomes a member. `renews`: whether it renews its locks.
+    /// The process joins a queue as a member. `renews` is true if the member renews its locks.
     Join { queue: String, prefetch: usize, renews: bool },
-    /// The member starts to leave, which releases its records. A member that fails records `crash` instead.
+    /// The member starts to leave, which releases its records. For a member that fails, the history has a `crash` event
+    /// instead.
     Leave,
     /// The member received a record.
     Deliver(Delivered),
-    /// Settles a delivery. `fail`: the queue refused it.
+    /// The member answers a delivery, for example with an accept. The outcome `fail` means that the queue refused the
+    /// answer.
     Settle(Settle),
     /// Transfers the leadership of a partition.
     Transfer { partition: String },
-    /// A record of the queue's dead-letter topic, in the final read.
+    /// A record that was read from the queue's dead-letter topic at the end of the run.
     DeadLetter { queue: String, content: Content },
-    /// The state of a record at the end.
+    /// The state of a record at the end of the run.
     Status(Status),
-    /// The counts of a partition at the end, while the event's broker leads it. Follows all other events of the queue.
+    /// The queue's record counts for one partition at the end of the run. The event's `broker` is the leader that
+    /// reported them. These events come after all other events of the queue.
     Describe(Description),
 }
 
@@ -50,15 +53,16 @@ pub(crate) struct Policy {
     pub(crate) lock_max_ms: u64,
     pub(crate) reconnect_timeout_ms: u64,
     pub(crate) unsettled_max: usize,
-    /// `order = key`.
+    /// Whether records with the same key are delivered one after the other (`order = key`).
     pub(crate) is_ordered: bool,
-    /// `on_dead_letter = block`.
+    /// Whether a dead-lettered record blocks later records with its key (`on_dead_letter = block`).
     pub(crate) dead_letters_block: bool,
-    /// `on_expiry = drop`.
+    /// Whether expired records are dropped instead of dead-lettered (`on_expiry = drop`).
     pub(crate) drops_expired: bool,
-    /// The header and its value that the filter requires; `None` without a filter.
+    /// The name and the value of the header that a record needs to pass the queue's filter; `None` without a filter.
     pub(crate) filter: Option<(String, String)>,
-    /// Not a config: how long a delivery or a settlement may take in this environment while there is no fault.
+    /// How long a delivery or a settlement may take while there is no fault. This describes the test environment, and
+    /// is not a queue config.
     pub(crate) latency_max_ms: u64,
 }
 
@@ -85,7 +89,7 @@ impl Content {
         self.header("tidelog-expires-at")?.parse().ok()
     }
 
-    /// Returns whether a time in a header is not a number.
+    /// Returns whether the header for the delivery time or the expiry time holds something other than a number.
     pub(crate) fn is_malformed(&self) -> bool {
         let names = ["tidelog-deliver-at", "tidelog-expires-at"];
         names.into_iter().filter_map(|name| self.header(name)).any(|text| text.parse::<i64>().is_err())
@@ -103,7 +107,7 @@ pub(crate) struct Delivered {
     pub(crate) epoch: u64,
     pub(crate) attempt: u32,
     pub(crate) delivery_count: u32,
-    /// The wall clock, which clients and brokers share.
+    /// The wall-clock time at which the member received the record. Clients and brokers use the same clock.
     pub(crate) clock_ms: u64,
     pub(crate) content: Content,
 }
@@ -116,9 +120,9 @@ pub(crate) struct Settle {
     pub(crate) offset: u64,
     pub(crate) lock: u64,
     pub(crate) verb: Verb,
-    /// The result of an accept, or the reason of a failure.
+    /// The result that the member attached to an accept, or the reason that it gave for a failure.
     pub(crate) text: Option<String>,
-    /// The delay of a retry; `None`: the backoff of the queue.
+    /// The delay that the member requested with a retry; `None` if the queue's backoff applies.
     pub(crate) delay_ms: Option<u64>,
 }
 
@@ -137,11 +141,11 @@ pub(crate) struct Status {
     pub(crate) queue: String,
     pub(crate) partition: String,
     pub(crate) offset: u64,
-    /// Such as `done` or `delayed`.
+    /// The name of the record's state, such as `done` or `delayed`.
     pub(crate) state: String,
     pub(crate) cause: Option<String>,
     pub(crate) result: Option<String>,
-    /// The wall clock before the request.
+    /// The wall-clock time just before the status was requested.
     pub(crate) clock_ms: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Measures what each kind of fault costs the members of queues.
+//! Measures how each kind of fault affects queue members: pauses in delivery, and repeated deliveries.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,19 +9,22 @@ use super::locks::is_repeated;
 use super::observed::Queue;
 use super::timeline::Timeline;
 
-/// The costs by the name of the fault, or `transfer`.
+/// The delivery pauses and repeated deliveries, by the name of the fault. Planned leadership transfers are listed under
+/// `transfer`.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Failovers(BTreeMap<String, Cost>);
 
-/// The cost of all faults of one kind. An effect counts for the last fault that began before it.
+/// The delivery pauses and repeated deliveries that one kind of fault caused. Each is attributed to the last fault that
+/// began before it.
 #[derive(Debug, Default, Serialize)]
 struct Cost {
     count: usize,
     /// The longest time without a delivery in one partition of one queue, while producers ran.
     gap_ms_max: u64,
-    /// Deliveries of records that a member held or had finished in time.
+    /// The number of times that a record was delivered again, although a member still held its lock or had settled it
+    /// in time.
     repeated: usize,
-    /// Whether a fault was followed by deliveries of a new leader.
+    /// Whether members received records from a new leader after a fault of this kind.
     #[serde(skip)]
     is_noticed: bool,
 }
@@ -39,7 +42,7 @@ impl Failovers {
             arrivals.extend(record.deliveries.iter().map(|it| (record.partition, it.received.ms, it.event.epoch)));
             for (first, second) in record.redeliveries().filter(|(first, second)| is_repeated(queue, first, second)) {
                 let causes = timeline.between(record.partition, first.received.ms, second.received.ms);
-                // A transfer is the cause only without a fault.
+                // If both a fault and a leadership transfer could be the cause, blame the fault.
                 if let Some(cause) = causes.max_by_key(|it| it.partition.is_none()) {
                     self.cost(cause.name).repeated += 1;
                 }

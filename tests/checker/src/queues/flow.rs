@@ -7,18 +7,20 @@ use super::observed::{Delivery, Queue, Record};
 use super::timeline::Timeline;
 use crate::anomalies::{Anomalies, Rule};
 
-/// The number of records that each member holds: by member, the times of changes with the new number.
+/// How many records each member holds over time. Maps a member to pairs of (time in ms, number held from then on).
 type Loads = BTreeMap<u64, Vec<(u64, usize)>>;
 
 pub(super) fn check(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut Anomalies) {
     check_credit(queue, timeline, anomalies);
-    // A queue at its limit delivers no new records.
+    // A queue that has reached `unsettled_max` rightly stops delivering, so look for stalls only if the topic has too
+    // few records to exceed that limit.
     if queue.policy.unsettled_max >= queue.records.len() {
         check_stalls(queue, timeline, anomalies);
     }
 }
 
-/// Counts the held records over time. `until_ms` returns when a delivery stops counting.
+/// Counts the records that each member holds over time. A record counts from its delivery until the time that
+/// `until_ms` returns.
 fn loads(queue: &Queue<'_>, until_ms: impl Fn(&Delivery<'_>) -> u64) -> Loads {
     let mut changes: BTreeMap<(u64, u64), isize> = BTreeMap::new();
     for delivery in queue.records.values().flat_map(|record| &record.deliveries) {
@@ -37,7 +39,8 @@ fn loads(queue: &Queue<'_>, until_ms: impl Fn(&Delivery<'_>) -> u64) -> Loads {
 fn check_credit(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut Anomalies) {
     let certainly_held = loads(queue, |delivery| {
         let until_ms = delivery.settlement.map_or(u64::MAX, |it| it.begun.ms).min(queue.locked_until_ms(delivery));
-        // A fault can revoke a lock at any time, which returns its credit.
+        // During a fault the queue may revoke the lock at any time and deliver another record instead, so this record
+        // does not count as held.
         if timeline.has_fault(&delivery.event.partition, delivery.received.ms, until_ms) { 0 } else { until_ms }
     });
     for (process, member) in &queue.members {
@@ -56,7 +59,8 @@ fn check_stalls(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut Anom
     let latency_ms = queue.policy.latency_max_ms;
     let possibly_held = loads(queue, |delivery| delivery.settlement.map_or(u64::MAX, |it| it.begun.ms + 1));
     let partitions = queue.records.keys().map(|(partition, _)| partition).collect::<BTreeSet<_>>().len();
-    // A member divides its credit among the leaders, so only one with plenty of room certainly has credit at each.
+    // A member divides its prefetch among the partition leaders. Only if most of the prefetch is unused is it certain
+    // that every leader may deliver to the member.
     let has_room = |from_ms: u64, to_ms: u64| {
         queue.members.iter().any(|(process, member)| {
             let steps = possibly_held.get(process).map_or(&[][..], Vec::as_slice);
@@ -69,7 +73,8 @@ fn check_stalls(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut Anom
     };
     let mut check = |record: &Record<'_>, from_ms: u64, next: &Delivery<'_>| {
         let to_ms = from_ms + latency_ms;
-        // A member that ends can take a record with it before it records the delivery.
+        // A member that leaves or crashes in this period may have received the record without writing the delivery to
+        // the history. The wait is then no stall.
         let may_be_taken = from_ms.saturating_sub(queue.policy.backoff_max_ms + 2 * latency_ms)..=to_ms;
         if next.received.ms > to_ms
             && timeline.is_calm(record.partition, from_ms, to_ms)
@@ -80,7 +85,7 @@ fn check_stalls(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut Anom
         }
     };
     for sequence in queue.sequences() {
-        // When the earlier records of the key were settled; `None` if no client saw it.
+        // The time by which all earlier records with this key were settled; `None` if the history does not show it.
         let mut unblocked_ms = Some(0);
         for record in sequence {
             let delay_ms = record.content.deliver_at().unwrap_or(0).saturating_sub(record.content.timestamp_ms);

@@ -28,28 +28,34 @@ pub(super) fn is_repeated(queue: &Queue<'_>, first: &Delivery<'_>, second: &Deli
     let until_ms = queue.locked_until_ms(first);
     match first.settlement.filter(|it| it.begun < second.received) {
         Some(it) if matches!(it.event.verb, Verb::Retry | Verb::Release) => false,
-        // A member that ends may not have sent its last settlements.
+        // An accept or a reject counts only if it had time to reach the leader before the lock ended. A member that
+        // leaves or crashes may not have sent its last answers.
         Some(it) if it.begun.ms + queue.policy.latency_max_ms < until_ms => true,
         _ => second.received.ms < until_ms,
     }
 }
 
-/// Returns whether there was no fault between two deliveries, and no other leader change than a planned one.
+/// Returns whether the queue must have kept its locks between two deliveries: there was no fault, and any leader change
+/// was a planned transfer.
 pub(super) fn keeps_locks(timeline: &Timeline<'_>, first: &Delivery<'_>, second: &Delivery<'_>) -> bool {
     let (partition, from_ms, to_ms) = (&first.event.partition, first.received.ms, second.received.ms);
     !timeline.has_fault(partition, from_ms, to_ms)
         && (first.event.epoch == second.event.epoch || !timeline.is_calm(partition, from_ms, to_ms))
 }
 
-/// Finds deliveries with a later lock than the one that settled the record.
+/// Finds records that were delivered again after the delivery that a member accepted or rejected. Lock IDs give the
+/// order of the deliveries.
 fn check_settled(queue: &Queue<'_>, record: &Record<'_>, timeline: &Timeline<'_>, anomalies: &mut Anomalies) {
     let Some(finished) = record.finished() else { return };
-    // A queue confirms any outcome of a settled record, so each earlier settlement can be the one that took effect.
+    // Once a record is settled, the queue confirms further answers too. So any accept or reject that started before the
+    // first confirmation may be the one that took effect. Assume the one with the highest lock ID.
     let lock = record.final_settlements().filter(|it| it.begun < finished).map(|it| it.event.lock).max();
-    // A late reject is also confirmed after the record has expired, or has failed for the last time.
+    // A confirmed reject may have had no effect: the queue also confirms it if the record has already expired or used
+    // up its attempts.
     let had_effect = record.is_confirmed(Verb::Accept) || record.cause().is_none_or(|cause| cause == "rejected");
     for (previous, delivery) in record.redeliveries().filter(|(_, it)| Some(it.event.lock) > lock) {
-        // After a failover, a leader can take a late accept without knowing that its predecessor delivered again.
+        // After a failover, the new leader may apply a late accept without knowing that the old leader had already
+        // redelivered the record. That is no violation.
         let is_known = keeps_locks(timeline, previous, delivery)
             && !timeline.has_fault(record.partition, delivery.received.ms, finished.ms);
         if (is_known && had_effect) || queue.follows(delivery, finished) {

@@ -13,13 +13,14 @@ use crate::logs::Logs;
 #[derive(Debug)]
 pub(super) struct Queue<'a> {
     pub(super) policy: &'a Policy,
-    /// All records of its topic, by partition and offset.
+    /// All records of the queue's topic, by partition and offset.
     pub(super) records: BTreeMap<(&'a str, u64), Record<'a>>,
-    /// By process.
+    /// The members of the queue, by process ID.
     pub(super) members: BTreeMap<u64, Member>,
-    /// With the broker that led the partition.
+    /// The counts that the queue reported for its partitions, each with the broker that was the leader at the time.
     pub(super) descriptions: Vec<(Option<u32>, &'a Description)>,
-    /// By partition and epoch: when the newest record that this leader delivered was sent.
+    /// For each partition and leader epoch, a point at which that leader was certainly not replaced yet: when the
+    /// producer sent the newest record that the leader delivered.
     led_until: HashMap<(&'a str, u64), Point>,
 }
 
@@ -31,10 +32,10 @@ pub(super) struct Record<'a> {
     pub(super) offset: u64,
     pub(super) content: &'a Content,
     pub(super) sent: Point,
-    /// `None` if the producer received no acknowledgement.
+    /// When the producer received the acknowledgement; `None` if it received none.
     pub(super) acked: Option<Point>,
     pub(super) admission: Admission,
-    /// By lock ID, which is the order in which leaders issued them.
+    /// The deliveries of the record, sorted by lock ID. That is the order in which leaders issued them.
     pub(super) deliveries: Vec<Delivery<'a>>,
     pub(super) dead_letters: Vec<&'a Content>,
     pub(super) status: Option<&'a Status>,
@@ -61,7 +62,7 @@ pub(super) struct Delivery<'a> {
 pub(super) struct Settlement<'a> {
     pub(super) event: &'a Settle,
     pub(super) begun: Point,
-    /// `None` if it was refused or not answered.
+    /// When the queue confirmed the settlement; `None` if the queue refused it or did not answer.
     pub(super) confirmed: Option<Point>,
     is_refused: bool,
 }
@@ -71,7 +72,7 @@ pub(super) struct Member {
     pub(super) prefetch: usize,
     pub(super) renews: bool,
     pub(super) joined: Point,
-    /// When it crashed or began to leave.
+    /// When the member crashed or began to leave.
     pub(super) ended: Option<Point>,
     pub(super) has_crashed: bool,
 }
@@ -79,7 +80,9 @@ pub(super) struct Member {
 impl<'a> Record<'a> {
     /// Iterates over the settlements with this verb that may have had an effect.
     ///
-    /// A client repeats a settlement whose answer was lost. A queue confirms a repeated accept, but may refuse others.
+    /// A refused settlement is included unless it is an accept. If a response is lost, the client resends the
+    /// settlement, and the queue may refuse the copy although the original took effect. It never refuses the copy of a
+    /// successful accept.
     pub(super) fn settlements(&self, verb: Verb) -> impl Iterator<Item = Settlement<'a>> {
         let all = self.deliveries.iter().filter_map(|delivery| delivery.settlement);
         all.filter(move |it| it.event.verb == verb && !(it.is_refused && verb == Verb::Accept))
@@ -99,7 +102,7 @@ impl<'a> Record<'a> {
         self.settlements(verb).any(|it| it.confirmed.is_some())
     }
 
-    /// Iterates over each delivery with the next one that a member received.
+    /// Iterates over the pairs of consecutive deliveries of this record.
     pub(super) fn redeliveries(&self) -> impl Iterator<Item = (&Delivery<'a>, &Delivery<'a>)> {
         self.deliveries.iter().zip(self.deliveries.iter().skip(1))
     }
@@ -113,7 +116,7 @@ impl<'a> Record<'a> {
         self.status?.cause.as_deref()
     }
 
-    /// Returns whether the record had expired at the end.
+    /// Returns whether the record had expired by the end of the run.
     pub(super) fn has_expired(&self) -> bool {
         self.content.expires_at().is_some_and(|at| self.status.is_none_or(|status| at <= status.clock_ms))
     }
@@ -139,13 +142,15 @@ impl<'a> Queue<'a> {
 
     /// Returns whether a delivery arrived after `point`, from a leader that knew all that was committed by then.
     ///
-    /// A deposed leader may still deliver, but cannot commit a record that is sent after its successor has answered.
+    /// The arrival time alone does not prove this, because a deposed leader may still deliver. The leader must also
+    /// have delivered a record that was produced after `point`, which a leader deposed by then could not have
+    /// committed.
     pub(super) fn follows(&self, delivery: &Delivery<'a>, point: Point) -> bool {
         let led_until = self.led_until.get(&(delivery.event.partition.as_str(), delivery.event.epoch));
         delivery.received > point && led_until.is_some_and(|until| *until > point)
     }
 
-    /// Returns the time before which the queue cannot take a record from its member, unless there is a fault.
+    /// Returns the time until which the member certainly holds the lock of this delivery, unless there is a fault.
     pub(super) fn locked_until_ms(&self, delivery: &Delivery<'_>) -> u64 {
         let Policy { lock_ms, lock_max_ms, reconnect_timeout_ms, latency_max_ms, .. } = *self.policy;
         let Some(member) = self.members.get(&delivery.member) else { return 0 };
@@ -165,7 +170,8 @@ impl<'a> Queue<'a> {
         delivery.settlement.filter(|it| it.confirmed.is_some_and(|at| at.ms < self.locked_until_ms(delivery)))
     }
 
-    /// Lists the sequences of records that the queue delivers one after the other: by key, or each on its own.
+    /// Groups the records into sequences that the queue must deliver in order. An ordered queue has one sequence per
+    /// key. Any other record is a sequence of its own.
     pub(super) fn sequences(&self) -> Vec<Vec<&Record<'a>>> {
         let (mut single, mut by_key) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         for record in self.records.values().filter(|record| record.admission == Admission::Wanted) {
@@ -247,7 +253,7 @@ pub(super) fn gather<'a>(history: &'a History, logs: &Logs<'a>, anomalies: &mut 
         let records = records(history, logs, policy);
         let mut queue =
             Queue { policy, records, members: BTreeMap::new(), descriptions: Vec::new(), led_until: HashMap::new() };
-        // Without a final read, the offset of a record can be unknown although it is stored.
+        // Unless every partition was read in full at the end of the run, a stored record may have no known offset.
         let is_complete = logs.values().all(|log| log.drained.is_some());
         for operation in &history.operations {
             if let Action::Crash = operation.action {
@@ -292,10 +298,11 @@ fn records<'a>(history: &'a History, logs: &Logs<'a>, policy: &'a Policy) -> BTr
     records
 }
 
-/// Decides on the next record of a partition. The deduplication window has to cover the whole history.
+/// Decides whether the queue has to deliver the next record of a partition. `message_ids` holds the IDs seen so far.
+/// Assumes that the queue's deduplication window covers the whole history.
 fn admit<'a>(policy: &Policy, content: &'a Content, message_ids: &mut HashSet<&'a str>) -> Admission {
     let is_match = policy.filter.as_ref().is_none_or(|(name, value)| content.header(name) == Some(value));
-    // A record for one queue bypasses its filter.
+    // A record with the header `tidelog-only-for-queue` goes to the named queue only, regardless of the filter.
     if !content.header("tidelog-only-for-queue").map_or(is_match, |queue| queue == policy.queue) {
         Admission::Filtered
     } else if content.is_malformed() {

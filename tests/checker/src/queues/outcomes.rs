@@ -27,7 +27,8 @@ pub(super) fn is_unsettled(state: &str) -> bool {
     matches!(state, "available" | "delayed" | "blocked" | "acquired" | "backoff")
 }
 
-/// Returns why a record cannot have its final state. `is_blocked`: an earlier record blocks its key.
+/// Returns why the final state of a record contradicts its history; `None` if it does not. `is_blocked` is true if an
+/// earlier record with the same key holds this record back.
 fn contradiction(queue: &Queue<'_>, record: &Record<'_>, is_blocked: bool) -> Option<(Rule, &'static str)> {
     let Some(status) = record.status else { return Some((Rule::LostRecord, "the queue does not list it")) };
     let state = record.state();

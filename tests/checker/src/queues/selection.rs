@@ -9,7 +9,8 @@ use crate::anomalies::{Anomalies, Rule};
 use crate::history::History;
 use crate::logs::Logs;
 
-/// How far two readings of the shared clock can disagree. Simulated hosts run each tick one after the other.
+/// How far two hosts' readings of the shared clock can differ. They differ because simulated hosts take turns within
+/// each tick.
 const CLOCK_ERROR_MS: u64 = 20;
 
 pub(super) fn check(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut Anomalies) {
@@ -25,7 +26,7 @@ pub(super) fn check(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut 
         check_times(queue, record, timeline, anomalies);
     }
     for sequence in queue.sequences() {
-        // Earlier records were compared with the last delivered one.
+        // The index of the previous delivered record. The records before it have already been checked.
         let mut from = 0;
         for (place, record) in sequence.iter().enumerate() {
             let Some(first) = record.deliveries.first() else { continue };
@@ -80,7 +81,7 @@ fn check_times(queue: &Queue<'_>, record: &Record<'_>, timeline: &Timeline<'_>, 
     }
 }
 
-/// Returns whether a record certainly blocked its key when a later record of that key was delivered.
+/// Returns whether `later`, a delivery of a later record with the same key, certainly should have waited for `record`.
 fn blocks(queue: &Queue<'_>, record: &Record<'_>, later: &Delivery<'_>) -> bool {
     let is_open = |verb| record.settlements(verb).all(|it| it.begun > later.received);
     record.deliveries.last().is_some_and(|last| last.event.lock > later.event.lock)

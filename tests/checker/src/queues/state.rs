@@ -9,7 +9,7 @@ use crate::anomalies::{Anomalies, Rule};
 /// The maximum size of a partition's state without records.
 const EMPTY_BYTES_MAX: u64 = 512;
 
-/// The maximum size of each fact that a queue has to remember about a record.
+/// The maximum size of one item that a queue stores for a record: its state or its message ID.
 const FACT_BYTES_MAX: u64 = 64;
 
 pub(super) fn check(queue: &Queue<'_>, anomalies: &mut Anomalies) {
@@ -56,7 +56,8 @@ fn counted_as<'a>(record: &Record<'a>) -> &'a str {
     }
 }
 
-/// Counts what the queue has to remember about a record. An ordinary accepted record leaves nothing.
+/// Counts the items that the queue has to store for a record: its state and its message ID. A record that was skipped
+/// or accepted without a result needs no state.
 fn facts(record: &Record<'_>) -> u64 {
     let has_result = record.status.is_some_and(|status| status.result.is_some());
     let has_state = has_result || !matches!(record.state(), "done" | "skipped");

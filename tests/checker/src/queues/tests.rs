@@ -1,14 +1,14 @@
-//! Short histories of a queue: each rule is broken, and kept in a similar history.
+//! Tests with short queue histories: for each rule, one that violates it and a similar one that does not.
 
 use serde_json::{Value, json};
 
 use crate::anomalies::Rule;
 use crate::verdict::{Status, Verdict};
 
-/// The process of the member.
+/// The process ID of the queue member in these histories.
 const MEMBER: u64 = 2;
 
-/// Builds a history. Time passes by `wait` only. The hundreds of a lock ID are its epoch.
+/// Builds a history. Only `wait` advances the time. The leader epoch of a delivery is its lock ID divided by 100.
 #[derive(Clone, Default)]
 struct Story {
     lines: Vec<Value>,
@@ -22,7 +22,8 @@ fn merged(mut object: Value, changes: Value) -> Value {
     object
 }
 
-/// Creates a queue with one member. The story continues at 1,000 ms.
+/// Starts a history with one queue and one member, and advances the time to 1,000 ms. `changes` overrides queue
+/// configs.
 fn queue(changes: Value) -> Story {
     let policy = json!({
         "topic": "t", "attempts_max": 2, "backoff_max_ms": 50, "lock_ms": 1000, "lock_max_ms": 2000,
@@ -37,7 +38,7 @@ fn plain() -> Story {
     queue(json!({}))
 }
 
-/// The member holds offset 0 under lock 1.
+/// Returns a history in which the member has received offset 0 with lock ID 1, and has not settled it.
 fn held() -> Story {
     plain().sent(&[]).delivered(0, 1, 1)
 }
@@ -59,7 +60,7 @@ impl Story {
         self.line(MEMBER, "ok", merged(note, fields))
     }
 
-    /// Replaces a field of the last line.
+    /// Replaces a field of the last event in the history. `pointer` is a JSON pointer.
     fn with(mut self, pointer: &str, value: impl Into<Value>) -> Self {
         *self.lines.last_mut().unwrap().pointer_mut(pointer).unwrap() = value.into();
         self
@@ -70,7 +71,7 @@ impl Story {
         self
     }
 
-    /// Stores the next record, and reads it with a plain consumer.
+    /// Adds events in which a producer sends the next record and a plain consumer reads it.
     fn sent(mut self, headers: &[(&str, &str)]) -> Self {
         let offset = self.contents.len();
         let content =
@@ -96,7 +97,7 @@ impl Story {
         self.operation(kind, merged(json!({ "action": "queue", "event": "settle" }), fields))
     }
 
-    /// Settles offset 0.
+    /// Adds a confirmed settlement of the record at offset 0. `lock` is the lock ID of its delivery.
     fn settled(self, verb: &str, lock: u64) -> Self {
         self.settle("ok", verb, 0, lock)
     }
@@ -121,7 +122,7 @@ impl Story {
         self.line(1, "ok", json!({ "action": "drained", "partitions": { "t/0": end } }))
     }
 
-    /// Reads a dead letter of offset 0.
+    /// Adds an event that finds the record at offset 0 in the dead-letter topic.
     fn letter(self, cause: &str, attempts: &str) -> Self {
         let mut content = self.contents[0].clone();
         let added = [("source", "t/0@0"), ("queue", "q"), ("cause", cause), ("attempts", attempts)];
@@ -171,7 +172,7 @@ fn a_settled_record_is_not_delivered_again() {
     let after_failover = |kind| held().settle(kind, "accept", 0, 1).killed().delivered(0, 101, 1);
     after_failover("ok").sent(&[]).delivered(1, 102, 1).breaks(&[Rule::SettledRedelivery]);
     after_failover("info").sent(&[]).delivered(1, 102, 1).breaks_nothing();
-    // The delivery of a deposed leader arrives late.
+    // A delivery from the deposed leader (lock ID 1) may still arrive after the new leader has confirmed the accept.
     plain().sent(&[]).killed().delivered(0, 101, 1).settled("accept", 101).delivered(0, 1, 1).breaks_nothing();
 }
 
@@ -194,7 +195,7 @@ fn a_lock_holds_until_it_expires_or_its_leader_fails() {
     held().crashed().wait(100).delivered(0, 2, 2).breaks(&[Rule::DoubleLock]);
     held().crashed().wait(500).delivered(0, 2, 2).breaks_nothing();
     held().note("leave", json!({})).delivered(0, 2, 1).breaks_nothing();
-    // A fault stops being an excuse.
+    // The broker was killed 11 s earlier, which is too long ago to excuse a second delivery of a locked record.
     plain().killed().wait(11_000).sent(&[]).delivered(0, 1, 1).delivered(0, 2, 1).breaks(&[Rule::DoubleLock]);
 }
 
@@ -233,7 +234,8 @@ fn records_of_a_key_are_delivered_one_after_the_other() {
     second(ordered().settled("accept", 1)).ends(&["done", "done"]).breaks_nothing();
     second(ordered()).settled("accept", 1).ends(&["done", "done"]).breaks(&[Rule::KeyOrder]);
     second(two(json!({}))).settled("accept", 1).ends(&["done", "done"]).breaks_nothing();
-    // The leader unblocked the key before the accept was durable.
+    // The leader delivered the key's second record before the accept of the first was durable. After the failover the
+    // first record is delivered again, out of order.
     second(ordered().settle("info", "accept", 0, 1)).killed().delivered(0, 101, 1).breaks(&[Rule::KeyOrder]);
 
     let dead = |blocks: bool| {
@@ -292,7 +294,7 @@ fn an_available_record_reaches_a_member_with_room() {
     plain().sent(&[]).transferred().wait(150).delivered(0, 101, 1).breaks_nothing();
     plain().sent(&[("tidelog-deliver-at", "1500")]).wait(650).delivered(0, 1, 1).breaks(&[Rule::Stall]);
     held().settled("retry", 1).wait(200).delivered(0, 2, 2).breaks(&[Rule::Stall]);
-    // The member is busy.
+    // The late delivery is no stall: the member already holds a record, so it may have had no room for another.
     held().sent(&[]).wait(150).delivered(1, 2, 1).breaks_nothing();
 }
 

@@ -9,7 +9,7 @@ const RECOVERY_MS: u64 = 10_000;
 /// How long a transfer may delay deliveries after it has ended, until all members have found the new leader.
 const REROUTING_MS: u64 = 1_000;
 
-/// A point in a history. Lines order events; several lines can have the same time.
+/// A point in a history. The line number defines the order of events, because several events can have the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Point {
     pub(super) line: usize,
@@ -26,18 +26,18 @@ impl Point {
     }
 }
 
-/// A fault or a transfer.
+/// A fault or a planned leadership transfer.
 #[derive(Debug)]
 pub(super) struct Disturbance<'a> {
     pub(super) name: &'a str,
-    /// The partition of a transfer; `None` for a fault, which can affect all partitions.
+    /// The partition whose leadership is transferred; `None` for a fault, which can affect all partitions.
     pub(super) partition: Option<&'a str>,
     pub(super) begun_ms: u64,
-    /// When its effects have ended; `u64::MAX` if it never healed.
+    /// When the effects of the fault or transfer have ended; `u64::MAX` for a fault that never healed.
     until_ms: u64,
 }
 
-/// All disturbances, in the order in which they began.
+/// All faults and leadership transfers, in the order in which they began.
 #[derive(Debug)]
 pub(super) struct Timeline<'a>(pub(super) Vec<Disturbance<'a>>);
 
@@ -68,7 +68,7 @@ impl<'a> Timeline<'a> {
         Self(all)
     }
 
-    /// Iterates over the disturbances that can affect a partition between two times, given in any order.
+    /// Iterates over the faults and transfers that can affect a partition between two times, given in any order.
     pub(super) fn between(
         &self,
         partition: &str,

@@ -20,7 +20,8 @@ const VECTORS: [&str; 2] = ["../interop/from-kafka-python", "../interop/from-tid
 /// Size limit for the sample batches that are copied into the corpus, to keep the fuzzer's inputs small.
 const VECTOR_BYTES_MAX: u64 = 1024;
 
-/// Options for most batches: wide limits, all records read, every other record kept.
+/// The `choices` bytes of most batch inputs. They select generous decode limits, validation of all records, and a
+/// compaction that keeps every second record.
 const CHOICES: [u8; 8] = [255, 31, 0b1011, 0x55, 1, 0, 0, 0];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -83,7 +84,8 @@ impl Seeds {
         Ok(())
     }
 
-    /// Writes blocks of an encoder, a stored block, and a match that refers to another block.
+    /// Writes inputs with three kinds of LZ4 block: a compressed block, an uncompressed block, and a block with a match
+    /// that points into another block.
     fn write_lz4_blocks(&self, number: u64, header: &[u8], plain: &[u8]) -> Result<(), Box<dyn Error>> {
         let block_word = |len: usize, stored: u16| u16::try_from(len).map(|len| (len | stored).to_le_bytes());
         let frame = lz4(plain, 0);
@@ -123,7 +125,7 @@ impl Seeds {
         Ok(())
     }
 
-    /// Writes one edit of each kind, for each file of each log.
+    /// Writes the inputs of `index_load`: one for each combination of sample log, non-segment file and kind of edit.
     fn write_indexes(&self) -> Result<(), Box<dyn Error>> {
         for sample in 0..SAMPLES.len() {
             let sample_byte = u8::try_from(sample)?;
@@ -174,7 +176,8 @@ impl Seeds {
         Ok(())
     }
 
-    /// Writes one edit of each kind and each kind of checksum fix, for the last segment of each log and an earlier one.
+    /// Writes the inputs of `segment_recovery`: each kind of edit for each sample log, applied to its first or its last
+    /// segment.
     fn write_segments(&self) -> Result<(), Box<dyn Error>> {
         for sample in 0..SAMPLES.len() {
             let sample_byte = u8::try_from(sample)?;
@@ -186,7 +189,8 @@ impl Seeds {
                 self.write(&format!("log-{sample}-edit-{kind}"), &[&start, edit, &REST])?;
             }
             for how in 0..4 {
-                // A flipped bit in the body of the third frame, then a checksum fix for it or a truncation after it.
+                // These bytes ask the fuzz target for two edits in a row. The first truncates the file at its third
+                // frame.
                 let edits = [2, 3, 2, 0, 30, 0, how, 2, 0, 60, 0];
                 let name = format!("log-{sample}-seal-{how}");
                 self.write(&name, &[&[sample_byte], &last.to_le_bytes(), &edits, &REST])?;

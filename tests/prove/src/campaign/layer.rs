@@ -20,11 +20,11 @@ pub(crate) enum Layer {
     PowerCuts,
     /// Cuts the power of one or all of three brokers.
     ClusterPowerCuts,
-    /// Injects all faults into three brokers, slowly enough for leader elections.
+    /// Injects every kind of fault into three brokers, with enough time between faults for leader elections.
     Mixture,
     /// Cuts links between three brokers, while consumers read from former leaders.
     Cuts,
-    /// Adds, replaces, removes and readdresses brokers; reassigns and recovers partitions.
+    /// Adds, replaces and removes brokers, and changes their addresses. Also reassigns and recovers partitions.
     Membership,
     /// Simulates clusters, each determined by its seed.
     ClusterSeeds,
@@ -32,7 +32,7 @@ pub(crate) enum Layer {
     Queues,
     /// Simulates clusters with queues, each determined by its seed.
     QueueSeeds,
-    /// Simulates disks under a log, each determined by its seed.
+    /// Crashes a single log on a simulated disk, in runs that are each determined by a seed.
     StorageSeeds,
     /// Fuzzes all code that parses untrusted bytes, guided by coverage.
     Fuzz,
@@ -45,7 +45,7 @@ pub(crate) enum Layer {
 const CLUSTER_SEEDS: u64 = 100;
 const STORAGE_SEEDS: u64 = 10_000;
 
-/// Runs the fuzz targets.
+/// The script that runs the fuzz targets.
 const FUZZ: &str = "tests/fuzz/run";
 
 /// Run time of a fuzz target per round.
@@ -111,7 +111,7 @@ fn cluster_seeds(options: &[&str], first: u64) -> Result<Round, Box<dyn Error>> 
         eprintln!("simulate {seed}: {said}");
         round.found.get_or_insert([&["simulate", &seed.to_string()], options, &["--history FILE"]].concat().join(" "));
     }
-    // A failed round does not count, so its seeds run again.
+    // Count the seeds as done only if the round passed, so that the next campaign repeats the seeds of a failed round.
     if round.found.is_none() {
         round.done = vec![("seeds".to_owned(), CLUSTER_SEEDS), ("without an effect".to_owned(), simulated.idle)];
     }
@@ -121,7 +121,7 @@ fn cluster_seeds(options: &[&str], first: u64) -> Result<Round, Box<dyn Error>> 
 /// Runs crash tests of the log, starting with the seed `first`.
 fn storage_seeds(first: u64) -> Result<Round, Box<dyn Error>> {
     let range = format!("{first}..{}", first + STORAGE_SEEDS);
-    // Tests the whole workspace, so that cargo does not rebuild crates with other features.
+    // Pass `--workspace`: selecting one package would change the enabled features and make cargo rebuild crates.
     let arguments = ["test", "--workspace", "--locked", "--test", "integration", "crash_seeds"];
     let output = Command::new("cargo").args(arguments).env("TIDELOG_SEED", &range).output()?;
     let command = format!("TIDELOG_SEED={range} cargo {}", arguments.join(" "));

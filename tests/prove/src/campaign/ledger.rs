@@ -1,4 +1,5 @@
-//! The ledger of all campaigns, with one line for each method of each campaign.
+//! The ledger: a Markdown table of past campaigns (long randomized test runs), with a row for each test method that a
+//! campaign ran.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,12 +7,12 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::Path;
 
-/// Path from the top of the source tree.
+/// The path of the ledger file, relative to the root of the source tree.
 const PATH: &str = "target/campaign/ledger.md";
 
 const HEAD: &str = "| Date | Commit | Layer | Minutes | Done | Found |\n|---|---|---|---|---|---|\n";
 
-/// The work of one method in one campaign.
+/// One row of the ledger: what one test method did and found during one campaign.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     date: String,
@@ -26,10 +27,10 @@ pub(crate) struct Entry {
 /// The result of one round.
 #[derive(Debug, Default)]
 pub(crate) struct Round {
-    /// Number of actions by kind.
+    /// What the round did, as pairs of a name and a count, such as `("seeds", 100)`.
     pub(crate) done: Vec<(String, u64)>,
     pub(crate) found: Option<String>,
-    /// Why this machine cannot run the method.
+    /// Why this machine cannot run the test method; `None` if it can.
     pub(crate) obstacle: Option<String>,
 }
 
@@ -73,12 +74,12 @@ impl fmt::Display for Entry {
     }
 }
 
-/// All entries.
+/// The results of all campaigns that were run in this checkout.
 #[derive(Debug)]
 pub(crate) struct Ledger(Vec<Entry>);
 
 impl Ledger {
-    /// Reads the ledger of this checkout, and creates it before the first campaign.
+    /// Reads the ledger file, and creates it if it does not exist yet.
     pub(crate) fn read() -> io::Result<Self> {
         if !Path::new(PATH).exists() {
             fs::create_dir_all(Path::new(PATH).parent().expect("the ledger is in a folder"))?;
@@ -94,7 +95,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Returns how many actions of a kind a method has done in all campaigns.
+    /// Returns the total count of `what`, such as "seeds", for the test method `layer` over all campaigns.
     pub(crate) fn total(&self, layer: &str, what: &str) -> u64 {
         self.0.iter().filter(|entry| entry.layer == layer).map(|entry| entry.count(what)).sum()
     }

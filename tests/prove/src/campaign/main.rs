@@ -26,7 +26,8 @@ use crate::ledger::{Entry, Ledger};
 #[derive(Parser)]
 #[command(name = "campaign")]
 struct Arguments {
-    /// Total run time. Each method gets an equal share, and finishes the round that it has started.
+    /// Total run time in minutes. Each test method gets an equal share, but may exceed it to finish its current round
+    /// of tests.
     #[arg(long, default_value_t = 60)]
     minutes: u64,
     /// Test methods to run [default: all].

@@ -19,10 +19,10 @@ const ALONE: &str = "audited-alone";
 /// Delay that is added to every sync.
 const DELAY: Duration = Duration::from_millis(300);
 
-/// Measurements of each kind of answer.
+/// How many times the latency of each kind of request is measured.
 const ROUNDS: u64 = 5;
 
-/// The shortest measured time of each kind of answer.
+/// The lowest measured latency of each kind of request.
 #[derive(Clone, Copy, Debug)]
 struct Answered {
     ack: Duration,
@@ -31,7 +31,8 @@ struct Answered {
     leadership: Duration,
 }
 
-/// Measures answers with normal and with delayed syncs. Returns whether every answer waited for its sync.
+/// Measures request latencies, first with normal and then with delayed syncs. Returns whether every response waited for
+/// its sync.
 pub(crate) async fn run(brokers: &[Broker], client: &Client) -> Result<bool, Box<dyn Error>> {
     let replicas = u32::try_from(brokers.len())?;
     for (topic, replicas) in [(TOPIC, replicas), (ALONE, 1)] {
@@ -65,7 +66,7 @@ pub(crate) async fn run(brokers: &[Broker], client: &Client) -> Result<bool, Box
 async fn slow_down(brokers: &[Broker], producer: &Producer) -> Result<Vec<Injection>, Box<dyn Error>> {
     let how = format!("delay_enter={}", DELAY.as_micros());
     let begun = futures_util::future::try_join_all(brokers.iter().map(|broker| Injection::begin(broker, SYNCS, &how)));
-    // Brokers sync only while they receive records.
+    // Keep producing until the delay has hit a sync on every broker. An idle broker does not sync.
     let records = async {
         loop {
             producer.send(record_to(TOPIC)).await?.await?;
@@ -81,7 +82,7 @@ fn record_to(topic: &str) -> Record {
     Record::to(topic).value("audited")
 }
 
-/// Measures each kind of answer `ROUNDS` times.
+/// Measures the latency of each kind of request `ROUNDS` times, and returns the lowest values.
 async fn answered(client: &Client, producer: &Producer) -> Result<Answered, Box<dyn Error>> {
     let (admin, never) = (client.admin(), Duration::MAX);
     let mut shortest = Answered { ack: never, lone_ack: never, commit: never, leadership: never };

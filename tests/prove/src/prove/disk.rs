@@ -8,7 +8,8 @@ use std::process::Command;
 /// Size of a file system: enough for a run, and small enough to fill quickly.
 const IMAGE_BYTES: &str = "400M";
 
-/// Shuts down the file system of a directory without writing its journal: `FS_IOC_SHUTDOWN` with `NOLOGFLUSH`.
+/// A Python script that simulates a power cut. It shuts down the file system that holds a directory without flushing
+/// the journal (`FS_IOC_SHUTDOWN` with `NOLOGFLUSH`).
 const SHUT_DOWN: &str = "import fcntl,os,struct,sys
 fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, struct.pack('I', 2))";
 

@@ -11,16 +11,17 @@ use tokio::time::{Instant, sleep};
 
 use crate::process::Broker;
 
-/// Timeout for the first affected system call. A broker under load makes these calls often.
+/// How long to wait until `strace` has failed or delayed a first system call. A broker under load makes these calls
+/// often.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// All calls that make data durable. A broker with many dirty files syncs the whole file system.
+/// All system calls that make data durable. A broker uses `syncfs` when it has many dirty files.
 pub(crate) const SYNCS: &str = "fdatasync,fsync,syncfs";
 
-/// Marks of affected calls in the output of `strace`.
+/// The markers that `strace` prints after a system call that it has failed or delayed.
 const ACTED: [&str; 2] = ["(INJECTED)", "(DELAYED)"];
 
-/// A running `strace`. Dropping it detaches it from the broker.
+/// A running `strace` process. Dropping this value detaches `strace` from the broker.
 #[derive(Debug)]
 pub(crate) struct Injection {
     tracer: Child,
@@ -42,7 +43,7 @@ impl Injection {
         let mut command = Command::new("strace");
         command.args(["-qq", "-e", "trace=none", "-p", &sleeper_id]);
         let mut injection = Self { tracer: command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()? };
-        // `strace` either attaches or exits.
+        // Wait until `strace` has attached to the `sleep` process, or has exited because it is not permitted to.
         let mut attached = false;
         while !attached && injection.tracer.try_wait()?.is_none() {
             attached = !fs::read_to_string(format!("/proc/{sleeper_id}/status"))?.contains("TracerPid:\t0\n");
@@ -53,7 +54,8 @@ impl Injection {
         Ok(attached)
     }
 
-    /// Attaches to a broker, and waits until the first call is affected.
+    /// Attaches `strace` to a broker, and waits until it has failed or delayed a first system call. `call` names the
+    /// system calls, and `how` is the effect in the syntax of `strace`.
     pub(crate) async fn begin(broker: &Broker, call: &str, how: &str) -> io::Result<Self> {
         let traced = NamedTempFile::new()?;
         let mut command = Command::new("strace");

@@ -52,21 +52,22 @@ struct Arguments {
     /// Number of brokers.
     #[arg(long, default_value_t = 3)]
     brokers: u32,
-    /// Number of faults.
+    /// Number of faults to inject.
     #[arg(long, default_value_t = 20)]
     faults: u32,
     /// Faults to choose from [default: all; with --queues: kills, pauses and cuts].
     #[arg(long = "fault", value_delimiter = ',')]
     kinds: Vec<Fault>,
-    /// Injects faults five times as fast. Suits killed processes and failing disks, but leaves no time for leader
-    /// elections.
+    /// Makes faults and the pauses between them five times shorter. Use it for kills and disk faults; it leaves no time
+    /// for leader elections.
     #[arg(long)]
     hurry: bool,
     /// Seed that chooses the faults and their times. The brokers run in real time, so a seed does not repeat a run
     /// exactly.
     #[arg(long)]
     seed: Option<u64>,
-    /// Injects no faults. Instead delays every sync, and checks that acknowledgements, commits and votes wait for it.
+    /// Injects no faults. Instead delays every sync, and checks that acknowledgements, commits and votes wait for their
+    /// sync.
     #[arg(long)]
     audit: bool,
     #[command(flatten)]
@@ -85,7 +86,7 @@ const HISTORY: &str = "history.jsonl";
 /// Time without faults at the start and at the end. Operations have to succeed then.
 const CALM: Duration = Duration::from_secs(7);
 
-/// Timeout of a run, and the time added for each fault, on a busy machine.
+/// A run times out after `PATIENCE` plus `PATIENCE_PER_FAULT` for each fault. Both allow for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(300);
 const PATIENCE_PER_FAULT: Duration = Duration::from_secs(30);
 
@@ -138,7 +139,7 @@ async fn prove(arguments: &Arguments) -> Result<Option<Status>, Box<dyn Error>> 
     verdict.map(Some)
 }
 
-/// Checks that answers wait for their syncs; `None` if this machine cannot delay syncs.
+/// Checks that brokers respond only after they have synced. Returns `None` if this machine cannot delay syncs.
 async fn audit(arguments: &Arguments, dir: &Path) -> Result<Option<Status>, Box<dyn Error>> {
     if let Some(reason) = Injection::obstacle().await {
         println!("NOT RUN: {reason}");
@@ -152,7 +153,7 @@ async fn audit(arguments: &Arguments, dir: &Path) -> Result<Option<Status>, Box<
     Ok(Some(if is_kept { Status::Valid } else { Status::Invalid }))
 }
 
-/// Starts the brokers. Each uses the disk with its index, if there is one.
+/// Starts the brokers. The Nth broker keeps its data on the Nth of `disks`, if there is such a disk.
 async fn start(arguments: &Arguments, dir: &Path, disks: &[Disk]) -> Result<(Vec<Broker>, Client), Box<dyn Error>> {
     let beside = std::env::current_exe()?.with_file_name("tidelog");
     let program = arguments.tidelog.as_ref().unwrap_or(&beside);
@@ -215,8 +216,8 @@ async fn run_groups(
     (mut clients, mut over): (Clients, watch::Sender<bool>),
     faults: &[Fault],
 ) -> Result<(), Box<dyn Error>> {
-    // Compaction deletes entries of sealed segments, which a lagging broker may still need. It keeps all records: each
-    // has its own key.
+    // Enable compaction so that the leader drops Raft entries that a lagging broker may still need. No record is
+    // removed, because each has its own key.
     let configs = [("segment_ms", "1000"), ("cleanup_policy", "compact"), ("min_cleanable_dirty_ratio", "0")];
     let mut tasks = clients.start(u32::try_from(cluster.brokers.len().min(3))?, &configs).await;
     sleep(CALM).await;

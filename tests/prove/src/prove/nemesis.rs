@@ -35,7 +35,7 @@ pub(crate) enum Fault {
     Kill,
     /// Kills all brokers at once.
     KillAll,
-    /// Stops one broker process and continues it.
+    /// Pauses one broker process (SIGSTOP), and resumes it later.
     Pause,
     /// Cuts all links of one broker to the others, in both directions.
     Cut,
@@ -96,7 +96,8 @@ impl Fault {
         }
     }
 
-    /// Returns the affected system calls, and the effect as an option of `strace`.
+    /// Returns the system calls that this fault affects, and their failure or delay in the syntax of `strace`; `None`
+    /// if the fault does not use `strace`.
     pub(crate) const fn injection(self) -> Option<(&'static str, &'static str)> {
         match self {
             Self::SlowDisk => Some((SYNCS, "delay_enter=100000")),
@@ -115,7 +116,7 @@ fn partitions() -> Vec<String> {
     partitions.concat()
 }
 
-/// Fails after `REPAIR_TIMEOUT` since `begun`.
+/// Returns an error if `REPAIR_TIMEOUT` has passed since `begun`.
 fn within(begun: Instant, what: &str) -> io::Result<()> {
     if begun.elapsed() < REPAIR_TIMEOUT {
         Ok(())
@@ -127,10 +128,10 @@ fn within(begun: Instant, what: &str) -> io::Result<()> {
 /// The brokers and their disks.
 pub(crate) struct Cluster {
     pub(crate) brokers: Vec<Broker>,
-    /// One disk per broker in the same order; empty where mounting is not allowed.
+    /// One disk per broker, in the order of `brokers`. Empty if this machine does not allow mounting.
     pub(crate) disks: Vec<Disk>,
     pub(crate) client: Client,
-    /// Divides the duration of faults and pauses.
+    /// The factor by which faults and the pauses between them are shortened.
     pub(crate) speedup: u32,
     /// The id of the next new broker.
     pub(crate) next_id: u32,
@@ -216,7 +217,7 @@ impl Cluster {
         self.start(broker)
     }
 
-    /// Sets the addresses of the other brokers for the next start.
+    /// Makes a broker join through the current addresses of the other brokers at its next start.
     fn name_others(&mut self, broker: usize) {
         let others = self.brokers.iter().enumerate().filter(|(other, _)| *other != broker);
         let others: Vec<&str> = others.map(|(_, other)| other.address()).collect();
@@ -242,7 +243,7 @@ impl Cluster {
         self.wait_until_whole().await
     }
 
-    /// Adds a broker, and removes the one that it replaces.
+    /// Adds a new broker to the cluster, and then removes the broker with the index `old`.
     async fn exchange(&mut self, old: usize) -> io::Result<()> {
         let successor = self.brokers[old].successor(self.next_id)?;
         self.next_id += 1;
@@ -361,7 +362,7 @@ impl Cluster {
     /// Cuts the links from a broker to others.
     async fn cut(&self, from: usize, to: &[BrokerId]) {
         let admin = self.client.admin();
-        // The caller checks the effect by reading records.
+        // Ignore errors and timeouts: the run continues even if the links could not be cut.
         drop(timeout(CALL_TIMEOUT, admin.set_link_cuts(self.id(from), to)).await);
     }
 

@@ -14,12 +14,13 @@ pub(crate) struct Broker {
     pub(crate) id: u32,
     program: PathBuf,
     data_dir: PathBuf,
-    /// The current address for clients, and the next address of this broker or its successor.
+    /// Two listen addresses: the current one, and a spare. The spare is used after an address change, or by the broker
+    /// that replaces this one.
     pub(crate) addresses: [String; 2],
-    /// Other brokers of the cluster. Without them, a new broker forms a cluster.
+    /// The comma-separated addresses of the brokers to join. With `None`, a new broker forms its own cluster.
     pub(crate) join: Option<String>,
     rack: String,
-    /// The directory of its log output.
+    /// The directory to which the broker's log messages are written.
     dir: PathBuf,
     log: File,
     child: Option<Child>,
@@ -55,7 +56,7 @@ impl Broker {
         Ok(successor)
     }
 
-    /// Uses the other address from the next start on.
+    /// Switches to the spare address, which takes effect when the broker next starts.
     pub(crate) fn change_address(&mut self) {
         self.addresses.reverse();
     }
@@ -65,7 +66,7 @@ impl Broker {
         &self.addresses[0]
     }
 
-    /// Returns a command of the broker's program.
+    /// Returns a `Command` that runs the same `tidelog` binary as this broker.
     pub(crate) fn command(&self) -> Command {
         Command::new(&self.program)
     }
@@ -121,12 +122,12 @@ impl Broker {
         self.child.as_mut().is_some_and(|child| !matches!(child.try_wait(), Ok(None)))
     }
 
-    /// Stops the process with a signal.
+    /// Pauses the process with SIGSTOP.
     pub(crate) fn pause(&self) -> io::Result<()> {
         self.signal(Signal::STOP)
     }
 
-    /// Continues the stopped process.
+    /// Resumes the paused process with SIGCONT.
     pub(crate) fn resume(&self) -> io::Result<()> {
         self.signal(Signal::CONT)
     }

@@ -22,13 +22,16 @@ const PAUSE_MS: std::ops::Range<u64> = 100..800;
 /// The options of a run with queues.
 #[derive(Args)]
 pub(crate) struct QueueRun {
-    /// Runs members of queues instead of consumer groups. Each fault hits the leader of a partition.
+    /// Tests queues instead of consumer groups. WORKERS selects how the queue members behave. Each fault hits the
+    /// leader of a partition.
     #[arg(long, value_name = "WORKERS", conflicts_with = "audit")]
     pub(crate) queues: Option<Workers>,
-    /// Number of planned leadership transfers before the faults. They must not repeat a delivery.
+    /// Number of planned leadership transfers before the faults. A transfer must not cause a record to be delivered
+    /// twice.
     #[arg(long, default_value_t = 0, requires = "queues")]
     pub(crate) transfers: u32,
-    /// Number of clean restarts of a leader before the faults. They count as transfers.
+    /// Number of clean restarts of a leader before the faults. Like a planned transfer, a restart must not cause a
+    /// record to be delivered twice.
     #[arg(long, default_value_t = 0, requires = "queues")]
     pub(crate) restarts: u32,
 }
@@ -48,7 +51,8 @@ impl QueueRun {
             replicas: u32::try_from(cluster.brokers.len().min(3))?,
             is_compacted: false,
             prefetch: 512,
-            // A lock of a steady member outlasts every fault.
+            // With members that never fail (`Steady`), locks last longer than any fault, so that no lock expires
+            // because of one.
             lock_ms: if workers == Workers::Steady { 10_000 } else { 3_000 },
             // A busy machine can stall a process or a sync for more than a second.
             latency_max_ms: 2_000,

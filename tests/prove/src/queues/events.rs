@@ -30,7 +30,7 @@ pub async fn planned_transfer<T, E>(
     outcome
 }
 
-/// Turns an object into the action of a queue event.
+/// Adds the two fields that mark a JSON object as the queue event `name` in the history.
 pub(super) fn event(name: &str, mut fields: Value) -> Value {
     fields["action"] = "queue".into();
     fields["event"] = name.into();
@@ -44,7 +44,7 @@ pub(super) fn content(record: &ConsumedRecord) -> Value {
     json!({ "key": key, "value": value, "timestamp_ms": record.timestamp_ms, "headers": headers })
 }
 
-/// Escapes bytes without loss.
+/// Converts bytes to ASCII text, with a reversible escape for each unprintable byte.
 pub(super) fn text(bytes: &[u8]) -> String {
     bytes.escape_ascii().to_string()
 }

@@ -16,16 +16,18 @@ use super::workload::DAY_MS;
 use crate::clients::{Clients, TOPIC, name};
 use crate::until;
 
-/// How long queues may take to finish their records. The checker reports those that remain.
+/// How long to wait for the queues to settle their records. The checker reports any record that is still unsettled
+/// then.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Interval between two descriptions of a busy queue.
+/// How often a queue is polled to see whether it has become idle.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Number of results that are requested at once.
+/// The maximum number of concurrent requests for the results that members stored with their accepts.
 const REQUESTS_MAX: usize = 64;
 
-/// Waits until only records remain that are delayed beyond the run, or blocked, and the counts no longer change.
+/// Waits until the counts of each queue stop changing, and every remaining record is either blocked or not due until
+/// after the run.
 pub(super) async fn wait_until_idle(queues: &[Queue]) {
     let is_idle = |it: &QueuePartition| {
         it.undelivered + it.available + it.acquired + it.backoff + it.dead == 0
@@ -85,7 +87,7 @@ fn counts(it: &QueuePartition) -> Value {
     })
 }
 
-/// Records the state of each record, with its result.
+/// Writes the state of each record to the history, with the result that a member stored for it.
 pub(super) async fn record_states(clients: &Clients, queue: &Queue) -> Result<(), QueueError> {
     let all = RecordSelection { from: Some(Position::Start), states: RecordState::ALL.to_vec(), ..Default::default() };
     let clock_ms = clock_ms();

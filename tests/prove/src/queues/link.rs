@@ -1,4 +1,5 @@
-//! Connections that break when their member crashes, so that the client cannot release its records.
+//! Connections that a test can cut to simulate the crash of a queue member. The client then has no chance to release
+//! its records.
 
 use std::io;
 use std::pin::Pin;
@@ -30,7 +31,7 @@ pub fn dial(address: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> 
     .boxed()
 }
 
-/// All connections of one client. Clones share whether they are cut.
+/// A switch that cuts all connections of one client. Clones control the same switch.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Link(Arc<AtomicBool>);
 

@@ -12,10 +12,12 @@ use super::events::{clock_ms, event, text};
 use super::workload::{DAY_MS, FILTER, QUEUES, Workload};
 use crate::clients::{Clients, TOPIC, name};
 
-/// Longer than any fault, so that no record is stored after the final read.
+/// The producer's delivery timeout. It outlasts any fault, so the producer never abandons a record that might still be
+/// stored after the final read.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The longest delay or lifetime of a record, except for those that outlast the run.
+/// The longest delivery delay or time to expiry of a record. A few records are exempt: they are deliberately scheduled
+/// for after the run.
 const SCHEDULE_MS_MAX: i64 = 1_000;
 
 /// Sends a few records at a time to a partition until the run is over.
@@ -33,7 +35,7 @@ pub(super) async fn send(clients: Clients, workload: Arc<Workload>, partition: u
     }
 }
 
-/// Builds the record with this number within its partition, and records all its fields.
+/// Builds a record whose value is its number within the partition, and writes all its fields to the history.
 fn submit(clients: &Clients, workload: &Workload, partition: u32, value: u64) -> Record {
     let now_ms = clock_ms();
     // Keys change over time, so that a blocked key holds back a few records only.
@@ -43,7 +45,7 @@ fn submit(clients: &Clients, workload: &Workload, partition: u32, value: u64) ->
     };
     let mut headers: Vec<_> =
         headers(value, now_ms).into_iter().map(|(key, it)| (key, Some(it.into_bytes()))).collect();
-    // A dead letter has to keep repeated keys, and null, empty and binary values.
+    // Add headers with a repeated key and with null, empty or binary values, to check that dead letters preserve them.
     for _ in 0..fastrand::u8(..3) {
         headers.push(("bytes", fastrand::bool().then(|| (0..fastrand::u8(..4)).map(|_| fastrand::u8(..)).collect())));
     }
@@ -70,7 +72,8 @@ fn headers(value: u64, now_ms: i64) -> Vec<(&'static str, String)> {
         22..34 => vec![message_id()],
         34..37 => vec![message_id(), (DELIVER_AT, soon())],
         37..39 => vec![(ONLY_FOR_QUEUE, QUEUES[fastrand::usize(..QUEUES.len())].to_owned())],
-        // These stay in the state, which the replicas are compared by.
+        // Records that are delayed by a day stay in the queue's state, so the replicas have some state to compare at
+        // the end.
         39..41 => vec![(DELIVER_AT, (now_ms + DAY_MS).to_string())],
         41 => vec![(DELIVER_AT, "soon".to_owned())],
         _ => Vec::new(),

@@ -15,10 +15,10 @@ use super::link::Link;
 use super::workload::{BACKOFF_MAX_MS, Workers, Workload};
 use crate::clients::{Clients, POLL, name};
 
-/// The position of the leader epoch in a lock ID.
+/// The number of bits by which a lock ID is shifted right to get its leader epoch.
 const EPOCH_SHIFT: u32 = 32;
 
-/// One of this many records fails at every attempt.
+/// One in every `POISON_INTERVAL` records is a poison record, which fails on every attempt.
 const POISON_INTERVAL: u64 = 17;
 
 /// Runs members of a queue, one at a time.
@@ -47,13 +47,14 @@ enum Answer {
 }
 
 impl Worker {
-    /// Runs a member with a large prefetch, which never ends.
+    /// Runs a member that has a large prefetch and never leaves the queue.
     pub(super) async fn stay(self) {
         let mut member = self.join(&self.queue, self.workload.prefetch, true);
         self.serve(&mut member, pending()).await;
     }
 
-    /// Runs members with a small prefetch until the run is over. Erratic ones crash or leave after a while.
+    /// Runs members with a small prefetch until the run is over. With `Workers::Erratic`, each member crashes or leaves
+    /// after a while.
     pub(super) async fn come_and_go(self) {
         let is_erratic = self.workload.workers == Workers::Erratic;
         while !self.clients.is_over() {
@@ -83,11 +84,11 @@ impl Worker {
     }
 
     async fn end_of_run(&self) {
-        // Without a sender, the run is over too.
+        // An error means that the channel's sender was dropped, which also ends the run.
         drop(self.clients.over.clone().wait_for(|is_over| *is_over).await);
     }
 
-    /// Opens the queue with a client of its own.
+    /// Opens the queue through a new client, whose connections `link` can cut.
     async fn connect(&self, link: Link) -> Option<Queue> {
         let dial = self.workload.dial;
         let client = Client::builder(&self.workload.addresses).connect_by(move |to| link.clone().connect(dial, to));
@@ -129,7 +130,7 @@ impl Worker {
     fn choose(&self, job: &Job) -> (u64, Answer) {
         let has_result = !self.workload.is_compacted && fastrand::u8(..4) == 0;
         let accept = if has_result { Answer::AcceptWithResult } else { Answer::Accept };
-        // Leaders persist locks that are 50 ms old, so jobs end both before and after that.
+        // A leader persists a lock once it is 50 ms old. Choose durations on both sides of that threshold.
         let usual_ms = if fastrand::bool() { 0 } else { fastrand::u64(..150) };
         if self.clients.is_over() {
             return (0, accept);
@@ -164,7 +165,8 @@ impl Worker {
             sleep(Duration::from_millis(takes_ms)).await;
         }
         let (recorder, record) = (&self.clients.recorder, job.record());
-        // Each settlement is a process of its own, with a unique result or reason.
+        // A process in the history runs one operation at a time, so each settlement gets a new process ID. The ID also
+        // makes its result or reason text unique.
         let process = recorder.next();
         let text = format!("answer {process}");
         let (verb, has_text, delay_ms) = match answer {

@@ -1,4 +1,4 @@
-//! The load, and the configs of the queues.
+//! Describes what the clients do in a run with queues, and how the queues are configured.
 
 use clap::ValueEnum;
 use serde_json::json;
@@ -11,10 +11,10 @@ use crate::clients::{Clients, TOPIC};
 /// The names of the queues.
 pub(super) const QUEUES: [&str; 2] = ["a", "b"];
 
-/// The header that filters test, and the value that they require.
+/// The name and the value of the header that a record needs to pass a queue's filter.
 pub(super) const FILTER: (&str, &str) = ("colour", "red");
 
-/// Longer than any run.
+/// One day. A record that is delayed this long is never delivered during a run.
 pub(super) const DAY_MS: i64 = 86_400_000;
 
 /// The longest delay of a retry.
@@ -23,9 +23,9 @@ pub(super) const BACKOFF_MAX_MS: u64 = 200;
 /// How the members of queues behave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Workers {
-    /// Members accept every record, so only faults cause gaps and repeated deliveries.
+    /// Members accept every record, so only faults cause delivery pauses and repeated deliveries.
     Steady,
-    /// Members also fail, release, reject, hang, crash, leave and answer late.
+    /// Members also retry, release or reject records. Some hang, crash, leave or answer late.
     Erratic,
 }
 
@@ -39,27 +39,28 @@ pub struct Workload {
     /// Number of replicas of each partition.
     pub replicas: u32,
     /// Whether the topic is compacted, so that replicas that lag receive the state of the queues as a snapshot. Each
-    /// record then has its own key, and tasks have no results, which would hold back compaction.
+    /// record then has its own key. Members store no results, because stored results would hold back compaction.
     pub is_compacted: bool,
-    /// The prefetch of the largest member of each queue.
+    /// The prefetch of the one member of each queue that never leaves. The other members use a small prefetch.
     pub prefetch: usize,
-    /// The config `lock_ms`.
+    /// How long a delivered record stays locked without a renewal (the queue config `lock_ms`).
     pub lock_ms: u64,
     /// How long a delivery or a settlement may take while there is no fault. Less than `lock_ms`.
     pub latency_max_ms: u64,
     /// The bootstrap addresses, for members with their own connections.
     pub addresses: String,
-    /// Opens these connections.
+    /// Opens a connection for a member that has its own client.
     pub dial: Dial,
 }
 
 impl Workload {
-    /// Returns the config `lock_max_ms`.
+    /// Returns how long a lock can last with renewals (the queue config `lock_max_ms`).
     pub(super) const fn lock_max_ms(&self) -> u64 {
         self.lock_ms * 3 / 2
     }
 
-    /// Returns the configs of the topic. Each new segment writes a state file, from which a restart continues.
+    /// Returns the configs of the topic. Segments roll often, because each roll writes a state file from which a
+    /// restarted broker recovers.
     pub(super) const fn topic_configs(&self) -> &'static [(&'static str, &'static str)] {
         if self.is_compacted {
             &[("segment_ms", "500"), ("cleanup_policy", "compact"), ("min_cleanable_dirty_ratio", "0")]
@@ -87,8 +88,8 @@ impl Policy {
     /// Chooses the configs of each queue. One is ordered by key, and the other is not.
     pub(super) fn choose(workload: &Workload) -> [Self; 2] {
         let is_erratic = workload.workers == Workers::Erratic;
-        // A low limit would only build a backlog under a high load. An ordered queue would reach it with the records
-        // that block their keys until the end.
+        // Sometimes use a low `unsettled_max`, with two exceptions. Under a high load, it would only build a backlog.
+        // In the ordered queue, records that block their keys forever would use up the limit.
         let is_limited = workload.prefetch < 100 && fastrand::u8(..5) == 0;
         QUEUES.map(|name| Self {
             name,

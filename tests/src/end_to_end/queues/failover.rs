@@ -57,7 +57,8 @@ async fn a_planned_transfer_repeats_no_record_and_an_isolated_leader_revokes_no_
                 let job = next(&mut consumer).await;
                 assert!(seen.insert(number(Some(job.value()))) && job.attempt() == 1, "{job:?}");
                 settlements.push(tokio::spawn(job.accept()));
-                // Takes long enough that deliveries and outcomes are in flight during the transfer.
+                // Slow the worker down, so that deliveries and accepts are still in flight during the leadership
+                // transfer.
                 if seen.len() % 5 == 0 {
                     sleep(Duration::from_millis(1)).await;
                 }

@@ -61,7 +61,7 @@ pub(super) async fn reaches(task: &Task, wanted: RecordState) {
     until(&format!("{} is {wanted}", task.id()), async || state(task).await == wanted).await;
 }
 
-/// Returns the sum of a count over all partitions.
+/// Sums one of the queue's counters, selected by `count`, over all partitions.
 pub(super) async fn total(queue: &Queue, count: fn(&QueuePartition) -> u64) -> u64 {
     queue.describe().await.expect("the leaders respond").partitions.iter().map(count).sum()
 }

@@ -5,7 +5,8 @@ use tidelog_client::{Client, NewTopic, Offset, Position, Queue, Record, RecordAc
 use super::steps::{HOUR, accept, letters, next, open, state, submit, until};
 use crate::running::{self, PATIENCE, Running, send};
 
-/// Starts a broker that cleans up often. The queue is on `orders`; `witness` has the same configs, but no queue.
+/// Starts a broker that runs retention and compaction often, with two topics that have the same configs. `orders` has a
+/// queue. `witness` has none, and shows when the cleanup has run.
 async fn start(key: &str, value: &str) -> (Running, Client, Queue) {
     let running = Running::start(&[("cleanup_interval_ms", "100")]).await;
     let client = running.client().await;
@@ -17,7 +18,8 @@ async fn start(key: &str, value: &str) -> (Running, Client, Queue) {
     (running, client, queue)
 }
 
-/// Fills some segments of both topics with the key `filler`, and waits until the cleanup has reached `witness`.
+/// Fills some segments of `orders` and `witness`, and waits until retention or compaction has removed records from
+/// `witness`.
 async fn fill_and_clean_up(client: &Client) {
     for topic in ["orders", "witness"] {
         send(client, (0..6).map(|_| Record::to(topic).key("filler").value(vec![b'x'; 600]))).await;

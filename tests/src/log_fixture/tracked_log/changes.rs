@@ -57,7 +57,7 @@ impl TrackedLog {
         Ok(())
     }
 
-    /// Appends during a sync, which covers earlier entries only.
+    /// Appends `count` entries while a sync is in flight. That sync makes only the earlier entries durable.
     pub(crate) fn sync_during_appends(&mut self, count: usize) -> Result<(), Failure> {
         let pending = self.log().writer.begin_sync();
         let covered_to = self.model.end_index();
@@ -82,7 +82,7 @@ impl TrackedLog {
         Ok(self.log().writer.write_checkpoint()?)
     }
 
-    /// Commits entries before `end` in the cluster, and passes `end` to the log if `told` is set.
+    /// Marks the entries before `end` as committed in the model. If `told` is set, also informs the log.
     pub(crate) fn commit(&mut self, end: RaftIndex, told: bool) -> Result<(), Failure> {
         self.model.committed_end = self.model.committed_end.max(end);
         if told {
@@ -94,13 +94,13 @@ impl TrackedLog {
         Ok(())
     }
 
-    /// Truncates the log before entry `from`.
+    /// Removes the entry at index `from` and all later entries.
     pub(crate) fn truncate(&mut self, from: RaftIndex) -> Result<(), Failure> {
         self.model.written_end = self.model.written_end.min(from);
         self.model.durable_end = self.model.durable_end.min(from);
         self.change(|writer| writer.truncate_suffix(from))?;
         self.model.cut(from);
-        // The truncation is durable, and the remaining entries are still written.
+        // The truncation has succeeded, so all remaining entries must survive a process crash.
         self.model.written_end = self.model.end_index();
         self.hold_to_durable_end();
         Ok(())
@@ -176,7 +176,7 @@ impl TrackedLog {
         self.check_ends();
     }
 
-    /// Copies the durable end of the log to the model. It must not be lower than before.
+    /// Copies the log's `durable_end` to the model, after checking that it has not moved back.
     fn hold_to_durable_end(&mut self) {
         let durable_end = self.log().writer.durable_end();
         let model = &mut self.model;

@@ -21,7 +21,7 @@ impl TrackedLog {
         if self.log().writer.is_poisoned() {
             return outcome.map(drop).map_err(Failure::from);
         }
-        // After a failure, some segments may have been replaced.
+        // Even a failed compaction may have replaced some segments, so update the model from the log in either case.
         self.model.is_compacting = false;
         let active = segments.and_then(|segments| segments.last().copied());
         let reader = self.log().reader.clone();

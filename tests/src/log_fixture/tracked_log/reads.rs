@@ -6,11 +6,11 @@ use tidelog_proto::ids::{Offset, RaftIndex};
 
 use super::{Failure, TrackedLog};
 
-/// Maximum number of results that a slow reader holds.
+/// The maximum number of read results that the test keeps alive to simulate a slow reader.
 const HELD_MAX: usize = 12;
 
 impl TrackedLog {
-    /// Reads batches and compares them.
+    /// Reads batches and compares them with the model.
     ///
     /// Returns the offset of the next read; `None` if `from` is out of range.
     pub(crate) fn check_read(
@@ -47,7 +47,7 @@ impl TrackedLog {
         Ok(Some(next_offset))
     }
 
-    /// Reads entries and compares them. Returns their number.
+    /// Reads entries and compares them with the model. Returns the number of entries read.
     pub(crate) fn check_entries(&mut self, from: RaftIndex, to: RaftIndex, max_bytes: u64) -> Result<u64, Failure> {
         let (start, end) = (self.model.raft_start, self.model.end_index());
         let outcome = self.log().reader.read_entries(from, to, max_bytes);
@@ -78,7 +78,7 @@ impl TrackedLog {
         self.reads_may_fail || self.machine.is_down()
     }
 
-    /// Looks up a timestamp and compares the result.
+    /// Looks up the offset for a timestamp, and compares it with the model.
     pub(crate) fn check_timestamp(&mut self, timestamp: i64, limit: Offset) -> Result<(), Failure> {
         let found = self.log().reader.offset_for_timestamp(timestamp, limit, DecodeLimits::DEFAULT)?;
         let expected = self.model.first_since(timestamp, limit.min(self.model.end_offset()));
@@ -86,7 +86,7 @@ impl TrackedLog {
         Ok(())
     }
 
-    /// Reads all data in every way, with random read sizes.
+    /// Reads all data by offset, by Raft index and by timestamp, with random read sizes.
     ///
     /// # Panics
     /// If a result differs from the model.
@@ -110,7 +110,7 @@ impl TrackedLog {
         Ok(())
     }
 
-    /// Checks all values that need no read.
+    /// Compares the log's start, end, durable and committed positions with the model, without reading any entry.
     pub(crate) fn check_ends(&mut self) {
         let reader = self.log().reader.clone();
         let writer = &self.log().writer;
@@ -125,7 +125,7 @@ impl TrackedLog {
         self.model.check_segments(&reader.segments());
     }
 
-    /// Returns some timestamps of records, and their neighbours.
+    /// Returns timestamps to look up: extreme values, the timestamps of some records, and values next to those.
     pub(super) fn some_timestamps(&mut self) -> Vec<i64> {
         let records: Vec<i64> =
             self.model.entries.iter().flat_map(|entry| &entry.records).map(|record| record.timestamp).collect();
@@ -137,7 +137,7 @@ impl TrackedLog {
         some
     }
 
-    /// Holds a slice for a while, like a slow reader.
+    /// Keeps bytes that a read returned alive for a while, as a slow reader would.
     fn hold(&mut self, bytes: bytes::Bytes, copy: Vec<u8>) {
         self.held.push_back((bytes, copy));
         if self.held.len() > HELD_MAX {

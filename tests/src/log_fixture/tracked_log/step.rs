@@ -24,12 +24,12 @@ pub(crate) enum Step {
     CommitSome,
     /// Truncates a random number of uncommitted entries.
     Truncate,
-    /// Advances the start to a random committed position.
+    /// Advances the start of the log to a random committed position.
     AdvanceStart,
-    /// Advances the Raft start index to the committed end, which allows compaction below it. The log start offset
-    /// stays.
+    /// Advances the Raft start index past all committed entries, so that they can be compacted. The log start offset
+    /// does not change.
     AdvanceRaftStart,
-    /// Resets the log to an empty one that starts a little later.
+    /// Empties the log and restarts it at a slightly later position, as installing a snapshot does.
     Reset,
     /// Deletes segments by retention.
     Retain,
@@ -39,7 +39,7 @@ pub(crate) enum Step {
     Pass(u64),
     /// Runs a few random reads of each kind.
     Read,
-    /// Reads all data in every way.
+    /// Reads all data by offset, by Raft index and by timestamp.
     ReadAll,
     /// Closes the log and opens it again.
     Reopen,
@@ -133,7 +133,7 @@ impl TrackedLog {
 
     fn read_some(&mut self) -> Result<(), Failure> {
         let max_bytes = [0, 100, 1_000, 10_000, u64::MAX][self.rng.index(5)];
-        // The range extends slightly past both ends.
+        // Choose offsets from just before the log start to just after the log end, so that some reads are out of range.
         let (first, last) = (self.model.log_start_offset, self.model.end_offset());
         let from = self.offset_between(Offset::new(first.get().saturating_sub(1)), last.next());
         let within = self.offset_between(Offset::new(first.get().saturating_sub(1)), last.next());
