@@ -47,7 +47,8 @@ fn open(dir: &Path) -> Log {
     Log::open(Arc::new(RealEnvironment::new()), dir, identity(0), LogConfig::default()).unwrap()
 }
 
-/// Creates a directory next to the program. A temporary directory may be in memory.
+/// Creates a scratch directory next to the executable. The system's temporary directory is avoided, because it may be
+/// in memory rather than on disk.
 fn scratch() -> TempDir {
     let program = std::env::current_exe().unwrap();
     tempfile::tempdir_in(program.parent().unwrap()).unwrap()
@@ -64,7 +65,7 @@ fn append(criterion: &mut Criterion) {
     }
 }
 
-/// Measures `appends` appends of one frame each, spread over as many logs as they fill.
+/// Measures `appends` appends of one frame each. Starts a new log whenever all of `frames` have been appended.
 fn append_times(frames: &[Frame], mut appends: usize) -> Duration {
     let mut time = Duration::ZERO;
     while appends > 0 {

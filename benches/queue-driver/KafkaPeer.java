@@ -23,7 +23,7 @@ final class KafkaPeer implements Peer {
     private final String name;
     private final Admin admin;
     private final KafkaProducer<byte[], byte[]> producer;
-    /** Lingers, so that the batches of a backlog are full. */
+    /** The producer that builds the backlog. It lingers, so that its batches are full. */
     private final KafkaProducer<byte[], byte[]> backlogProducer;
 
     KafkaPeer(int port, String name) throws Exception {

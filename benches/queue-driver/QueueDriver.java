@@ -12,8 +12,8 @@ import java.util.function.BooleanSupplier;
 /**
  * Runs the loads of `end_to_end/queues/loads.rs` against another system: `QueueDriver SYSTEM PORT`.
  *
- * <p>Each line of input starts a turn, and is the duration of a load in seconds. Each line of output has the figures of
- * a turn. One process serves all turns, so that later ones run compiled code.
+ * <p>Each input line is a duration in seconds, and starts one measurement. Its results are printed as one line. One
+ * process runs all measurements, so that the later ones benefit from JIT compilation.
  */
 record QueueDriver(String system, int port, int seconds) {
     private static final int VALUE_BYTES = 100;
@@ -35,7 +35,7 @@ record QueueDriver(String system, int port, int seconds) {
         System.exit(0);
     }
 
-    /** Ends the program unless the error is null. A turn with a failed call has no valid figures. */
+    /** Ends the program unless the error is null. A failed call makes the measurement invalid. */
     static void failOn(Throwable error) {
         if (error != null) {
             error.printStackTrace();
@@ -69,7 +69,7 @@ record QueueDriver(String system, int port, int seconds) {
             for (long start = System.nanoTime(); stored < BACKLOG_MAX && !isOver(start); stored += RECORDS_PER_STORE) {
                 peer.store(Collections.nCopies(RECORDS_PER_STORE, value(0)));
             }
-            // The last tenth does not count, because workers run out of records.
+            // Stop measuring after 90 % of the backlog, because workers run out of records near the end.
             int counted = stored / 10 * 9;
             try (var workers = new Workers(peer, true)) {
                 workers.joined.join();
@@ -85,7 +85,7 @@ record QueueDriver(String system, int port, int seconds) {
     private String singleAcks() throws Exception {
         try (Peer peer = createQueue()) {
             int records = seconds * SINGLE_ACKS_PER_SECOND;
-            // RabbitMQ needs one more delivery to confirm the last ack.
+            // Store one extra record: with RabbitMQ, only the next delivery shows that an ack is committed.
             peer.store(Collections.nCopies(records + 1, value(0)));
             var latencies = new Latencies();
             peer.ackSingly(latencies, records);

@@ -55,7 +55,7 @@ final class RabbitPeer implements Peer {
         }
     }
 
-    /** With a prefetch of 1, the next delivery takes the place of the confirmation. */
+    /** AMQP does not confirm acks. With a prefetch of 1, the next delivery shows that the last ack is committed. */
     @Override
     public void ackSingly(Latencies latencies, int records) throws Exception {
         var start = new AtomicLong();

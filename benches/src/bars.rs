@@ -37,7 +37,7 @@ pub fn draw(section: &Section) -> String {
         // Writing to a string does not fail.
         let _ = writeln!(svg, "{text}");
     };
-    // If no column or row is named after Tidelog, all bars are Tidelog's.
+    // If no column or row name starts with "Tidelog", the table is not a comparison, so all bars get Tidelog's colour.
     let is_named = |name: &str| name.starts_with("Tidelog");
     let has_others =
         columns.iter().any(|column| is_named(column)) || section.rows.iter().any(|row| is_named(&row.name));

@@ -1,4 +1,4 @@
-//! Generates batches and frames before the clock starts.
+//! Generates batches and frames in advance, so that generating them is not part of the measured time.
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::batch::{
@@ -21,8 +21,8 @@ const POOL_BATCHES: u64 = 16;
 /// Value size of most records.
 const LINE_BYTES: usize = 400;
 
-/// Space for the last record of a batch. It is large enough for the record's length to take two bytes in every
-/// encoding.
+/// Space left for the last record, which pads a batch to its exact size. At this size the record's varint lengths
+/// always take two bytes, so its overhead is predictable.
 const LAST_RECORD_BYTES: usize = 600;
 
 /// Positions of the timestamps in a batch. Each has eight bytes, big-endian.
@@ -65,8 +65,8 @@ fn push(builder: &mut BatchBuilder, lines: &mut JsonLines, timestamp: i64, value
     builder.push(&record).expect("the record fits the batch");
 }
 
-/// Generates consecutive frames of one log. Each holds an uncompressed batch in its own memory, and starts
-/// [`BATCH_INTERVAL_MS`] after the previous one.
+/// Generates consecutive frames of one log. Each frame holds an uncompressed batch in a separate allocation. The
+/// timestamps advance by [`BATCH_INTERVAL_MS`] from frame to frame.
 #[derive(Clone, Debug)]
 pub struct Frames {
     identity: LogIdentity,

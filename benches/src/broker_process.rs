@@ -1,4 +1,5 @@
-//! Runs a release build of the broker, `tidelog serve`, in its own process, and other commands of `tidelog` against it.
+//! Runs a release build of the broker (`tidelog serve`) as a child process, and runs other `tidelog` commands against
+//! that broker.
 
 use std::env;
 use std::io;
@@ -12,8 +13,8 @@ use crate::child_process::ChildProcess;
 use crate::process_usage::ProcessUsage;
 use crate::{Outcome, interrupt};
 
-/// Timeout for a broker to become ready, including its recovery, and to exit. Longer than the broker's own timeout for
-/// open streams.
+/// How long to wait for a broker to recover and become ready, or to exit. It is longer than the time that a stopping
+/// broker waits for open streams.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The command that builds the programs of the benchmarks.
@@ -28,8 +29,8 @@ pub struct BrokerProcess {
     address: String,
 }
 
-/// Returns a command of the program `tidelog`, which cargo puts next to this program. It inherits no configs from the
-/// environment of this program.
+/// Returns a `Command` for the `tidelog` executable, which Cargo puts next to this program. Tidelog configs in this
+/// program's environment are not passed on.
 ///
 /// # Errors
 /// If the program does not exist or is a debug build. The error names the command that builds it.
@@ -49,8 +50,8 @@ pub fn command() -> Outcome<Command> {
     Ok(command)
 }
 
-/// Runs a command of `tidelog` with these arguments, separated by spaces. Returns the last object that it prints.
-/// `tidelog bench` generates the load of all benchmarks that need no special client.
+/// Runs `tidelog` with the space-separated `arguments`, and returns the last JSON object that it prints. Most
+/// benchmarks use this to generate their load with `tidelog bench`.
 ///
 /// # Errors
 /// If the command fails.

@@ -27,7 +27,8 @@ const DROP_PATIENCE: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct ChildProcess {
     child: Child,
-    /// The exit status, once it is known. After that, another process may have the same id.
+    /// The exit status, once the process has been reaped. From then on its process id may be reused, so it must not be
+    /// signalled.
     ended: Option<ExitStatus>,
 }
 
@@ -40,7 +41,7 @@ impl ChildProcess {
         let mut process = Self::start(command.stdout(Stdio::piped()))?;
         let stdout = process.child.stdout.take().ok_or("the output of the process is missing")?;
         let (sender, first_line) = mpsc::sync_channel(1);
-        // The thread ends with the process.
+        // The reader thread needs no join: it ends when the child exits and closes its output.
         thread::spawn(move || read_lines(stdout, &sender));
         let line = first_line.recv_timeout(patience).map_err(|_| process.not_ready())??;
         if line.is_empty() {
@@ -66,13 +67,14 @@ impl ChildProcess {
     }
 
     fn start(command: &mut Command) -> Outcome<Self> {
-        // Its own process group keeps Ctrl-C away from the child. This program stops its children itself.
+        // Put the child in its own process group, so that Ctrl-C does not reach it. This program stops its children
+        // itself.
         let child = command.stdin(Stdio::null()).process_group(0).spawn();
         let child = child.map_err(|error| format!("{} cannot be started: {error}", command.get_program().display()))?;
         Ok(Self { child, ended: None })
     }
 
-    /// Returns why the process cannot be used.
+    /// Returns the error that explains why the process did not become ready.
     fn not_ready(&mut self) -> Box<dyn Error + Send + Sync> {
         match self.ended() {
             Ok(Some(status)) => format!("the process exited before it was ready: {status}").into(),
@@ -129,7 +131,7 @@ impl ChildProcess {
         Ok(())
     }
 
-    /// Signals this process only, unless it has exited.
+    /// Sends a signal to the process, but not to its children. Does nothing if the process has exited.
     fn signal(&mut self, signal: Signal) -> io::Result<()> {
         if self.ended()?.is_none() {
             kill_process(Pid::from_child(&self.child), signal)?;
@@ -152,7 +154,7 @@ impl ChildProcess {
 
 impl Drop for ChildProcess {
     fn drop(&mut self) {
-        // Errors cannot be returned here. The process must not be left running.
+        // `drop` cannot return errors, so kill the process if stopping it with SIGTERM fails or times out.
         let asked = self.signal(Signal::TERM).and_then(|()| self.wait_until(Instant::now() + DROP_PATIENCE));
         if !matches!(asked, Ok(Some(_))) {
             let _ = self.kill_now();
@@ -176,7 +178,7 @@ fn read_lines(stdout: ChildStdout, first_line: &mpsc::SyncSender<io::Result<Stri
     let mut line = String::new();
     let read = stdout.read_line(&mut line).map(|_| line);
     if first_line.send(read).is_ok() {
-        // Errors here do not affect the process.
+        // Discard the remaining output. A read error does not affect the child, so it is ignored.
         let _ = io::copy(&mut stdout.by_ref(), &mut io::sink());
     }
 }

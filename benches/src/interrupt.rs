@@ -6,7 +6,7 @@ use std::thread;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Whether a signal has arrived. One thread writes it, all threads read it, and no other data depends on it.
+/// Whether SIGINT or SIGTERM has arrived. Relaxed ordering is enough, because the flag guards no other data.
 static IS_ASKED: AtomicBool = AtomicBool::new(false);
 
 /// This program was interrupted.

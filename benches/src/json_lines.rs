@@ -35,8 +35,8 @@ impl JsonLines {
         Self { state: seed }
     }
 
-    /// Returns a line of exactly `bytes` bytes. The message at its end fills the remaining space. If `bytes` is too
-    /// small for the fields, the line is longer.
+    /// Returns a JSON line of exactly `bytes` bytes, padded with text in its last field. If `bytes` is too small for
+    /// the other fields, the line is longer.
     #[must_use]
     pub fn line(&mut self, timestamp_ms: i64, bytes: usize) -> String {
         let mut line = String::with_capacity(bytes + 16);
@@ -68,7 +68,7 @@ impl JsonLines {
         line
     }
 
-    /// Returns a random user id, which suits as a key.
+    /// Returns a random user id, for use as a record key.
     pub fn user(&mut self) -> String {
         format!("u-{:05}", self.below(50_000))
     }

@@ -4,7 +4,7 @@
 //! - [`raw`]: the same work without Tidelog
 //! - [`child_process`], [`broker_process`], [`cluster_process`], [`process_usage`], [`samples`]: broker processes
 //! - [`rounds`], [`spread`]: measurements in turns, and their summary
-//! - [`program`], [`interrupt`]: the frame of each program, and a clean exit after a signal
+//! - [`program`], [`interrupt`]: the flags and setup that all programs share, and a clean exit after a signal
 //! - [`machine`], [`report`], [`bars`]: tables, charts and JSON
 //!
 //! The benchmarks are in `benches/*.rs` and `src/bin`.

@@ -39,7 +39,8 @@ impl ProcessUsage {
     }
 }
 
-/// Returns user and system time, fields 14 and 15. Field 2 is the name in brackets, which may contain spaces.
+/// Returns the sum of user and system time, which are fields 14 and 15 of `/proc/PID/stat`. Parsing starts after field
+/// 2, the program name in parentheses, because that name may contain spaces.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let (_, behind_name) = stat.rsplit_once(')')?;
     let mut times = behind_name.split_ascii_whitespace().skip(11).map(str::parse::<u64>);

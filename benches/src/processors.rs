@@ -5,7 +5,8 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Longest wait for idle processors. Other programs may always keep them busy.
+/// Longest wait for the processors to become idle. The wait needs a limit, because other programs may keep them busy
+/// indefinitely.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Sampling interval. Processors count as idle if they were busy for less than a tenth of it.
@@ -47,7 +48,7 @@ pub(crate) fn wait_until_processors_rest() -> io::Result<()> {
     Ok(())
 }
 
-/// Parses the first line: user, nice, system, idle, iowait, irq, softirq and steal time.
+/// Parses the first line of `/proc/stat`: user, nice, system, idle, iowait, irq, softirq and steal time.
 fn parse(stat: &str) -> Option<Ticks> {
     let times = stat.lines().next()?.strip_prefix("cpu ")?.split_ascii_whitespace().take(8);
     let times: Vec<u64> = times.map(str::parse).collect::<Result<_, _>>().ok()?;

@@ -18,18 +18,20 @@ pub struct Options {
     /// this program].
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Runs a small part of each benchmark once, to check that it works. The figures mean nothing.
+    /// Runs a small part of each benchmark once, to check that it works. The results are not valid measurements.
     #[arg(long)]
     pub quick: bool,
-    /// Writes the figures as JSON to this file.
+    /// Writes the results as JSON to this file.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Writes a page with charts, each chart, and the figures as JSON to this folder.
+    /// Writes a report to this folder: an HTML page with all charts, an SVG file for each chart, and the results as
+    /// JSON.
     #[arg(long)]
     report: Option<PathBuf>,
 }
 
-/// Returns the selected parts of a program, or all of them, in the order of their declaration.
+/// Returns the benchmarks that `only` selects, in the order of their declaration. If `only` is empty, returns all
+/// benchmarks.
 pub fn parts<P: ValueEnum + PartialEq + 'static>(only: &[P]) -> impl Iterator<Item = &'static P> {
     P::value_variants().iter().filter(move |part| only.is_empty() || only.contains(part))
 }

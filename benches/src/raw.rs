@@ -39,7 +39,7 @@ impl Pages {
         &self.buffer[self.start..]
     }
 
-    /// Returns the bytes for changes.
+    /// Returns the bytes as a mutable slice.
     pub fn bytes_mut(&mut self) -> &mut [u8] {
         &mut self.buffer[self.start..]
     }

@@ -12,7 +12,7 @@ use crate::spread::Spread;
 /// One table.
 #[derive(Clone, Debug)]
 pub struct Section {
-    /// Title with the unit of all cells that are not ratios.
+    /// Title of the table. It states the unit of the cells, except for cells that are ratios.
     pub title: &'static str,
     /// Column headings.
     pub columns: Vec<&'static str>,
@@ -75,7 +75,7 @@ impl Bound {
 }
 
 impl Target {
-    /// Compares a measured value with its accepted range.
+    /// Creates a target from its accepted range `bound` and the measured value `found`.
     #[must_use]
     pub fn new(name: impl Into<String>, bound: Bound, found: f64) -> Self {
         Self { name: name.into(), bound, found }
@@ -116,7 +116,7 @@ impl Report {
         self.sections.push(section);
     }
 
-    /// Returns whether a strict report misses a target.
+    /// Returns whether the run has failed: `is_strict` is set and a target was missed.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.is_strict && !self.sections.iter().flat_map(|section| &section.targets).all(Target::is_reached)
@@ -163,7 +163,7 @@ impl Section {
             let class = if target.is_reached() { "" } else { " class=\"missed\"" };
             format!("<li{class}>{}</li>\n", escaped(&target.to_string()))
         };
-        // A chart includes the title.
+        // A chart already shows the title, so only a table without a chart needs a heading.
         let heading = if self.charted > 0 { bars::draw(self) } else { format!("<h2>{}</h2>\n", escaped(self.title)) };
         format!(
             "<section>{heading}<div><table><tr><th></th>{head}</tr>\n{}</table></div>\n<ul>\n{}</ul></section>\n",
@@ -227,7 +227,7 @@ fn shown(spread: &Spread) -> String {
     format!("{} [{}, {}]", rounded(spread.median), rounded(spread.min), rounded(spread.max))
 }
 
-/// Formats a number with three significant digits, or with all digits before the point.
+/// Formats a number with three significant digits. Digits before the decimal point are never dropped.
 pub(crate) fn rounded(figure: f64) -> String {
     let decimals = match figure.abs() {
         ..1.0 => 3,

@@ -7,21 +7,22 @@ use crate::{Outcome, interrupt};
 /// One measurement of one system, including setup and cleanup. Returns the measured values.
 pub type Turn<'a> = dyn FnMut() -> Outcome<Vec<f64>> + 'a;
 
-/// The heading of a column, and its value, which is computed from the values of each round.
+/// A table column: its heading, and the function that computes its value from the measurements of one round.
 pub type Column = (&'static str, fn(&[f64]) -> f64);
 
-/// The values of all turns.
+/// The results of all rounds. A round measures each compared system once.
 #[derive(Clone, Debug)]
 pub struct Rounds {
-    /// The values of each round, in the order of the contestants.
+    /// For each round, the values of all systems, concatenated in the order in which the systems were measured.
     figures: Vec<Vec<f64>>,
 }
 
 impl Rounds {
-    /// Measures each contestant `rounds` times, in turn.
+    /// Runs `rounds` rounds. Each round calls every function in `contestants` once, to measure one of the compared
+    /// systems.
     ///
     /// # Errors
-    /// If a turn fails, or the program is interrupted.
+    /// If a measurement fails, or the program is interrupted.
     pub fn run(rounds: usize, contestants: &mut [&mut Turn<'_>]) -> Outcome<Self> {
         let mut figures = vec![Vec::new(); rounds];
         for round in &mut figures {
@@ -33,13 +34,13 @@ impl Rounds {
         Ok(Self { figures })
     }
 
-    /// Uses existing values: one line per round, in the order of the contestants.
+    /// Wraps values that were already measured. Each inner vector holds the values of all systems for one round.
     #[must_use]
     pub const fn of(figures: Vec<Vec<f64>>) -> Self {
         Self { figures }
     }
 
-    /// Computes one value from the values of each round, and summarises the results.
+    /// Applies `of` to the measurements of each round, and returns the median, minimum and maximum of the results.
     ///
     /// # Panics
     /// If there was no round.
@@ -58,10 +59,11 @@ impl Rounds {
     }
 }
 
-/// Measures each load once in every round, in turn. Returns a table row for each, with a cell for each value.
+/// Measures each workload in `loads` once per round. Returns one table row per workload, with one cell per measured
+/// value.
 ///
 /// # Errors
-/// If a turn fails, or the program is interrupted.
+/// If a measurement fails, or the program is interrupted.
 ///
 /// # Panics
 /// If there was no round.

@@ -44,8 +44,8 @@ impl Samples {
         }
     }
 
-    /// Runs a command of `tidelog`, and meanwhile takes one series of samples for each duration in `seconds`. Returns
-    /// the last object that the command prints.
+    /// Runs a `tidelog` command, and meanwhile takes one series of samples for each duration in `seconds`. Returns the
+    /// last JSON object that the command prints, and the samples.
     ///
     /// # Errors
     /// If the command fails, the broker exits, or the program is interrupted.

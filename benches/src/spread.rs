@@ -28,7 +28,7 @@ impl Spread {
 
 /// Returns the percentiles that `per_mille` lists in thousandths: 990 is the 99th percentile.
 ///
-/// A percentile is the smallest sample that is greater than or equal to this share of all samples.
+/// The p-th percentile is the smallest sample that is greater than or equal to p percent of all samples.
 ///
 /// # Panics
 /// If there are no samples.

@@ -1,4 +1,5 @@
-//! Reads a topic as a member of a group, and prints rebalances: `group orders billing [HOST:PORT]`. Start it twice.
+//! Reads a topic as a member of a group, and prints rebalances: `group orders billing [HOST:PORT]`. Start a second
+//! instance to see a rebalance.
 
 #![forbid(unsafe_code)]
 

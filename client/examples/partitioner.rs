@@ -7,7 +7,7 @@ use std::error::Error;
 use tidelog_client::partitioner::{KeyHash, PartitionRequest, Partitioner};
 use tidelog_client::{Client, PartitionId, Partitioning, Record};
 
-/// The smallest size of a large record.
+/// Records of at least this size count as large.
 const LARGE_BYTES: usize = 100_000;
 
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! Manages topics, configs, records, consumer groups and brokers, with one file for each.
+//! The admin client. Topics, configs, records, consumer groups and brokers each have a submodule.
 
 mod cluster;
 mod configs;
@@ -34,9 +34,9 @@ use crate::{BrokerError, CallError};
 
 /// Manages topics, configs, records, consumer groups and brokers.
 ///
-/// Retriable failures are retried within the client's request timeout. If the answer to a change was lost, the change
-/// may have been made and its retry refused, for example with `TOPIC_ALREADY_EXISTS`. A change may reach some brokers a
-/// moment later than others. Unknown topics are reported without a retry.
+/// Retriable failures are retried within the client's request timeout; an unknown topic is reported without a retry. If
+/// a response is lost, the retry may be refused because the first try has already made the change, for example with
+/// `TOPIC_ALREADY_EXISTS`. A change may reach some brokers a moment later than others.
 #[derive(Clone, Debug)]
 pub struct Admin {
     cluster: Arc<Cluster>,
@@ -96,7 +96,7 @@ impl Admin {
     }
 }
 
-/// The reason why an answer has no result.
+/// Why a response yields no result: the broker reported an error, or a field is missing or invalid.
 enum Refusal {
     Broker(BrokerError),
     Field(FieldError),
@@ -123,7 +123,7 @@ fn topic_name(topic: &str) -> Result<TopicName, AdminError> {
     TopicName::new(topic).map_err(|error| AdminError::TopicName { topic: topic.to_owned(), error })
 }
 
-/// Returns the reference to a topic for a request.
+/// Converts a topic name to the `TopicRef` by which requests identify a topic.
 fn topic_ref(topic: &TopicName) -> v1::TopicRef {
     v1::TopicRef::from(&TopicSelector::Name(topic.clone()))
 }

@@ -75,7 +75,8 @@ impl Client {
         ConsumerBuilder::new(Arc::clone(&self.cluster))
     }
 
-    /// Returns a builder that opens a queue, and creates it if it has a topic and does not exist.
+    /// Returns a builder that opens a queue. If the queue does not exist and a topic is set on the builder, the builder
+    /// creates the queue.
     pub fn queue(&self, name: impl Into<String>) -> QueueBuilder {
         QueueBuilder::new(Arc::clone(&self.cluster), name.into())
     }
@@ -88,7 +89,7 @@ impl Client {
         list_queues(&self.cluster).await
     }
 
-    /// Returns the handle of a queue from [`Client::queues`], without a call.
+    /// Returns the handle of a queue that [`Client::queues`] has listed, without contacting a broker.
     ///
     /// # Errors
     /// If the listing has an invalid topic name.
@@ -137,10 +138,10 @@ impl ClientBuilder {
         allow_auto_create_topics(metadata.allow_auto_create_topics: bool);
     }
 
-    /// Sets the HTTP/2 flow control windows: the maximum of bytes in flight to this client on one stream, and on all
-    /// streams of one connection. Default: 4 MiB and 16 MiB.
+    /// Sets the HTTP/2 flow control windows, which limit the bytes in flight to this client. `stream` is the limit for
+    /// one stream (default: 4 MiB). `connection` is the limit for all streams of one connection (default: 16 MiB).
     ///
-    /// Links with high latency need more.
+    /// Links with high latency need larger windows.
     pub const fn window_bytes(mut self, stream: u32, connection: u32) -> Self {
         self.connection.stream_window_bytes = stream;
         self.connection.connection_window_bytes = connection;
@@ -157,7 +158,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Returns the addresses of the builder, each as `host:port`.
+    /// Returns the bootstrap addresses, each as `host:port`.
     ///
     /// # Errors
     /// [`CallError::Address`] if one of them is not an address.

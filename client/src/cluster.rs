@@ -16,7 +16,7 @@ use crate::metadata::Metadata;
 use crate::metadata::cache::{MetadataCache, MetadataError};
 use crate::{BrokerError, CallError};
 
-/// The maximum of calls that wait at brokers: half of what a broker allows on a connection by default.
+/// The maximum number of concurrent long polls: half of the calls that a broker allows on one connection by default.
 pub(crate) const LONG_POLLS_MAX: usize = 64;
 
 /// State that a client shares with its producers, consumers and admins.
@@ -27,9 +27,10 @@ pub(crate) struct Cluster {
     pub(crate) request_timeout: Duration,
     pub(crate) retries_max: u32,
     pub(crate) backoff: Backoff,
-    /// The configured addresses.
+    /// The bootstrap addresses that the application has configured.
     pub(crate) bootstrap: Vec<String>,
-    /// Limits the calls that wait for tasks, which would otherwise block all other calls on their connection.
+    /// Limits the concurrent long polls that wait for queue tasks to finish. Without a limit, they could use up all
+    /// calls that a connection allows, and block every other request.
     pub(crate) long_polls: Semaphore,
 }
 
@@ -143,7 +144,8 @@ impl Cluster {
         CallError::Refused { address: self.bootstrap_text(), error }
     }
 
-    /// Checks that a partition exists, after a metadata refresh that returned `error` for the topic.
+    /// Checks that a partition exists after a metadata refresh. `error` is the error that the refresh reported for the
+    /// topic, if any.
     fn check_known(
         &self,
         topic: &TopicName,
@@ -160,7 +162,8 @@ impl Cluster {
         Err(CallError::Refused { address: self.bootstrap_text(), error })
     }
 
-    /// Selects a broker, another one at every try, configured addresses first.
+    /// Returns the address of some broker. Successive tries rotate through the brokers, starting with the bootstrap
+    /// addresses.
     fn any_address(&self, snapshot: &Metadata, tries: u32) -> String {
         let mut known: Vec<&str> = snapshot.brokers().map(|(_, address)| &**address).collect();
         known.sort_by_key(|address| self.bootstrap.iter().all(|configured| configured != address));

@@ -64,7 +64,7 @@ pub struct Consumer {
     member: Option<MemberHandle>,
     /// When the consumer next yields to the other tasks on its thread, measured from the consumer's start.
     turn_ends: Duration,
-    /// `None` after `close`.
+    /// The background task that fetches records; `None` after `close`.
     task: Option<JoinHandle<()>>,
 }
 
@@ -80,7 +80,8 @@ struct Current {
     hold: Option<PartitionLease>,
 }
 
-/// A batch, with the lease of its partition for group members.
+/// The next batch for the application: the slot that identifies its partition, the batch, and, in a consumer group, the
+/// lease that keeps the partition assigned.
 type Found = (Slot, ConsumedBatch, Option<PartitionLease>);
 
 impl Consumer {
@@ -118,7 +119,8 @@ impl Consumer {
         ConsumerBatches { consumer: self }
     }
 
-    /// Changes the position of a partition and drops its buffered records. The end of its range stays the same.
+    /// Changes the position of a partition and drops its buffered records. An end offset set with `assign_until` still
+    /// applies.
     ///
     /// # Errors
     /// If the partition is not assigned.
@@ -177,8 +179,8 @@ impl Consumer {
         Ok(self.fetching.state.lock().fetcher.assignment(slot).high_watermark)
     }
 
-    /// Returns a stream of rebalances, starting with the current assignment. `None` without a group. A new call ends
-    /// the stream of the previous one.
+    /// Returns a stream of rebalances, starting with the current assignment; `None` if the consumer is not in a group.
+    /// Calling this method again ends the stream that it returned before.
     pub async fn rebalances(&self) -> Option<Rebalances> {
         match &self.member {
             Some(member) => Some(member.rebalances().await),
@@ -378,7 +380,7 @@ impl Consumer {
         }
     }
 
-    /// Stops a partition with a batch that cannot be decoded.
+    /// Stops reading a partition because one of its batches cannot be decoded. Returns the error for the application.
     fn undecodable(&mut self, slot: Slot, at: Offset, error: BatchError) -> ConsumeError {
         self.current = None;
         let error = self.fetching.state.lock().fetcher.undecodable(slot, at, error);
@@ -408,7 +410,7 @@ pub struct ConsumerBatches {
 }
 
 impl ConsumerBatches {
-    /// Converts it back into a stream of records.
+    /// Converts the stream of batches back into a stream of records.
     #[must_use]
     pub fn into_records(self) -> Consumer {
         self.consumer

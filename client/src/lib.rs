@@ -19,7 +19,7 @@
 //! client.admin().create_topic(NewTopic::new("orders").partitions(6)).await?;
 //!
 //! let producer = client.producer().compression(Compression::Lz4).build().await?;
-//! // `send` waits for room in the buffer, the delivery for the acknowledgement.
+//! // `send` waits for room in the buffer. Awaiting the delivery waits for the acknowledgement.
 //! let delivery = producer.send(Record::to("orders").key("k1").value("...").header("a", "b")).await?;
 //! let stored = delivery.await?;
 //! producer.close().await?;

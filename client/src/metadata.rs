@@ -1,4 +1,4 @@
-//! Metadata of the cluster (brokers, topics and leaders) as immutable snapshots, and the merging of answers.
+//! Immutable snapshots of the cluster's metadata (brokers, topics and leaders), and how responses are merged into them.
 
 pub(crate) mod cache;
 #[cfg(test)]
@@ -28,7 +28,7 @@ pub(crate) struct Metadata {
     replaced: Option<CallError>,
 }
 
-/// The topics that have an error instead of metadata.
+/// The errors that a metadata response reports for individual topics.
 pub(crate) type Errors = BTreeMap<TopicName, BrokerError>;
 
 /// A topic and its partitions, ordered by number.
@@ -161,7 +161,8 @@ impl Metadata {
         Ok((metadata, errors))
     }
 
-    /// Merges a topic of an answer. `newer` says whether the answer is at least as new as this snapshot.
+    /// Merges one topic from a metadata response. `newer` says whether the response is at least as new as this
+    /// snapshot.
     fn merge_topic(&mut self, mut received: Topic, newer: bool) {
         if let Some(known) = self.topics.get(&received.name) {
             if known.id == received.id {
@@ -181,8 +182,8 @@ impl Metadata {
         self.topics.insert(received.name.clone(), Arc::new(received));
     }
 
-    /// Returns this snapshot with a leader that a broker named in a refusal; `None` if the known leader is at least as
-    /// new.
+    /// Returns a copy of this snapshot in which the partition has the leader that a broker's error named. Returns
+    /// `None` if the cached leader epoch is at least as new.
     pub(crate) fn with_leader(&self, name: &TopicName, partition: PartitionId, leader: &Leader) -> Option<Self> {
         let epoch = leader.leader_epoch?;
         let topic = self.topics.get(name)?;
@@ -215,7 +216,7 @@ impl Topic {
     }
 }
 
-/// Parses a topic of an answer.
+/// Parses one topic from a metadata response.
 fn read_topic(name: TopicName, topic: &v1::TopicMetadata) -> Result<Topic, FieldError> {
     let id = api::topic_id("topics.topic_id", &topic.topic_id)?;
     let read = |partition: &v1::PartitionMetadata| {

@@ -35,8 +35,8 @@ pub trait Partitioner: Debug + Send + 'static {
     fn partition(&mut self, request: &PartitionRequest<'_>) -> PartitionId;
 }
 
-/// Returns the partition at the index `place`, modulo the length, in the list of partitions with a leader. If no
-/// partition has a leader, uses the list of all partitions.
+/// Returns `available[place % available.len()]`, where `available` lists the partitions that have a leader. If no
+/// partition has a leader, chooses among all partitions instead.
 fn at_place(request: &PartitionRequest<'_>, place: u64) -> PartitionId {
     let available = request.available;
     if available.is_empty() {

@@ -54,15 +54,14 @@ const COMMANDS_MAX: usize = 16;
 /// which `send` accepted them.
 ///
 /// By default, each record is stored exactly once while the producer lives: brokers recognise retries by producer id,
-/// epoch and sequence. If a batch fails for good, or a broker has lost an acknowledged batch, the producer continues
-/// with the next epoch, like Kafka's clients since KIP-360. Batches that may be stored by then are not sent again, but
-/// fail with [`ProduceError::OutcomeUnknown`].
+/// epoch and sequence. If a batch fails permanently, or a broker has lost an acknowledged batch, the producer continues
+/// with the next epoch, like Kafka's clients since KIP-360. Brokers cannot recognise retries across epochs, so batches
+/// that may already be stored are not sent again, and fail with [`ProduceError::OutcomeUnknown`].
 ///
-/// Without idempotence (switched off, or acks other than all), a retry may store a record twice, or after later
-/// records.
+/// If idempotence is switched off, or acks is not `All`, a retry may store a record twice or out of order.
 ///
-/// [`Producer::close`] waits for all records. Dropping the last clone does not: the remaining records are sent in the
-/// background while the runtime lives and until the delivery timeout.
+/// [`Producer::close`] waits for all records. Dropping the last clone does not wait: the remaining records are sent in
+/// the background, until they time out or the runtime shuts down.
 #[derive(Clone, Debug)]
 pub struct Producer {
     cluster: Arc<Cluster>,
@@ -127,7 +126,7 @@ impl Producer {
             Ok(room) => room,
             Err(TryAcquireError::Closed) => return Err(SendError::Closed),
             Err(TryAcquireError::NoPermits) => {
-                // Waiting calls get room in the order in which they started.
+                // The semaphore is fair, so waiting `send` calls get buffer space in the order in which they arrived.
                 let room = timeout_at(*deadline, self.gathering.room.acquire_many(permits)).await;
                 let (buffer_bytes, waited) = (self.buffer_bytes, self.max_block);
                 let full = |_| SendError::BufferFull { topic: topic.name.clone(), buffer_bytes, waited };

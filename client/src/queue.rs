@@ -1,9 +1,10 @@
-//! Queues: records of a topic delivered one by one, each settled on its own.
+//! Queues deliver the records of a topic one by one. A consumer settles each record separately: it accepts, retries,
+//! releases or rejects it.
 //!
 //! - `builder`, `binding`, `definition`, `description`: create, route, change and describe queues
 //! - `consumer`, `job`, `worker`: receive and settle records; `member` is their background task
 //! - `task`: submits records and waits for their results
-//! - `records`: lists and changes records without a lock, including dead letters
+//! - `records`: lists and changes records without acquiring their locks, including dead letters
 
 mod binding;
 mod builder;

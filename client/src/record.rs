@@ -18,7 +18,7 @@ pub struct Record {
     pub(crate) key: Option<Bytes>,
     pub(crate) value: Option<Bytes>,
     pub(crate) headers: Vec<(String, Option<Bytes>)>,
-    /// `None`: the time of `send`.
+    /// The timestamp of the record; `None` uses the time at which `send` is called.
     pub(crate) timestamp_ms: Option<i64>,
     pub(crate) trace: Option<TraceContext>,
 }
@@ -44,7 +44,7 @@ impl Record {
         Self::to("").value(value)
     }
 
-    /// Sets the key, which determines the partition unless one is set.
+    /// Sets the key. The key determines the partition, unless a partition is set explicitly.
     #[must_use]
     pub fn key(mut self, key: impl Into<Bytes>) -> Self {
         self.key = Some(key.into());
@@ -125,13 +125,15 @@ impl Record {
         self.expires_at(wall_clock_ms().saturating_add(milliseconds(ttl)))
     }
 
-    /// Sets the priority in queues with the config `priority`, from 0 (the default) to 9. Higher values count as 9.
+    /// Sets the priority, from 0 (the default) to 9. Higher values count as 9. It takes effect only in queues that
+    /// enable the config `priority`.
     #[must_use]
     pub fn priority(self, priority: u8) -> Self {
         self.replace_header(PRIORITY, priority.min(PRIORITY_MAX).to_string())
     }
 
-    /// Sets an ID by which queues drop duplicates within a partition and within `dedup_window_ms`.
+    /// Sets the message ID for deduplication. A queue drops the record if the same partition had a record with this ID
+    /// within `dedup_window_ms`.
     ///
     /// If the record has neither a key nor a partition, the hash of the ID determines its partition.
     #[must_use]
@@ -176,7 +178,8 @@ fn milliseconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// The overhead of a record: its encoded fields, and the state of its delivery.
+/// The buffer space charged for each record on top of its contents. It covers the encoding overhead and the state that
+/// tracks the acknowledgement.
 const RECORD_OVERHEAD_BYTES: usize = 192;
 
 /// The maximum size of the length fields of a header.

@@ -31,7 +31,7 @@ const TOPIC_ID: [u8; 16] = [7; 16];
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// The shared state of all brokers of a test: one partition, and the next failures.
+/// The state that all fake brokers of a test share: the log of a single partition, and the failures to inject.
 #[derive(Default)]
 pub(crate) struct Script {
     pub(crate) addresses: Vec<String>,
@@ -41,7 +41,8 @@ pub(crate) struct Script {
     /// The last batches of the test's only producer: sequence and base offset.
     batches: VecDeque<(u32, u64)>,
     next_sequence: u32,
-    /// The number of batches after which the stream breaks. The last one is stored, but not acknowledged.
+    /// How many more batches succeed before the stream breaks. A produced batch that breaks the stream is stored, but
+    /// not acknowledged.
     breaks_after: Option<usize>,
     /// The initial credit of each fetch stream.
     first_credits: Vec<u32>,
@@ -89,7 +90,7 @@ impl Script {
     }
 }
 
-/// A broker of the script.
+/// A fake broker whose behaviour the shared `Script` controls.
 #[derive(Clone)]
 struct Scripted {
     id: u32,
@@ -410,7 +411,7 @@ async fn a_seek_back_repeats_records_and_a_pause_returns_none() {
     consumer.close().await.unwrap();
 }
 
-/// `close` used to abort the streams while their last requests were still queued.
+/// Regression test: `close` must not abort the streams while their last requests are still queued.
 #[tokio::test]
 async fn without_acks_records_have_no_offset_and_reach_the_broker_before_close_returns() {
     let (client, script) = start().await;

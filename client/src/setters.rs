@@ -1,6 +1,6 @@
 //! Methods of builders that set one field.
 
-/// Defines a method for each entry: `name(field: Type)`.
+/// Defines a builder method for each entry `name(field: Type)`. The method is called `name` and sets `field`.
 macro_rules! setters {
     ($($(#[$doc:meta])* $name:ident($($field:ident).+: $type:ty);)*) => {$(
         $(#[$doc])*

@@ -62,7 +62,7 @@ async fn an_idle_stream_is_kept_alive_by_calls() {
     }
 }
 
-/// Every message contains the values, the cause and, if there is one, the next step.
+/// Every error message must state the values involved, the cause and, where possible, what the user should do next.
 #[test]
 fn errors_say_what_to_do() {
     let topic = || TopicName::new("orders").unwrap();

@@ -67,7 +67,7 @@ pub struct BrokerStatus {
     pub elections: Vec<Election>,
     /// Partitions with a replica on the broker that are offline or under-replicated.
     pub troubled_partitions: Vec<TroubledPartition>,
-    /// The number of further such partitions that are not listed in `troubled_partitions`.
+    /// The number of offline or under-replicated partitions that were left out of `troubled_partitions`.
     pub troubled_partitions_left_out: u32,
     /// The records and bytes that were produced and fetched since the broker started.
     pub traffic: Traffic,
@@ -75,7 +75,7 @@ pub struct BrokerStatus {
     pub exhausted_descriptors_max: Option<u64>,
 }
 
-/// Numbers of records, and the sizes of their batches as sent.
+/// The number of records and bytes produced to and fetched from a broker. Bytes are the sizes of the batches as sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Appended records.
@@ -143,7 +143,7 @@ pub struct DataDirStatus {
 /// The progress of removing a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BrokerRemoval {
-    /// Its replicas are moving to other brokers.
+    /// The broker's replicas are still moving to other brokers.
     Moving {
         /// The number of partitions that the broker still holds.
         partitions_left: u32,
@@ -240,7 +240,7 @@ impl Admin {
         self.about(subject, Target::Leader(&name, partition), AdminClient::transfer_leadership, request, read).await
     }
 
-    /// Assigns a partition to these brokers, the preferred leader first.
+    /// Assigns the replicas of a partition to `brokers`. The first broker in the list is the preferred leader.
     ///
     /// Returns when the assignment is committed. The data moves in the background while
     /// [`PartitionDescription::is_moving`](crate::PartitionDescription::is_moving) is set.
@@ -310,8 +310,8 @@ impl Admin {
         self.recover(topic, partition, broker, false).await
     }
 
-    /// Recovers a partition that has lost most of its replicas for good, from the replica on one broker. Returns the
-    /// log end offset.
+    /// Recovers a partition that has permanently lost a majority of its replicas, using the surviving replica on
+    /// `broker`. Returns the log end offset.
     ///
     /// Records that this replica does not have are lost, even if they were acknowledged. The other replicas are
     /// rebuilt.
@@ -339,8 +339,8 @@ impl Admin {
         .await
     }
 
-    /// Cuts the links from `broker` to the listed brokers and restores its other links, for tests of a cluster.
-    /// Messages from the listed brokers still arrive.
+    /// Simulates a one-way network partition for tests: `broker` can no longer send to the brokers in `to`, but still
+    /// receives their messages. Its links to all other brokers are restored.
     ///
     /// # Errors
     /// If the broker does not answer, or does not allow link cuts. Only brokers of a development cluster allow them.

@@ -43,7 +43,7 @@ pub enum AdminError {
     TopicName {
         /// The invalid name.
         topic: String,
-        /// The violated rule.
+        /// The naming rule that the name violates.
         error: TopicNameError,
     },
     /// The name of the group is invalid.
@@ -51,10 +51,10 @@ pub enum AdminError {
     GroupName {
         /// The invalid name.
         group_id: String,
-        /// The violated rule.
+        /// The naming rule that the name violates.
         error: GroupNameError,
     },
-    /// The call failed as a whole. The change may have been made.
+    /// The gRPC call itself failed. The broker may have made the requested change nevertheless.
     #[error("{0}")]
     Call(CallError),
     /// A broker refused the request. Nothing was changed.

@@ -32,7 +32,7 @@ pub struct GroupListing {
 pub struct GroupLag {
     /// The number of records after the committed offsets.
     pub records: u64,
-    /// The age of the oldest of these records in milliseconds.
+    /// The age in milliseconds of the oldest record after the committed offsets.
     pub age_ms: u64,
 }
 
@@ -91,7 +91,7 @@ pub struct GroupPartition {
 pub struct CommittedOffset {
     /// The offset of the next record to read.
     pub offset: Offset,
-    /// The leader epoch of the record before it, if the member reported one.
+    /// The leader epoch of the record before `offset`, if the member reported one.
     pub leader_epoch: Option<LeaderEpoch>,
     /// Any text that the application stored with the offset.
     pub metadata: String,
@@ -168,7 +168,7 @@ impl Admin {
         self.commit_checked_offsets(group_id, &offsets).await
     }
 
-    /// Sets committed offsets of a group without members, as returned by [`Admin::check_offsets`].
+    /// Sets the committed offsets of a group that has no members. `offsets` is the result of [`Admin::check_offsets`].
     ///
     /// # Errors
     /// If the group has members, or a topic was deleted since the check. Nothing is changed then.

@@ -1,4 +1,4 @@
-//! Compares an offset with the log of its partition. All such checks use this module.
+//! Checks whether an offset is inside the log of its partition, below the log start, or beyond the log end.
 
 use tidelog_proto::ids::Offset;
 

@@ -1,4 +1,4 @@
-//! Compares offsets of consumers with the log: their lag, and whether a group can resume at them.
+//! Compares consumer offsets with the log, to compute the lag and to check that a group can resume from those offsets.
 
 use std::collections::BTreeMap;
 
@@ -81,7 +81,8 @@ impl Admin {
     /// Checks that a group can resume at these offsets, and returns them in the same order. Offsets below the log start
     /// offset are raised to it.
     ///
-    /// `topic_ids` contains, by name, the known ids of the topics at the time when the offsets were saved.
+    /// `topic_ids` maps each topic name to the id that the topic had when the offsets were saved, if known. It is used
+    /// to detect topics that were deleted and created again.
     ///
     /// # Errors
     /// If a topic has another id now, a partition does not exist, an offset is beyond the log end, or a leader does not

@@ -12,10 +12,10 @@ use super::{Admin, AdminError, Refusal, Subject, is_final, only, topic_name, top
 use crate::BrokerError;
 use crate::cluster::Target;
 
-/// The maximum of concurrent requests: enough to hide network latency, and few enough for any broker.
+/// The maximum number of concurrent requests: enough to hide network latency without overloading a broker.
 pub(super) const REQUESTS_MAX: usize = 16;
 
-/// The maximum of offsets in one request. Brokers accept ten times as many.
+/// The maximum number of offset lookups in one request. Brokers accept ten times as many.
 const QUERIES_MAX: usize = 1000;
 
 /// An offset to look up.
@@ -64,8 +64,8 @@ impl Admin {
         self.list(topic, partition, &[spec], spec.isolation_level(), None).await?.remove(0).map(listed_offset)
     }
 
-    /// Looks up several offsets at the leader of a partition, with a common isolation level. Returns one result for
-    /// each.
+    /// Looks up several offsets at the leader of a partition, all with the same isolation level. Returns one result per
+    /// lookup.
     pub(super) async fn list(
         &self,
         topic: &str,

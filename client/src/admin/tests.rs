@@ -14,12 +14,13 @@ use crate::admin::{Admin, AdminError, NewTopic};
 use crate::cluster::Cluster;
 use crate::{Backoff, Client};
 
-/// Answers `CreateTopics` with these errors first, then with success. No other topic exists.
+/// A fake broker that answers `CreateTopics` with the errors in `refusals` first, then with success. `DescribeTopics`
+/// reports every topic as unknown.
 struct Scripted {
     refusals: Arc<Mutex<Vec<ErrorCode>>>,
 }
 
-/// Implements the calls without a scripted answer.
+/// Implements the admin service for `Scripted`. The methods listed as arguments return `UNIMPLEMENTED`.
 macro_rules! unscripted {
     ($($call:ident($request:ty) -> $response:ty;)*) => {
         #[tonic::async_trait]
@@ -80,7 +81,7 @@ unscripted! {
     upgrade_cluster(v1::UpgradeClusterRequest) -> v1::UpgradeClusterResponse;
 }
 
-/// Starts a server that returns these errors, the last one first.
+/// Starts a fake broker that returns the errors in `refusals` in reverse order.
 async fn start(refusals: Vec<ErrorCode>) -> (Admin, Arc<Mutex<Vec<ErrorCode>>>) {
     let refusals = Arc::new(Mutex::new(refusals));
     let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();

@@ -187,7 +187,7 @@ impl Admin {
         self.describe(topic, Target::Any).await
     }
 
-    /// Describes a topic as one broker has it: its own replicas, and the leaders that it knows.
+    /// Describes a topic from the view of `broker`: the replicas that it holds, and the leaders that it knows of.
     ///
     /// # Errors
     /// See [`Admin::describe_topic`]; also if the broker does not exist.
@@ -195,8 +195,8 @@ impl Admin {
         self.describe(topic, Target::Broker(broker)).await
     }
 
-    /// Describes a topic with the offsets and sizes that the partitions' leaders report. If a leader does not answer,
-    /// the replica of the first broker that answered is described instead, if it has one.
+    /// Describes a topic with the offsets and sizes that the partitions' leaders report. The topic is first described
+    /// by an arbitrary broker; if a leader does not answer, its partitions keep the values from that first description.
     ///
     /// # Errors
     /// See [`Admin::describe_topic`].
@@ -228,7 +228,8 @@ impl Admin {
         self.about(Subject::Topic(name), target, AdminClient::describe_topics, request, read).await
     }
 
-    /// Adds partitions up to a total of `partition_count`. Keys may then belong to other partitions.
+    /// Adds partitions up to a total of `partition_count`. Afterwards, a key may hash to a different partition than
+    /// before.
     ///
     /// # Errors
     /// If the topic does not exist or already has as many partitions, or no broker answers.

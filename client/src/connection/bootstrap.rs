@@ -14,7 +14,7 @@ pub(crate) enum AddressFault {
     Tls,
     #[error("addresses are separated by commas")]
     Separator,
-    /// It has a path, a user or another part of a URL.
+    /// The address contains a path, a user name or another part of a URL.
     #[error("only host and port are allowed, such as 127.0.0.1:7420")]
     Url,
     #[error("the host is missing, as in 127.0.0.1:7420")]

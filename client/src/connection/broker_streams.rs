@@ -15,7 +15,7 @@ use crate::metadata::Route;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct StreamId(pub(crate) u64);
 
-/// Streams that send requests of type `R`. Dropping this aborts them.
+/// The open streams to the brokers, which send requests of type `R`. Dropping this value aborts all of them.
 #[derive(Debug)]
 pub(crate) struct BrokerStreams<R> {
     /// The length of the request queue of each stream.
@@ -37,7 +37,8 @@ impl<R> BrokerStreams<R> {
         Self { requests_max, by_broker: BTreeMap::new(), next_id: 0 }
     }
 
-    /// Starts a stream in a new task. The task runs the future that `run` returns for the stream's id and requests.
+    /// Starts a stream to the broker of `route`. Calls `run` with the new stream's id and request queue, and spawns the
+    /// returned future.
     ///
     /// Also returns the broker's previous stream, if any. The previous stream ends after its last request, unless it is
     /// aborted.
@@ -54,7 +55,8 @@ impl<R> BrokerStreams<R> {
         (id, self.by_broker.insert(route.broker, open))
     }
 
-    /// Returns the stream to the broker of a route, if it has one to the same address.
+    /// Returns the open stream to `route.broker`. Returns `None` if there is no stream, or if the stream was opened to
+    /// an address other than `route.address`.
     pub(crate) fn to(&self, route: &Route) -> Option<&OpenStream<R>> {
         self.by_broker.get(&route.broker).filter(|open| open.address == route.address)
     }
@@ -64,7 +66,7 @@ impl<R> BrokerStreams<R> {
         self.find(stream).is_some_and(OpenStream::has_room)
     }
 
-    /// Sends a request on a stream with room. Returns false if the stream has ended.
+    /// Queues a request on a stream. The caller must check `has_room` first. Returns false if the stream has ended.
     pub(crate) fn send(&self, stream: StreamId, request: R) -> bool {
         self.find(stream).is_some_and(|open| open.requests.try_send(request).is_ok())
     }

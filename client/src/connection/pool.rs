@@ -1,4 +1,5 @@
-//! The connection pool: one connection to each broker, opened on first use. Queue members have separate ones.
+//! The connection pool: one connection to each broker, opened on first use. The streams of queue consumers use separate
+//! connections.
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -30,24 +31,25 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The largest HTTP/2 frame that the client accepts. Large batches then arrive in few pieces, which doubles throughput.
 const FRAME_BYTES_MAX: u32 = 512 * 1024;
 
-/// The default silence on a connection with an open stream before the client pings the broker. Longer than the interval
-/// between a group member's heartbeats.
+/// How long, by default, a connection with an open stream may be silent before the client pings the broker. This is
+/// longer than the interval between a group member's heartbeats.
 pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(4);
 
-/// The timeout of the answer to a ping, after which the connection counts as broken.
+/// How long the client waits for the answer to a ping before it treats the connection as broken.
 pub(crate) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The number of queue members that share a connection. By default, brokers allow 128 calls on each.
+/// The maximum number of queue consumers that share a connection. It stays below the 128 concurrent calls per
+/// connection that brokers allow by default.
 const MEMBERS_MAX: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConnectionSettings {
     pub(crate) connect_timeout: Duration,
-    /// The maximum of bytes in flight to this client on one stream.
+    /// The maximum number of bytes in flight to this client on one stream.
     pub(crate) stream_window_bytes: u32,
-    /// The maximum of bytes in flight to this client on all streams of a connection.
+    /// The maximum number of bytes in flight to this client on all streams of a connection.
     pub(crate) connection_window_bytes: u32,
-    /// The silence on a connection with an open stream before the client pings the broker.
+    /// How long a connection with an open stream may be silent before the client pings the broker.
     pub(crate) keep_alive_interval: Duration,
 }
 
@@ -56,11 +58,12 @@ pub(crate) struct ConnectionSettings {
 pub(crate) struct Connections {
     pub(crate) settings: ConnectionSettings,
     connector: Connector,
-    /// Shared by all tasks of the client, and locked for a lookup only.
+    /// The connection to each address. All tasks of the client share the map, and hold the lock only for a lookup.
     by_address: Mutex<BTreeMap<String, Channel>>,
     /// Maps advertised addresses to broker ids, for error messages. Bootstrap addresses are left out.
     advertised: Mutex<BTreeMap<Arc<str>, BrokerId>>,
-    /// The connections for new queue members. Weak, so that each closes with its last stream.
+    /// For each address, the connection on which queue consumers open new streams. The references are weak, so that a
+    /// connection closes when its last stream ends.
     for_members: Mutex<BTreeMap<String, Weak<Channel>>>,
 }
 
@@ -87,7 +90,8 @@ impl Connections {
         Ok(channel)
     }
 
-    /// Returns a connection for the stream of a queue member. It sends no pings: the member probes its stream itself.
+    /// Returns a connection for the stream of a queue consumer. The connection sends no HTTP/2 pings, because the
+    /// consumer checks the liveness of its stream itself.
     pub(crate) fn member_channel(&self, address: &str) -> Result<Arc<Channel>, CallError> {
         let mut for_members = self.for_members.lock();
         for_members.retain(|_, channel| (1..MEMBERS_MAX).contains(&channel.strong_count()));
@@ -99,7 +103,8 @@ impl Connections {
         Ok(channel)
     }
 
-    /// Keeps new streams away from a connection of [`Connections::member_channel`] that does not answer.
+    /// Stops [`Connections::member_channel`] from returning an unresponsive connection, so that new streams get a new
+    /// one.
     pub(crate) fn retire(&self, channel: &Arc<Channel>) {
         self.for_members.lock().retain(|_, known| known.as_ptr() != Arc::as_ptr(channel));
     }
@@ -149,7 +154,7 @@ impl Connections {
         self.by_address.lock().retain(|address, _| addresses.contains(address.as_str()));
     }
 
-    /// Waits for the next message of a stream, and calls the broker while none arrives.
+    /// Waits for the next message of a stream. Meanwhile, periodically sends a small keep-alive call to the broker.
     ///
     /// The calls keep the connection from being silent, so the client sends a ping only if the broker does not answer.
     /// gRPC servers and proxies close connections that ping more than once in 5 minutes without a call (gRFC A8).
@@ -178,8 +183,8 @@ impl Connections {
         *self.advertised.lock() = advertised;
     }
 
-    /// Returns the error of a call that ended with `status`. For an unreachable advertised address, it names the
-    /// broker.
+    /// Converts the `status` of a failed call to an error. If an advertised address is unreachable, the error names the
+    /// broker that advertised it.
     pub(crate) fn error(&self, address: &str, status: &Status) -> CallError {
         let error = CallError::from_status(address, status);
         let advertised = self.advertised.lock();
@@ -211,7 +216,7 @@ impl Connections {
     }
 }
 
-/// Returns the stub of the service `Broker` with both message size limits.
+/// Returns a gRPC stub for the service `Broker`, with the size limits for sent and received messages set.
 fn broker_stub<S>(channel: S) -> BrokerClient<S>
 where
     S: GrpcService<Body, ResponseBody = Body>,
@@ -219,7 +224,7 @@ where
     BrokerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// A stub of one of the brokers' services, with both message size limits.
+/// A gRPC stub for one of the brokers' services, with the size limits for sent and received messages set.
 pub(crate) trait Stub {
     fn on(channel: Channel) -> Self;
 }

@@ -29,7 +29,7 @@ pub struct ConsumerBuilder {
     rack: Option<Arc<str>>,
     filter: Option<String>,
     group_id: Option<String>,
-    /// The topics and names of a group member, not yet validated.
+    /// The subscribed topics, client id and instance id of a group member, not yet validated.
     subscription: v1::MemberSubscription,
     start: Position,
     assignor: Assignor,
@@ -124,8 +124,8 @@ impl ConsumerBuilder {
         /// Sets how long the member may be silent before the group reassigns its partitions, 1 s to 30 min. Default: 10
         /// s.
         session_timeout(session_timeout: Duration);
-        /// Sets how long the application may process the last record of a revoked partition, 1 s to 30 min. Default: 60
-        /// s. After that, the group removes the member.
+        /// Sets how long the application may keep processing its current record after the record's partition is
+        /// revoked. If it takes longer, the group removes the member. Range: 1 s to 30 min. Default: 60 s.
         rebalance_timeout(rebalance_timeout: Duration);
     }
 
@@ -136,7 +136,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Adds partitions without an end: topic, partition and start position.
+    /// Assigns partitions to read with no end offset. Each item is a topic, a partition number and a start position.
     pub fn assign<T: Into<String>>(mut self, partitions: impl IntoIterator<Item = (T, u32, Position)>) -> Self {
         let assigned = partitions.into_iter();
         self.assigned.extend(assigned.map(|(topic, partition, start)| (topic.into(), partition, start, None)));

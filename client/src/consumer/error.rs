@@ -28,7 +28,7 @@ pub enum ConsumerConfigError {
     GroupName {
         /// The name of the setting.
         name: &'static str,
-        /// The violated rule.
+        /// The naming rule that the value violates.
         error: GroupNameError,
     },
     /// A partition is assigned twice.
@@ -47,7 +47,7 @@ pub enum ConsumerConfigError {
     OutOfRange {
         /// The name of the setting.
         name: &'static str,
-        /// Its value.
+        /// The value of the setting.
         value: u64,
         /// The smallest allowed value.
         min: u64,
@@ -59,7 +59,7 @@ pub enum ConsumerConfigError {
     TopicName {
         /// The invalid name.
         topic: String,
-        /// The violated rule.
+        /// The naming rule that the name violates.
         error: TopicNameError,
     },
     /// The brokers returned an error instead of a topic's metadata.
@@ -169,7 +169,7 @@ pub enum ConsumeError {
 }
 
 impl ConsumeError {
-    /// Returns the stopped partition; `None` if all have stopped.
+    /// Returns the partition that this error has stopped; `None` if the error stops the whole consumer.
     #[must_use]
     pub const fn partition(&self) -> Option<(&TopicName, PartitionId)> {
         match self {

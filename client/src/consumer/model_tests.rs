@@ -24,12 +24,12 @@ use crate::{BrokerError, ConsumeError, ConsumedBatch, OffsetRange};
 const PARTITIONS: usize = 3;
 const BUFFER_BYTES: u32 = 600;
 
-/// The upper bound of the size of a batch, which has at most three records.
+/// An upper bound for the size of the batches in these tests, which have at most three records.
 const BATCH_BYTES_MAX: i64 = 120;
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// Appends this number of records to a partition.
+    /// Appends records to a partition. The fields are the partition and the number of records.
     Append(usize, usize),
     Step,
     /// A broker pushes the next batch of a partition on a stream.
@@ -45,7 +45,7 @@ enum Op {
     Pop,
     /// The application changes the position of a partition.
     Seek(usize, u64),
-    /// Pauses a partition, within the last returned batch if the flag is set.
+    /// Pauses a partition. If the flag is set, the application pauses partway through the last batch that it received.
     Pause(usize, bool),
     Resume(usize),
     /// Some milliseconds pass.
@@ -86,7 +86,7 @@ struct Stream {
     wire: VecDeque<(u32, u32, FetchEvent)>,
 }
 
-/// The brokers, with their streams and leaders. All replicas are equal.
+/// A model of the brokers, with their streams and partition leaders. All replicas of a partition share one log.
 struct Cluster {
     leaders: Vec<Option<u32>>,
     logs: Vec<Vec<RecordBatch>>,
@@ -367,7 +367,7 @@ impl World {
         }
     }
 
-    /// Lets the application read all records from healthy brokers.
+    /// Ends a run: without further faults, lets the application read all remaining records.
     fn finish(&mut self) {
         for partition in 0..PARTITIONS {
             self.apply(&Op::Resume(partition));

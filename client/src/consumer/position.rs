@@ -9,7 +9,7 @@ pub enum Position {
     Start,
     /// The end of the log at the time when the partition is opened.
     End,
-    /// This offset, inclusive. If compaction has removed its record, the next existing one.
+    /// The record at this offset. If compaction has removed that record, reading starts at the next existing record.
     Offset(Offset),
     /// The first record with this or a later timestamp, in milliseconds since the Unix epoch. `End` if there is none.
     Timestamp(i64),

@@ -23,16 +23,16 @@ pub struct ConsumedRecord {
     pub timestamp_ms: i64,
     /// Whether the producer or the leader set the timestamp.
     pub timestamp_type: TimestampType,
-    /// The key; null and empty differ. Shares the memory of its batch.
+    /// The key. A null key (`None`) is different from an empty key. The bytes share the memory of the batch.
     pub key: Option<Bytes>,
-    /// The value; null and empty differ. Shares the memory of its batch.
+    /// The value. A null value (`None`) is different from an empty value. The bytes share the memory of the batch.
     pub value: Option<Bytes>,
     /// The headers, in order.
     pub headers: Headers,
 }
 
 impl ConsumedRecord {
-    /// Converts a record that a broker has decoded.
+    /// Converts a record that a broker sent as a protobuf message rather than in a batch.
     pub(crate) fn plain(topic: &Arc<TopicName>, partition: u32, record: v1::Record) -> Self {
         let headers = record.headers.iter();
         Self {

@@ -16,7 +16,7 @@ use crate::connection::backoff::Moment;
 /// The shared state of a consumer.
 #[derive(Debug)]
 pub(crate) struct ConsumerShared {
-    /// Locked for one batch or one step; never across an await.
+    /// The fetcher and related state. The lock is held for one batch or one fetcher step, and never across an await.
     pub(crate) state: Mutex<FetchingState>,
     /// Notifies the fetch task that there is work.
     pub(crate) wake: Notify,
@@ -35,7 +35,7 @@ pub(crate) struct FetchingState {
     /// The waker of a consumer that waits for a batch.
     pub(crate) reader: Option<Waker>,
     pub(crate) is_closed: bool,
-    /// The error that ended the stream, until it is returned.
+    /// The error that ended the consumer's stream of records, kept until the application receives it.
     pub(crate) failure: Option<ConsumeError>,
 }
 

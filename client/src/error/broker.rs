@@ -14,13 +14,13 @@ pub struct BrokerError {
     pub code: Option<ErrorCode>,
     /// The number of the error code, known or not.
     pub code_number: i32,
-    /// The description for people. Its text is not stable.
+    /// A human-readable description. Its text may change between versions.
     pub message: String,
     /// The wait before the next try that the broker requests, if any.
     pub retry_after: Option<Duration>,
     /// Whether the broker calls the error retriable. Used for codes that this version does not know.
     retriable_by_sender: bool,
-    /// Boxed, because few errors have details and results should stay small.
+    /// Additional fields of the error. They are boxed to keep `Result`s small, as few errors have any.
     details: Option<Box<Details>>,
 }
 
@@ -54,7 +54,7 @@ pub struct Leader {
     pub broker: BrokerId,
     /// The leader's address for clients: `host:port`.
     pub address: String,
-    /// Its leader epoch, if known.
+    /// The leader epoch, if known.
     pub leader_epoch: Option<LeaderEpoch>,
 }
 
@@ -93,9 +93,9 @@ impl BrokerError {
         self.details.as_ref()?.leader.as_ref()
     }
 
-    /// Returns the wait before a retry, if the error implies one. That is the wait that the broker requested, if any.
-    /// If the broker named another leader instead, it is a short wait that grows with `failures`, as that leader may
-    /// not be ready yet.
+    /// Returns the wait before a retry, if the error implies one. A wait that the broker requested comes first.
+    /// Otherwise, if the error names a new leader, returns a short wait that grows with `failures`, because that leader
+    /// may not be ready yet.
     pub(crate) fn requested_delay(&self, failures: u32) -> Option<Duration> {
         let moved = || self.leader().map(|_| LEADER_MOVED * 2_u32.saturating_pow(failures.saturating_sub(1).min(6)));
         self.retry_after.or_else(moved)
@@ -196,7 +196,7 @@ impl From<v1::Error> for BrokerError {
     }
 }
 
-/// Formats a broker's error about a topic. For a missing topic, it names the command that creates it.
+/// Formats a broker's error about a topic. If the topic does not exist, the text includes the command to create it.
 pub(crate) struct AboutTopic<'a>(pub(crate) &'a TopicName, pub(crate) &'a BrokerError);
 
 impl fmt::Display for AboutTopic<'_> {

@@ -68,7 +68,8 @@ pub enum CallError {
         /// The address as configured.
         address: String,
     },
-    /// All known brokers now belong to another cluster than the client. Connect again to use that cluster.
+    /// All known broker addresses now belong to a different cluster than the one that the client connected to. Connect
+    /// again to use the new cluster.
     #[error("broker {address} belongs to cluster {found}, the client to {expected}; connect again to change clusters")]
     WrongCluster {
         /// The broker: `host:port`.
@@ -122,7 +123,8 @@ impl CallError {
         }
     }
 
-    /// Returns the wait that the broker requests after this many consecutive failures.
+    /// Returns the wait before a retry that a broker's error implies, if any. `failures` is the number of consecutive
+    /// failures.
     pub(crate) fn requested_delay(&self, failures: u32) -> Option<Duration> {
         match self {
             Self::Refused { error, .. } => error.requested_delay(failures),
@@ -131,7 +133,7 @@ impl CallError {
     }
 }
 
-/// Returns what is wrong with an address, as the end of a sentence.
+/// Returns the end of the error message for an invalid address, which says what is wrong with it.
 fn address_fault(address: &str) -> String {
     fault(address).map_or_else(|| " is not host:port".to_owned(), |fault| format!(": {fault}"))
 }

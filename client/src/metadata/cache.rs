@@ -28,7 +28,8 @@ pub(crate) const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// hangs must not delay the refresh.
 const BROKER_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
-/// The longest wait for a broker that may have to create a topic first, whose partitions must elect leaders.
+/// The longest wait for a metadata response if the broker may first have to create the topic and wait for leader
+/// elections.
 const CREATION_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
 /// How long a topic may be unknown to the brokers before it counts as missing. A new topic is known to all brokers well
@@ -60,11 +61,12 @@ struct RefreshRequest {
     is_urgent: bool,
     /// The address of the broker to ask first.
     preferred: Option<Arc<str>>,
-    /// Empty for hints.
+    /// The callers that wait for the result; empty for a refresh in the background.
     replies: Vec<oneshot::Sender<Result<Arc<Errors>, CallError>>>,
 }
 
-/// A handle to the current snapshot and to the task that refreshes it. The task ends with the last handle.
+/// A handle to the current metadata snapshot and to the task that refreshes it. The task ends when the last handle is
+/// dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct MetadataCache {
     snapshot: Arc<watch::Sender<Arc<Metadata>>>,
@@ -117,11 +119,12 @@ impl MetadataCache {
 
     /// Requests a refresh without waiting for it. The broker at `preferred` is asked first.
     pub(crate) fn refresh_soon_from(&self, topic: TopicName, preferred: Option<Arc<str>>) {
-        // If the queue is full, a refresh is coming. If it is closed, the client is closed.
+        // The error can be ignored: a full queue means that a refresh is coming anyway, and a closed queue means that
+        // the client is closed.
         let _ = self.requests.try_send(RefreshRequest { topics: vec![topic], preferred, ..RefreshRequest::default() });
     }
 
-    /// Merges a leader that a broker named in a refusal.
+    /// Updates the cached leader of a partition from the leader hint in a broker's error.
     pub(crate) fn take_hint(&self, topic: &TopicName, partition: PartitionId, leader: &Leader) {
         change(&self.snapshot, |snapshot| snapshot.with_leader(topic, partition, leader));
     }
@@ -131,7 +134,8 @@ impl MetadataCache {
         self.request(topics, false, false).await
     }
 
-    /// Same as [`Self::refresh`], but looks up an unknown topic at once.
+    /// Refreshes the metadata of one topic, like [`Self::refresh`]. If the topic is not cached, skips the minimum
+    /// interval between refreshes.
     pub(crate) async fn find(&self, topic: TopicName) -> Result<Arc<Errors>, CallError> {
         self.request(vec![topic], false, true).await
     }
@@ -148,8 +152,8 @@ impl MetadataCache {
         answer.await.unwrap_or(Err(CallError::Closed))
     }
 
-    /// Returns a topic, and retries until `deadline`. The broker may create a missing topic. A topic that stays unknown
-    /// is reported after [`UNKNOWN_TOPIC_TIMEOUT`].
+    /// Returns the metadata of a topic, retrying until `deadline`. The broker may create a missing topic. If the topic
+    /// is still unknown after [`UNKNOWN_TOPIC_TIMEOUT`], the lookup fails early.
     pub(crate) async fn topic(&self, name: &TopicName, deadline: Instant) -> Result<Arc<Topic>, MetadataError> {
         let mut failures = 0;
         let missing_at = deadline.min(Instant::now() + UNKNOWN_TOPIC_TIMEOUT);
@@ -239,7 +243,7 @@ impl RefreshTask {
         self.last_refresh.unwrap_or_else(Instant::now) + self.settings.age_max
     }
 
-    /// Adds a request to the combined one.
+    /// Merges `request` into `combined`, so that one refresh serves both.
     fn add(&self, request: RefreshRequest, combined: &mut RefreshRequest) {
         let snapshot = self.snapshot.borrow();
         combined.is_urgent |=

@@ -11,7 +11,8 @@ fn name() -> TopicName {
     TopicName::new("orders").unwrap()
 }
 
-/// Returns an answer about the topic "orders" with the leader and leader epoch of each partition.
+/// Returns a metadata response for the topic "orders". `partitions` holds the leader and leader epoch of each
+/// partition.
 pub(crate) fn answer(version: u64, topic_id: u8, partitions: &[(Option<u32>, u32)]) -> v1::MetadataResponse {
     let partitions = partitions.iter().zip(0..).map(|((leader_id, leader_epoch), partition)| v1::PartitionMetadata {
         partition,

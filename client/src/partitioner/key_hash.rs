@@ -15,7 +15,8 @@ pub struct KeyHash {
 }
 
 impl KeyHash {
-    /// Creates a partitioner that changes the partition of records without a key after `batch_bytes` bytes.
+    /// Creates the partitioner. Records without a key go to one partition until it has received `batch_bytes` bytes,
+    /// and then to another.
     #[must_use]
     pub fn new(batch_bytes: usize) -> Self {
         Self { without_key: Sticky::new(batch_bytes) }

@@ -1,4 +1,4 @@
-//! Fills a batch in one partition before it changes to another.
+//! The sticky partitioner, which fills a batch in one partition before it switches to another partition.
 
 use std::collections::BTreeMap;
 

@@ -19,7 +19,7 @@ pub(super) struct BatchSettings {
     pub(super) batch_bytes_max: u32,
     /// The maximum total size of the records that are not yet acknowledged or failed.
     pub(super) buffer_bytes: usize,
-    /// How long a batch waits for more records while others of its partition are in flight.
+    /// How long a batch waits for more records while other batches of its partition are in flight.
     pub(super) linger: Duration,
 }
 
@@ -40,11 +40,11 @@ pub(super) struct GatheredBatch<T> {
     /// The trace context of the batch's first record whose trace is sampled.
     trace: Option<TraceContext>,
     created_at: Duration,
-    /// The bytes that its records take in the buffer.
+    /// The bytes that the batch's records occupy in the producer's buffer.
     pub(super) buffered_bytes: usize,
-    /// The bytes that were reserved for its records when it was created.
+    /// The memory that was preallocated when the batch was created.
     reserved_bytes: u32,
-    /// Whether it is sent without waiting for more records: it is full, or a flush waits for it.
+    /// Whether the batch is sent without lingering, because it is full or a flush is waiting for it.
     is_closed: bool,
 }
 
@@ -83,8 +83,8 @@ impl<T> GatheredBatch<T> {
 
 /// The queues of all partitions.
 ///
-/// Invariants: a queue holds batches in the order of their creation, and only the last one accepts records.
-/// `buffered_bytes` counts every record until its release.
+/// Invariants: a queue holds batches in the order of their creation, and only its last batch accepts records. A record
+/// counts towards `buffered_bytes` until `release` is called for it, even after it has left the queue.
 #[derive(Debug)]
 pub(super) struct Accumulator<T> {
     settings: BatchSettings,
@@ -120,7 +120,7 @@ impl<T: Default> Accumulator<T> {
         }
     }
 
-    /// Returns the slot of a partition, and creates it if necessary.
+    /// Returns the slot of a partition, which is the index of its queue. Creates the queue on first use.
     pub(super) fn slot(&mut self, topic: &TopicName, partition: PartitionId) -> Slot {
         if let Some(slot) = self.slots.get(topic).and_then(|of_topic| of_topic.get(&partition)) {
             return *slot;
@@ -144,8 +144,9 @@ impl<T: Default> Accumulator<T> {
 
     /// Appends a record that takes `bytes` of the buffer. After an error, the accumulator is unchanged.
     ///
-    /// `now` is called if the record starts a batch. `join` adds a delivery to the tokens of the batch. Returns the
-    /// result of `join`, and whether the sender task must be notified: the queue was empty, or a batch is full.
+    /// `now` is called only if the record starts a new batch. `join` registers the record in the batch's `tokens`,
+    /// through which its outcome is reported. Returns the result of `join`, and whether to wake the sender task. A
+    /// wake-up is needed if the queue was empty or a batch is now full.
     pub(super) fn append<J>(
         &mut self,
         slot: Slot,
@@ -200,8 +201,8 @@ impl<T: Default> Accumulator<T> {
         Ok((joined, starts_batch || is_full))
     }
 
-    /// Removes the next batch of a partition from its queue if it can be sent: it is closed, has lingered, or no batch
-    /// of its partition is in flight (`is_idle`).
+    /// Removes and returns the next batch of a partition if it is ready to send. A batch is ready if it is closed, if
+    /// its linger time has passed, or if the partition has no batch in flight (`is_idle`).
     pub(super) fn take(&mut self, slot: Slot, now: Duration, is_idle: bool) -> Option<GatheredBatch<T>> {
         let first = self.queues[slot.0].batches.front()?;
         let can_leave = is_idle || first.is_closed || first.created_at + self.settings.linger <= now;
@@ -220,7 +221,7 @@ impl<T: Default> Accumulator<T> {
         Some(first)
     }
 
-    /// Returns the latest time at which the next batch of a partition leaves the queue.
+    /// Returns when the next batch of a partition stops lingering and is ready to send.
     pub(super) fn leaves_at(&self, slot: Slot) -> Option<Duration> {
         let first = self.queues[slot.0].batches.front()?;
         Some(if first.is_closed { first.created_at } else { first.created_at + self.settings.linger })

@@ -1,4 +1,4 @@
-//! A batch from its encoding until its outcome is known, including all retries.
+//! An encoded batch, as the producer tracks it through all retries until its outcome is known.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub(super) struct Batch<T> {
     pub(super) stamp: Option<ProducerStamp>,
     pub(super) trace: Option<TraceContext>,
     pub(super) tokens: T,
-    /// The bytes that its records take in the buffer.
+    /// The bytes that the batch's records occupy in the producer's buffer.
     pub(super) buffered_bytes: usize,
     pub(super) created_at: Duration,
     /// When the last try was sent.

@@ -16,12 +16,12 @@ use crate::partitioner::{KeyHash, Partitioner, RoundRobin, Sticky};
 use crate::setters::setters;
 use crate::{Producer, ProducerConfigError};
 
-/// The maximum number of batches in flight for one partition. Brokers remember the same number of batches for each
-/// producer.
+/// The maximum number of batches in flight for one partition. It equals the number of recent batches that a broker
+/// remembers per producer to detect retries.
 const IN_FLIGHT_MAX: usize = 16;
 
-/// The default of `in_flight_max`. 8 full batches are 2 MiB, so a stalled partition leaves room for others on its
-/// connection.
+/// The default of `in_flight_max`. Eight full batches take only 2 MiB, so a stalled partition does not block the other
+/// partitions on the same connection.
 const IN_FLIGHT: usize = 8;
 
 /// The size at which a request is full: large enough that its overhead is negligible, small enough for frequent acks.
@@ -30,7 +30,8 @@ const REQUEST_BYTES: usize = 1024 * 1024;
 /// How long after the request timeout the producer still waits for an ack before it treats the stream as stuck.
 const ACK_GRACE: Duration = Duration::from_secs(5);
 
-/// The maximum overhead of a request with one batch, so that every batch fits into a message.
+/// An upper bound for the bytes that a request adds around a single batch. The batch size limit leaves this much room,
+/// so that every batch fits into a gRPC message.
 const REQUEST_OVERHEAD_BYTES: usize = 1024;
 
 /// Determines the partition of records that do not name one.
@@ -95,7 +96,7 @@ impl ProducerBuilder {
         buffer_bytes(batches.buffer_bytes: usize);
     }
 
-    /// Sets how long a batch waits for more records while others of its partition are in flight. Default: 5 ms.
+    /// Sets how long a batch waits for more records while other batches of its partition are in flight. Default: 5 ms.
     ///
     /// If no batch of the partition is in flight, a batch is sent at once.
     pub const fn linger_ms(mut self, linger_ms: u64) -> Self {

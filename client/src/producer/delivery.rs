@@ -1,4 +1,4 @@
-//! Deliveries: the result of each record, resolved once for the whole batch.
+//! The futures that report the result of each sent record. All futures of a batch are resolved together.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -21,8 +21,8 @@ pub struct RecordMetadata {
     pub partition: PartitionId,
     /// The offset of the record. `None` with `Acks::None`, or if an earlier try was stored and its offset is unknown.
     pub offset: Option<Offset>,
-    /// The timestamp in milliseconds since the Unix epoch: the record's own, or the leader's if the topic is configured
-    /// so.
+    /// The timestamp in milliseconds since the Unix epoch. It is the record's own timestamp, unless the topic is
+    /// configured to use the log append time.
     pub timestamp_ms: i64,
 }
 
@@ -36,7 +36,7 @@ pub struct Delivery {
     timestamp_ms: i64,
     /// The index of this delivery's waker in `BatchOutcome::wakers`; `None` until the delivery first has to wait.
     waker_place: Option<usize>,
-    /// Ends with the delivery; `None` if the record is not traced.
+    /// The tracing span of the record, which ends when the delivery resolves; `None` if the record is not traced.
     #[cfg(feature = "opentelemetry")]
     span: Option<SendSpan>,
 }
@@ -90,8 +90,8 @@ struct BatchOutcome {
     /// The result of the batch. It is set once, before `wakers` is drained. No wake-up is lost: a delivery that sees no
     /// result while it holds the `wakers` lock registers its waker before the drain.
     result: OnceLock<Result<Appended, ProduceError>>,
-    /// At most one waker for each record; `None` if the delivery was dropped. Locked only to add, remove or take
-    /// wakers, never while one is woken or dropped.
+    /// The wakers of the deliveries that are being awaited. An entry is `None` if its delivery was dropped. The lock is
+    /// never held while a waker is woken or dropped.
     wakers: Mutex<Vec<Option<Waker>>>,
 }
 
@@ -115,8 +115,8 @@ impl BatchOutcome {
             }
         };
         drop(wakers);
-        // Drop the old waker only after unlocking. It may own a task with another delivery of this batch, and dropping
-        // that delivery takes the same lock.
+        // Drop the old waker only after unlocking, to avoid a deadlock. The waker may own a task that holds another
+        // delivery of this batch, and dropping that delivery takes the same lock.
         drop(replaced);
         None
     }
@@ -138,7 +138,7 @@ impl BatchOutcome {
 /// The deliveries of one batch. If dropped unresolved, all of them fail with [`ProduceError::Abandoned`].
 #[derive(Debug, Default)]
 pub(super) struct BatchDeliveries {
-    /// `None` before the first record joins.
+    /// The outcome that all deliveries of the batch share; `None` until the first record is added.
     outcome: Option<Arc<BatchOutcome>>,
     records: u32,
 }
@@ -185,7 +185,7 @@ mod tests {
 
     use super::*;
 
-    /// Counts its wake-ups.
+    /// A waker that counts how often it is woken.
     #[derive(Default)]
     struct Wakes(AtomicUsize);
 

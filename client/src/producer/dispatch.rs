@@ -20,7 +20,7 @@ pub(super) struct SendSettings {
     pub(super) acks: Acks,
     pub(super) is_idempotent: bool,
     pub(super) in_flight_max: usize,
-    /// How many batches of a partition are encoded concurrently: with compression, one for each processor.
+    /// How many batches of a partition are encoded concurrently. With compression, this is the number of processors.
     pub(super) encoded_at_once: usize,
     /// The size at which a request is full. A larger batch gets its own request.
     pub(super) request_bytes: usize,
@@ -37,14 +37,14 @@ pub(super) struct SendSettings {
 pub(super) struct Round<'a, T> {
     now: Duration,
     metadata: &'a Metadata,
-    /// The batches of one request for each stream.
+    /// For each stream, the batches to send in its next request.
     pub(super) requests: BTreeMap<StreamId, Vec<v1::ProduceBatch>>,
     pub(super) completions: Vec<Completion<T>>,
     /// The topics with an unknown leader.
     pub(super) unrouted: BTreeSet<TopicName>,
     /// Whether a producer id must be requested.
     pub(super) wants_identity: bool,
-    /// The streams without an ack for too long.
+    /// The streams on which a batch has waited longer than `ack_timeout` for its ack.
     pub(super) stuck: BTreeSet<StreamId>,
 }
 
@@ -111,8 +111,8 @@ impl<T: Default> Dispatcher<T> {
             if window.has_to_send() || wants_identity {
                 continue;
             }
-            // An idle partition sends without lingering. With `Acks::None` a partition would always be idle, and every
-            // record would be sent alone, so batches always linger there.
+            // A partition with no batch in flight sends without lingering. `Acks::None` is excluded: it never has
+            // batches in flight, so every record would be sent in a batch of its own.
             let mut is_idle = settings.acks != Acks::None && window.is_idle();
             for _ in 0..window.room(round.now, settings.in_flight_max).min(settings.encoded_at_once) {
                 let Some(batch) = accumulator.take(slot, round.now, is_idle) else { break };
@@ -123,9 +123,10 @@ impl<T: Default> Dispatcher<T> {
         gathered
     }
 
-    /// Adds the encoded batches to the windows of their partitions, and the batches that are sent now to the round.
+    /// Queues the encoded batches in the send windows of their partitions. Then adds the batches that can be sent now
+    /// to `round.requests`.
     ///
-    /// `open` returns the stream to the broker of a route if it has room for a request.
+    /// `open` returns the stream to a route's broker, or `None` if that stream has no room for a request.
     pub(super) fn send(
         &mut self,
         encoded: Vec<Encoded<T>>,
@@ -146,7 +147,7 @@ impl<T: Default> Dispatcher<T> {
         round.stuck = self.windows.values().filter(is_silent).filter_map(|window| window.stream).collect();
     }
 
-    /// Returns all slots, starting after the one that was served last.
+    /// Returns all partitions in round-robin order, starting after the one that was served last.
     fn turns(&self) -> Vec<Slot> {
         let Some(last) = self.last_served else { return self.windows.keys().copied().collect() };
         let after = self.windows.range((Bound::Excluded(last), Bound::Unbounded));
@@ -287,7 +288,7 @@ impl<T: Default> Dispatcher<T> {
         of_windows.chain(of_queues).flatten().filter(|at| *at > now).min()
     }
 
-    /// Returns the number of the oldest batch that is not done.
+    /// Returns the number of the oldest batch that is neither acknowledged nor failed.
     pub(super) fn oldest(&self, accumulator: &Accumulator<T>) -> Option<BatchNumber> {
         let in_windows = self.windows.values().filter_map(Window::oldest);
         in_windows.chain(accumulator.oldest()).min()

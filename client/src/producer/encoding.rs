@@ -9,8 +9,8 @@ use tokio::task::spawn_blocking;
 use super::accumulator::GatheredBatch;
 use super::batch::Encoded;
 
-/// The smallest size for which encoding is spread over several threads. Less data is encoded faster than another thread
-/// can start.
+/// The smallest total size of batches for which encoding is spread over several threads. Below it, starting a helper
+/// thread takes longer than the encoding itself.
 const HELPED_BYTES_MIN: usize = 64 * 1024;
 
 /// Encodes batches on up to `at_once` processors. Returns them in the same order.
@@ -64,7 +64,7 @@ mod tests {
     use super::super::batch::Batch;
     use super::*;
 
-    /// Returns batches of 32 KiB each. The only token of a batch is its number.
+    /// Returns `count` batches of 32 KiB each. Each batch carries its index in `tokens`, so that tests can identify it.
     fn gathered(count: usize) -> Vec<GatheredBatch<Vec<usize>>> {
         let settings = BatchSettings {
             compression: Compression::Lz4,

@@ -17,7 +17,7 @@ pub enum ProducerConfigError {
     OutOfRange {
         /// The name of the setting.
         name: &'static str,
-        /// Its value.
+        /// The value of the setting.
         value: u64,
         /// The smallest allowed value.
         min: u64,
@@ -40,7 +40,7 @@ pub enum SendError {
     TopicName {
         /// The invalid name.
         topic: String,
-        /// The violated rule.
+        /// The naming rule that the name violates.
         error: TopicNameError,
     },
     /// The brokers returned an error instead of the topic's metadata.
@@ -126,7 +126,7 @@ impl SendError {
     }
 }
 
-/// An accepted record is not in the log, or its outcome is unknown.
+/// A record that `send` had accepted was not stored, or it is unknown whether it was stored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProduceError {
     /// The broker refused the batch of the record.

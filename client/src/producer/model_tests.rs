@@ -69,7 +69,8 @@ fn op() -> impl Strategy<Value = Op> {
 struct PartitionLog {
     tokens: Vec<u64>,
     epoch: Option<ProducerEpoch>,
-    /// The last batches: sequence, number of records, and first offset.
+    /// The most recent batches, kept to detect retries. Each entry is the sequence, the record count and the base
+    /// offset.
     batches: VecDeque<(Sequence, u32, u64)>,
 }
 
@@ -298,7 +299,8 @@ impl World {
         );
     }
 
-    /// Calls `act` with one of the broken streams, or with one of the others.
+    /// Calls `act` with one stream: a broken one if `is_broken`, otherwise a working one. `place` selects among the
+    /// candidates.
     fn with_stream(&mut self, place: usize, is_broken: bool, act: impl Fn(&mut Self, usize)) {
         let places = 0..self.cluster.streams.len();
         let fitting: Vec<usize> = places.filter(|it| self.cluster.streams[*it].is_broken == is_broken).collect();
@@ -321,7 +323,7 @@ impl World {
         self.answer_next(1);
     }
 
-    /// Sends three batches of one record each to the first partition, if it allows as many in flight.
+    /// Sends three batches of one record each to the first partition, as far as its in-flight limit allows.
     fn fill_three(&mut self) {
         for _ in 0..3 {
             self.append(0, 380);
@@ -355,7 +357,7 @@ impl World {
         }
     }
 
-    /// Lets all records finish on healthy brokers.
+    /// Stops injecting faults, and runs until every record is acknowledged or has failed.
     fn finish(&mut self) {
         self.cluster.refusals.clear();
         self.cluster.gives_up = None;
@@ -521,7 +523,7 @@ fn another_producer_id_follows_the_last_epoch() {
     assert_eq!(world.identities, 2, "another producer id after the last epoch");
 }
 
-/// Returns a world with three batches of one partition in flight, after an acknowledged one.
+/// Returns a model in which one partition has one acknowledged batch, followed by three batches in flight.
 fn three_in_flight(is_idempotent: bool) -> World {
     let mut world = World::new(is_idempotent);
     world.send_one();
@@ -553,7 +555,8 @@ fn the_first_batch_of_a_new_epoch_is_sent_alone() {
     world.now += Duration::from_secs(2);
     world.step();
     assert_eq!(world.cluster.streams[0].requests.len(), 1);
-    // The broker forgets the producer. With two batches in flight, the second one could overtake the first.
+    // Make the broker forget the producer's state, so that it accepts any sequence. If the producer had two batches in
+    // flight now, the second could be appended before the first.
     *world.cluster.logs.get_mut(&0).unwrap() = PartitionLog {
         tokens: std::mem::take(&mut world.cluster.logs.get_mut(&0).unwrap().tokens),
         ..PartitionLog::default()

@@ -19,7 +19,7 @@ const REQUESTS_MAX: usize = 4;
 #[derive(Debug)]
 pub(super) enum StreamEvent {
     Acks(Vec<v1::ProduceAck>),
-    /// The stream ended. No more events of it follow.
+    /// The stream ended. This is its last event.
     Lost(StreamId, CallError),
 }
 
@@ -42,7 +42,8 @@ impl ProduceStreams {
         Self { connections, gathering, events, open: BrokerStreams::new(REQUESTS_MAX) }
     }
 
-    /// Returns the stream to the broker of a route if it has room for a request, and opens one if there is none.
+    /// Returns the stream to `route.broker`, and opens one if there is none. Returns `None` if the stream has no room
+    /// for a request.
     pub(super) fn with_room(&mut self, route: &Route) -> Option<StreamId> {
         match self.open.to(route) {
             Some(open) => open.has_room().then_some(open.id),
@@ -57,7 +58,7 @@ impl ProduceStreams {
         let (id, _) = self.open.start(route, |id, queue| async move {
             let ended = run(&connections, &address, queue, gathering, &events).await;
             let error = ended.err().unwrap_or_else(|| ended_by_broker(&address));
-            // Fails only if the producer is gone.
+            // Sending fails only if the sender task has ended, so the error is ignored.
             let _ = events.send(StreamEvent::Lost(id, error)).await;
         });
         id

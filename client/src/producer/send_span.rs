@@ -9,12 +9,13 @@ use tidelog_proto::api::TraceContext;
 use super::delivery::{Delivery, RecordMetadata};
 use crate::{ProduceError, Record, SendError};
 
-/// The span of one record. Ends when dropped, at the latest.
+/// The tracing span of one record. If it is not ended explicitly, it ends when dropped.
 #[derive(Debug)]
 pub(super) struct SendSpan(global::BoxedSpan);
 
 impl SendSpan {
-    /// Starts the span of a record, unless its trace is not sampled. The record is then sent within the span.
+    /// Starts a tracing span for a record, and returns the record with that span as its trace context. Returns no span
+    /// if the trace is not sampled.
     ///
     /// The parent is the record's trace context, or the current span of the application.
     pub(super) fn start(mut record: Record) -> (Record, Option<Self>) {

@@ -34,9 +34,9 @@ const UNROUTED_RETRY: Duration = Duration::from_millis(200);
 /// A call of `flush` or `close`.
 #[derive(Debug)]
 pub(super) struct Command {
-    /// Whether the producer accepts no more records.
+    /// True for `close`, after which the producer accepts no more records; false for `flush`.
     pub(super) closes: bool,
-    /// Notified when all accepted records are done.
+    /// Notified when every record accepted before the call is acknowledged or has failed.
     pub(super) reply: oneshot::Sender<()>,
 }
 
@@ -122,7 +122,8 @@ impl SenderTask {
 
     /// Ends the streams, and answers the calls of `close`.
     async fn finish(mut self) {
-        // Without acks, a record is done when its request is queued. Only the end of the stream shows that it has left.
+        // With `Acks::None`, a record counts as sent as soon as its request is queued in the client. Wait for the
+        // streams to end, to be sure that the queued requests have reached the brokers.
         if self.settings.acks == Acks::None {
             self.streams.open.close_requests();
             let ended = async {
@@ -132,7 +133,7 @@ impl SenderTask {
                     }
                 }
             };
-            // Records to a broker that hangs are lost, as this level allows.
+            // If a broker hangs, give up after the timeout. Its records are lost, which `Acks::None` allows.
             let _ = timeout(self.cluster.request_timeout, ended).await;
         }
         for reply in self.closes {
@@ -145,7 +146,7 @@ impl SenderTask {
         self.dispatcher.oldest(&self.gathering.state.lock().accumulator).is_none()
     }
 
-    /// Does all work that is due. Returns the time of the next work.
+    /// Does all work that is due. Returns when the next step is due.
     async fn step(&mut self) -> Option<Duration> {
         let metadata = Arc::clone(&self.changes.borrow_and_update());
         if let Some(error) = metadata.replacement() {
@@ -157,8 +158,8 @@ impl SenderTask {
         let expired = self.dispatcher.expire(&mut self.gathering.state.lock().accumulator, now);
         self.complete(expired);
         let mut may_be_more = self.round(now, &metadata).await;
-        // With `Acks::None`, no limit on batches in flight would end this loop. The task then runs only one round, so
-        // that it still handles other events.
+        // Repeat until nothing more can be sent. `Acks::None` has no in-flight limit, so the loop might never end and
+        // would starve other events. That mode therefore runs only one round per step.
         while may_be_more && self.settings.acks != Acks::None {
             may_be_more = self.round(self.gathering.now(), &metadata).await;
         }
@@ -189,7 +190,8 @@ impl SenderTask {
         let encoded = encode(gathered, self.settings.encoded_at_once).await;
         self.dispatcher.send(encoded, &mut round, |route| self.streams.with_room(route));
         self.complete(round.completions);
-        // A stuck stream is dropped, and its batches may have to be resent at once.
+        // Another round is also needed after a stuck stream is dropped, because its batches may have to be resent at
+        // once.
         let may_be_more = !round.requests.is_empty() || !round.stuck.is_empty();
         for (stream, batches) in round.requests {
             let request = v1::ProduceRequest {

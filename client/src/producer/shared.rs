@@ -20,7 +20,8 @@ use crate::{Record, SendError};
 /// State that the producer's handles share with its task.
 #[derive(Debug)]
 pub(super) struct ProducerShared {
-    /// Locked for one record by `send`, or briefly by the task; never across an await.
+    /// The accumulator and the partitioner. `send` and the sender task hold the lock only briefly, and never across an
+    /// await.
     pub(super) state: Mutex<GatheringState>,
     /// One permit for each free byte of the buffer, granted in the order of the `send` calls. Invariant: free permits,
     /// permits held by `send` calls, and bytes in the accumulator add up to the size of the buffer.
@@ -93,7 +94,8 @@ impl GatheringState {
         let partition = match (record.partition, &mut self.partitioner) {
             (Some(partition), _) => partition,
             (None, None) => return Err(SendError::NoPartition { topic: topic.name.clone() }),
-            // Queues detect duplicates within a partition only.
+            // Partition a keyless record by its message ID. Queues detect duplicates only within a partition, so
+            // records with the same ID must go to the same partition.
             (None, Some(_)) if let Some(id) = record.keyless_message_id() => partition_for_key(id, partition_count),
             (None, Some(partitioner)) => partitioner.partition(&PartitionRequest {
                 topic: &topic.name,

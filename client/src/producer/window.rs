@@ -26,9 +26,10 @@ enum Reset {
 
 /// The window of one partition.
 ///
-/// Invariants: batches are in the order of their creation, and those in flight precede those in `to_send`. After a
-/// failure, the failed batch returns to `to_send` while later ones are still in flight. Then `is_draining` is set, and
-/// nothing is sent until no batch is in flight. So a batch is never sent before an earlier one that is not done.
+/// Invariant: a batch is never sent ahead of an earlier batch that still has to be sent. Normally the batches in
+/// `in_flight` are older than those in `to_send`. A failure breaks that order, because the failed batch returns to
+/// `to_send` while later ones are still in flight. The window then sets `is_draining`, and sends nothing until
+/// `in_flight` is empty.
 #[derive(Debug)]
 pub(super) struct Window<T> {
     pub(super) topic: TopicName,
@@ -36,8 +37,9 @@ pub(super) struct Window<T> {
     is_idempotent: bool,
     /// The producer id, epoch and sequence of the next batch. `None` without idempotence, or before they are assigned.
     place: Option<(ProducerId, ProducerEpoch, Sequence)>,
-    /// Whether a batch was acknowledged with this id and epoch. Until then, only one batch is in flight: a broker
-    /// accepts any first sequence of an unknown producer, so a later batch could overtake a refused one.
+    /// Whether the broker has acknowledged a batch with the current producer id and epoch. Until it has, only one batch
+    /// may be in flight. A broker accepts any sequence from a producer that it does not know, so if it refused the
+    /// first batch, it could append the second one out of order.
     is_known: bool,
     to_send: VecDeque<Batch<T>>,
     in_flight: VecDeque<Batch<T>>,
@@ -46,7 +48,7 @@ pub(super) struct Window<T> {
     is_draining: bool,
     reset: Reset,
     failures: u32,
-    /// Nothing is sent before this time, including records in the accumulator.
+    /// The end of the retry backoff. Until then, the partition sends neither retries nor new batches.
     pub(super) retry_at: Duration,
     last_failure: Option<ProduceError>,
     /// The producer id that this partition can no longer use, if any.
@@ -222,7 +224,7 @@ impl<T: Default> Window<T> {
                 return Some(batch.finished(Err(failure)));
             }
         }
-        // If several batches fail together, the first error is the cause of the others.
+        // Keep only the first error of a series, because the later batches in flight fail as a consequence of it.
         if !self.is_draining {
             self.last_failure = Some(failure);
         }

@@ -1,6 +1,7 @@
 //! Translates the binding patterns of RabbitMQ's topic exchanges to filters on the key.
 
-/// Returns the filter for a pattern of words with dots between them: `*` matches one word, `#` any number of words.
+/// Converts a binding pattern to a filter expression. The pattern consists of dot-separated words, where `*` matches
+/// one word and `#` matches any number of words.
 pub(super) fn binding_filter(pattern: &str) -> String {
     let mut words: Vec<&str> = pattern.split('.').collect();
     words.dedup_by(|word, previous| *word == "#" && *previous == "#");
@@ -44,7 +45,7 @@ mod tests {
         Record { offset: Offset::ZERO, timestamp: 0, key, value: None, headers: [].into_iter().collect() }
     }
 
-    /// Matches word by word, as AMQP defines it.
+    /// The reference implementation: matches a key against a pattern word by word, as AMQP defines it.
     fn model(pattern: &[&str], key: &[&str]) -> bool {
         match (pattern, key) {
             (["#", rest @ ..], _) => (0..=key.len()).any(|skipped| model(rest, &key[skipped..])),

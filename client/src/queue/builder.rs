@@ -28,7 +28,7 @@ pub struct QueueBuilder {
     is_unroutable: bool,
 }
 
-/// The first record of a new queue.
+/// Where in its topic a new queue starts to deliver.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum QueueStart {
     /// The oldest record of each partition.
@@ -38,7 +38,8 @@ pub enum QueueStart {
     Latest,
     /// The first record with this or a later timestamp, in milliseconds since the Unix epoch.
     Timestamp(i64),
-    /// The committed offsets of this consumer group; the oldest record in partitions without one.
+    /// Starts at the committed offsets of this consumer group. A partition without a committed offset starts at its
+    /// oldest record.
     Group(String),
     /// One offset for each partition.
     Offsets(Vec<u64>),
@@ -51,7 +52,7 @@ pub struct OpenedQueue {
     pub queue: Queue,
     /// Whether the call created the queue.
     pub created: bool,
-    /// The number of existing offsets before the start of a new queue.
+    /// The number of existing offsets that a new queue skips because they are before its start position.
     pub skipped: u64,
 }
 
@@ -68,22 +69,23 @@ impl QueueBuilder {
         self
     }
 
-    /// Sets the first record of a new queue. Default: the first one after its creation.
+    /// Sets where in its topic a new queue starts. Default: at the first record produced after the queue is created.
     #[must_use]
     pub fn start(mut self, start: QueueStart) -> Self {
         self.start = Some(start);
         self
     }
 
-    /// Sets the dead-letter topic of a new queue, which receives the records that the queue no longer delivers; `None`
-    /// drops them. The topic is created if it does not exist. Default: the name of the queue with `.dlq`.
+    /// Sets the dead-letter topic of a new queue, which receives the records that the queue gives up on. With `None`,
+    /// such records are dropped. The topic is created if it does not exist. Default: the queue's name followed by
+    /// `.dlq`.
     #[must_use]
     pub fn dead_letter_topic(mut self, topic: Option<&str>) -> Self {
         self.request.dead_letter_topic = Some(topic.unwrap_or_default().to_owned());
         self
     }
 
-    /// Sets a config, such as `lock_ms` to `2m`. Changes an existing queue too.
+    /// Sets a config, such as `lock_ms` to `2m`. If the queue already exists, opening it updates the config.
     #[must_use]
     pub fn config(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.request.configs.push(v1::ConfigChange { key: key.into(), value: Some(value.into()) });
@@ -99,8 +101,8 @@ impl QueueBuilder {
 
     /// Delivers only records that match a [`Filter`](crate::Filter) expression, such as `header.region == "eu"`.
     ///
-    /// The expression, the bindings and [`QueueBuilder::unroutable`] must all match. Together they replace the config
-    /// `filter`, also of an existing queue.
+    /// If bindings or [`QueueBuilder::unroutable`] are set too, a record must satisfy those as well. The combined
+    /// condition replaces the queue's config `filter`, even if the queue already exists.
     #[must_use]
     pub fn filter(mut self, expression: impl Into<String>) -> Self {
         self.filter = Some(expression.into()).filter(|expression| expression != NO_FILTER);
@@ -115,9 +117,10 @@ impl QueueBuilder {
         self
     }
 
-    /// Delivers only records that match the filter of no other queue on the topic.
+    /// Delivers only the records that no other queue on the topic selects with its filter.
     ///
-    /// The filters are read when the queue is opened. After they have changed, open it in this way again.
+    /// The other queues' filters are read once, when this queue is opened. If they change, open this queue with
+    /// `unroutable` again.
     #[must_use]
     pub const fn unroutable(mut self) -> Self {
         self.is_unroutable = true;
@@ -163,7 +166,8 @@ impl QueueBuilder {
                 self.request.start_offsets = topic_offsets(&admin, topic, Position::Timestamp(ms)).await?;
             }
             QueueStart::Group(group) => {
-                // An existing queue must still open after the group is deleted.
+                // Look up the group's offsets only for a new queue, so that an existing queue can still be opened after
+                // the group is deleted.
                 if list_queues(&self.cluster).await?.iter().all(|queue| queue.name != self.request.name) {
                     self.request.start_offsets = group_offsets(&admin, topic, group).await?;
                 }

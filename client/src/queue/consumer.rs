@@ -15,7 +15,8 @@ use super::member::command::Command;
 use super::member::task::{MemberSettings, MemberTask};
 use crate::CallError;
 
-/// The maximum prefetch: the number of records that a member can report when it reconnects.
+/// The maximum prefetch. A consumer reports all records that it holds when it reconnects, and that report is limited to
+/// this many.
 const PREFETCH_MAX: usize = 100_000;
 
 /// Configures a [`QueueConsumer`].
@@ -35,7 +36,8 @@ pub struct QueueConsumerBuilder {
 pub struct QueueConsumer {
     member_id: String,
     prefetch: usize,
-    /// Together with `received`, bounded by the prefetch.
+    /// The jobs from the background task. The channel needs no bound, because the prefetch limits the jobs in it and in
+    /// `received`.
     deliveries: mpsc::UnboundedReceiver<Result<Vec<Job>, QueueError>>,
     received: VecDeque<Job>,
     commands: mpsc::UnboundedSender<Command>,
@@ -53,15 +55,16 @@ impl Queue {
 }
 
 impl QueueConsumerBuilder {
-    /// Sets the maximum number of records without an outcome that the consumer holds from all brokers together,
-    /// including those that [`QueueConsumer::next`] has not returned yet. From 1 to 100,000. Default: 32.
+    /// Sets how many unsettled records the consumer may hold in total, across all brokers. Buffered records that
+    /// [`QueueConsumer::next`] has not returned yet count too. From 1 to 100,000. Default: 32.
     #[must_use]
     pub fn prefetch(mut self, records: usize) -> Self {
         self.settings.prefetch = records.clamp(1, PREFETCH_MAX);
         self
     }
 
-    /// Sets the size of unsettled records at which a broker stops delivering to the consumer. Default: 8 MiB.
+    /// Sets a limit on the total size of the unsettled records from one broker. At the limit, that broker pauses
+    /// delivery to this consumer. Default: 8 MiB.
     #[must_use]
     pub fn prefetch_bytes(mut self, bytes: u32) -> Self {
         self.settings.bytes_max = bytes.max(1);
@@ -77,7 +80,8 @@ impl QueueConsumerBuilder {
 
     /// Sets whether the consumer renews its locks in the background. Default: `true`.
     ///
-    /// Otherwise, a lock expires `lock_ms` after the delivery, the last [`Job::renew`], or the last leader change.
+    /// Without automatic renewal, a lock expires `lock_ms` after the latest of these events: the delivery, a call of
+    /// [`Job::renew`], or a leader change.
     #[must_use]
     pub const fn auto_renew(mut self, renews: bool) -> Self {
         self.settings.auto_renew = renews;
@@ -119,8 +123,8 @@ impl QueueConsumer {
         }
     }
 
-    /// Waits for a record, and then up to `linger` for more. Returns at least one record, and at most `max` or the
-    /// prefetch. Cancel-safe.
+    /// Waits for one record, and then up to `linger` for more. The batch has at least one record, and is limited by
+    /// both `max` and the prefetch. Cancel-safe.
     ///
     /// # Errors
     /// If the consumer has ended for good, such as after the deletion of the queue.
@@ -131,7 +135,8 @@ impl QueueConsumer {
                 self.receive().await?;
             }
             let mut lingered = pin!(sleep(linger));
-            // Even a timer of zero waits for the next millisecond.
+            // With a zero `linger`, stop as soon as the channel is empty rather than wait for the timer. Even a zero
+            // timer takes until the next millisecond to fire.
             while self.received.len() < max && !(linger.is_zero() && self.deliveries.is_empty()) {
                 tokio::select! {
                     biased;
@@ -147,8 +152,8 @@ impl QueueConsumer {
         }
     }
 
-    /// Waits up to 10 s for the answers to all outcomes, and leaves the queue. All other records are released, also
-    /// those of jobs that the application still has.
+    /// Waits up to 10 s for the brokers to confirm the outcomes of settled jobs, and leaves the queue. All unsettled
+    /// records are released for redelivery, even if the application still holds their jobs.
     ///
     /// A dropped consumer leaves in the background, after the application has settled or dropped its last job.
     pub async fn close(mut self) {
@@ -161,7 +166,7 @@ impl QueueConsumer {
 
     /// Requests no more records, and releases the prefetched ones.
     pub(super) fn stop(&mut self) {
-        // Fails if the member has ended.
+        // Sending fails only if the background task has already ended, so the error is ignored.
         drop(self.commands.send(Command::Stop));
         self.deliveries.close();
         self.received.clear();

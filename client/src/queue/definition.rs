@@ -20,7 +20,7 @@ use crate::{Admin, BrokerError, CallError, Producer};
 pub struct Queue {
     pub(super) cluster: Arc<Cluster>,
     pub(super) topic: Arc<TopicName>,
-    /// Started by the first task, and shared by all clones.
+    /// The producer that submits tasks. It is started on first use, and shared by all clones of the queue.
     pub(super) producer: Arc<OnceCell<Producer>>,
     listing: Arc<QueueListing>,
 }
@@ -28,11 +28,12 @@ pub struct Queue {
 /// A queue and its configs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueListing {
-    /// The name.
+    /// The name of the queue.
     pub name: String,
-    /// The topic.
+    /// The topic whose records the queue delivers.
     pub topic: String,
-    /// The dead-letter topic, which receives the records that the queue no longer delivers; `None` if they are dropped.
+    /// The dead-letter topic, which receives the records that the queue gives up on; `None` if such records are
+    /// dropped.
     pub dead_letter_topic: Option<String>,
     /// All effective configs by key: the value, and whether it is the default.
     pub configs: BTreeMap<String, (String, bool)>,
@@ -45,7 +46,8 @@ impl Queue {
         Ok(Self { cluster, topic: Arc::new(topic), producer: Arc::default(), listing: Arc::new(listing) })
     }
 
-    /// Returns the handle once its topic is known, which takes a moment for a new topic.
+    /// Creates the handle of a queue, and waits for the metadata of its topic, which takes a moment if the topic is
+    /// new.
     pub(super) async fn new(cluster: Arc<Cluster>, listing: QueueListing) -> Result<Self, QueueError> {
         let queue = Self::listed(cluster, listing)?;
         match queue.cluster.metadata.topic(&queue.topic, Instant::now() + queue.cluster.request_timeout).await {
@@ -57,7 +59,7 @@ impl Queue {
         }
     }
 
-    /// Returns the name.
+    /// Returns the name of the queue.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.listing.name
@@ -124,7 +126,8 @@ impl Queue {
         self.known_topic()
     }
 
-    /// Returns the target for calls about a partition. An unknown partition fails at once; a call would retry it.
+    /// Returns the call target for the leader of a partition. Fails at once if the partition does not exist, because
+    /// the call itself would treat that error as retriable.
     pub(super) async fn leader(&self, partition: u32) -> Result<Target<'_>, QueueError> {
         let id = PartitionId::new(partition);
         if !self.known_topic().is_ok_and(|topic| partition < topic.partition_count()) {

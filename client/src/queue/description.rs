@@ -27,9 +27,9 @@ pub struct QueuePartition {
     pub partition: u32,
     /// Records that were never delivered. Includes unread records that may turn out to be delayed or filtered out.
     pub undelivered: u64,
-    /// Records that are delivered again as soon as a member has credit.
+    /// Records that are ready for redelivery as soon as a consumer has room for them.
     pub available: u64,
-    /// Records that members process now.
+    /// Records that are locked by consumers and being processed.
     pub acquired: u64,
     /// Records that wait for their next attempt.
     pub backoff: u64,
@@ -37,11 +37,12 @@ pub struct QueuePartition {
     pub dead: u64,
     /// Records that were moved to the dead-letter topic since the queue was created.
     pub dead_letters: u64,
-    /// Records that wait for their `tidelog-deliver-at`.
+    /// Records that wait for the time in their `tidelog-deliver-at` header.
     pub delayed: u64,
-    /// Records that wait for an earlier record of their key.
+    /// Records that wait until an earlier record with the same key is settled.
     pub blocked: u64,
-    /// The part of `undelivered` that the leader has not read yet. The priority of these records has no effect yet.
+    /// The part of `undelivered` that the leader has not read from the log yet. A record's priority takes effect only
+    /// after the leader has read it.
     pub unread: u64,
     /// Records that were accepted since the queue was created.
     pub accepted: u64,
@@ -59,26 +60,26 @@ pub struct QueuePartition {
     pub first_unsettled_offset: u64,
     /// The partition's high watermark.
     pub end_offset: u64,
-    /// The time since the oldest unsettled record was appended, in milliseconds, without delayed records.
+    /// The time since the oldest unsettled record was appended, in milliseconds. Delayed records are ignored.
     pub oldest_age_ms: Option<u64>,
     /// The size of the delivery state, in bytes.
     pub state_bytes: u64,
-    /// Whether new records wait because the state has reached a limit.
+    /// Whether the delivery of new records is held back because the delivery state has reached a limit.
     pub is_full: bool,
-    /// The time of the next delayed record, in milliseconds since the Unix epoch.
+    /// When the next delayed record becomes due, in milliseconds since the Unix epoch.
     pub next_due_ms: Option<i64>,
 }
 
 /// A connected member of a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueMember {
-    /// The ID.
+    /// The ID of the member.
     pub member_id: String,
-    /// The name of its application.
+    /// The name of the member's application.
     pub client_id: String,
-    /// The number of records that it processes now.
+    /// The number of records that the member currently holds.
     pub acquired: u64,
-    /// How long it has held its oldest record; 0 without records.
+    /// How long the member has held its oldest record, in milliseconds; 0 if it holds none.
     pub held_ms: u64,
 }
 

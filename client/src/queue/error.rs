@@ -43,13 +43,14 @@ pub enum QueueError {
     /// The producer for tasks cannot be started.
     #[error(transparent)]
     Producer(#[from] ProducerConfigError),
-    /// A task is stored and will be delivered, but it has no ID.
+    /// The task is stored and will be delivered. Its ID is unknown, because the ID contains the record's offset and the
+    /// response with that offset was lost.
     #[error("the task is stored in partition {partition}, but the response with its offset was lost")]
     UnknownOffset {
         /// The partition of the task.
         partition: u32,
     },
-    /// The queue drops its dead letters, or the queue of its dead letters is deleted.
+    /// The queue has no dead-letter topic, or the companion queue that tracks its dead letters was deleted.
     #[error("queue {name} keeps no dead letters")]
     NoDeadLetters {
         /// The name of the queue.
@@ -63,7 +64,8 @@ pub enum QueueError {
         /// The topic of the queue.
         topic: String,
     },
-    /// A queue for unroutable records would never receive one.
+    /// The queue was opened with `unroutable`, but would stay empty because another queue receives all records of the
+    /// topic.
     #[error("no record is unroutable: queue {queue} has no filter, and receives all records of the topic")]
     NothingUnroutable {
         /// The queue without a filter.
@@ -88,7 +90,7 @@ pub enum QueueError {
         /// The queue that was asked.
         queue: String,
     },
-    /// The task has a final state other than done.
+    /// The task ended without success: its final state is not `Done`.
     #[error("task {id} is {status}")]
     TaskFailed {
         /// The task.
@@ -146,8 +148,8 @@ impl QueueError {
     }
 }
 
-/// The outcome of a record did not take effect, or it is unknown whether it did. The queue may deliver the record
-/// again.
+/// Settling a record (for example accepting or rejecting it) failed, or its effect is unknown. The queue may deliver
+/// the record again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettleError {
     /// The broker refused the outcome, most likely because the lock of the record has expired.
@@ -156,7 +158,8 @@ pub enum SettleError {
     /// The consumer was closed before a broker answered.
     #[error("the queue consumer is closed; the queue may deliver the record again")]
     Closed,
-    /// The result was not sent. The attempt fails with this error as its reason.
+    /// The result exceeds the size limit and was not sent. The record is reported as a failed attempt instead, with
+    /// this error as the reason.
     #[error("the result has {bytes} bytes, the maximum is {max}; store it elsewhere and return a reference")]
     ResultTooLarge {
         /// The size of the result.
@@ -164,7 +167,8 @@ pub enum SettleError {
         /// The maximum size.
         max: usize,
     },
-    /// The delay was not sent. The attempt fails with this error as its reason, and the backoff of the queue applies.
+    /// The requested retry delay exceeds the limit. The record is reported as a failed attempt with this error as the
+    /// reason, and is retried after the queue's usual backoff.
     #[error("the delay of the retry is {} s, the maximum is {} s", .delay.as_secs(), .max.as_secs())]
     DelayTooLong {
         /// The requested delay.

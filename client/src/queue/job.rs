@@ -16,15 +16,15 @@ use tokio::sync::{mpsc, oneshot};
 use super::error::SettleError;
 use super::member::command::{Command, Reply, Settlement};
 
-/// A delivered record that waits for its outcome. The record is locked for this consumer, which by default renews the
-/// lock until the job is settled.
+/// A delivered record that the application must settle: accept, retry, release or reject. The record is locked for this
+/// consumer, which by default renews the lock until the job is settled.
 ///
 /// The methods that settle a job return once a majority of the replicas has synced the outcome. While the partition has
 /// no leader, they wait. A dropped job is released: the queue delivers the record again, at once.
 #[derive(Debug)]
 pub struct Job {
     context: JobContext,
-    /// `None` once the outcome is sent.
+    /// The channel to the consumer's background task; `None` once the job is settled.
     commands: Option<mpsc::UnboundedSender<Command>>,
 }
 
@@ -33,8 +33,8 @@ impl Job {
         Self { context, commands: Some(commands) }
     }
 
-    /// Accepts the record: it is processed, and not delivered again. After the lock has expired, this still succeeds
-    /// until the queue delivers the record again.
+    /// Accepts the record as processed, so that it is not delivered again. Accepting succeeds even after the lock has
+    /// expired, as long as the queue has not redelivered the record.
     ///
     /// # Errors
     /// If the lock is lost, or the consumer is closed. The record may then be delivered again.
@@ -45,12 +45,13 @@ impl Job {
     /// Accepts the record, and stores a result for [`Task::result`](crate::Task::result).
     ///
     /// # Errors
-    /// If the result exceeds 64 KiB, or as for [`Job::accept`].
+    /// If the result exceeds 64 KiB, the lock is lost, or the consumer is closed.
     pub async fn accept_with(self, result: impl Into<Bytes>) -> Result<(), SettleError> {
         self.settle(outcome::accept(Some(result.into()))).await
     }
 
-    /// Accepts the record like [`Job::accept`], but does not wait. If that fails, the record is delivered again.
+    /// Accepts the record like [`Job::accept`], but does not wait for the broker's confirmation. If accepting fails,
+    /// the record is delivered again.
     pub fn accept_nowait(mut self) {
         self.send(ACCEPT, Reply::None);
     }
@@ -67,13 +68,13 @@ impl Job {
     /// Reports a failure like [`Job::retry`], with a delay until the next delivery.
     ///
     /// # Errors
-    /// If the delay exceeds 7 days, or as for [`Job::accept`].
+    /// If the delay exceeds 7 days, the lock is lost, or the consumer is closed.
     pub async fn retry_after(self, delay: Duration, reason: impl ToString) -> Result<(), SettleError> {
         self.fail(Failure::retry(reason).after(delay)).await
     }
 
-    /// Returns the record unprocessed. The queue delivers it again at once. Only after 100 releases does a release
-    /// count as a failed attempt.
+    /// Hands the record back to the queue unprocessed, for immediate redelivery. A release counts as a failed attempt
+    /// only after the record has been released 100 times.
     ///
     /// # Errors
     /// See [`Job::accept`].
@@ -89,7 +90,7 @@ impl Job {
         self.fail(Failure::reject(reason)).await
     }
 
-    /// Retries or rejects the record, as the failure defines.
+    /// Retries or rejects the record, depending on `failure`.
     ///
     /// # Errors
     /// See [`Job::retry_after`].
@@ -109,7 +110,8 @@ impl Job {
         renewed.await.unwrap_or(Err(SettleError::Closed))
     }
 
-    /// Sends an outcome. An invalid one fails the attempt, because a release would repeat the work without a pause.
+    /// Sends an outcome without waiting for confirmation. If `checked` is an error, reports a failed attempt instead.
+    /// Releasing the record would redeliver it at once, and repeat the same error without a backoff.
     pub(super) fn settle_nowait(mut self, checked: Result<Outcome, SettleError>) {
         self.send(checked.unwrap_or_else(|error| outcome::retry(error.to_string(), None)), Reply::None);
     }
@@ -128,7 +130,8 @@ impl Job {
 
     fn send(&mut self, outcome: Outcome, reply: Reply) {
         if let Some(commands) = self.commands.take() {
-            // Fails if the consumer is closed. `reply` is then dropped, and `settle` returns `SettleError::Closed`.
+            // Sending fails if the consumer is closed. `reply` is then dropped, and `settle` returns
+            // `SettleError::Closed`.
             drop(commands.send(Command::Settle(Settlement { id: self.id(), outcome, reply })));
         }
     }

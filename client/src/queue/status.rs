@@ -6,7 +6,8 @@ use std::str::FromStr;
 use bytes::Bytes;
 use tidelog_proto::api::{FieldError, v1};
 
-/// Identifies a record of a queue in any client. Its text form is `QUEUE/PARTITION/OFFSET`.
+/// Identifies a record of a queue. Any client can use the ID to look up the record. Its text form is
+/// `QUEUE/PARTITION/OFFSET`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TaskId {
     /// The name of the queue.
@@ -17,7 +18,7 @@ pub struct TaskId {
     pub offset: u64,
 }
 
-/// A text is not a [`TaskId`].
+/// The error for a string that cannot be parsed as a [`TaskId`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a task ID; expected QUEUE/PARTITION/OFFSET, such as emails/3/1842")]
 pub struct TaskIdError {
@@ -43,13 +44,13 @@ pub struct RecordStatus {
     pub attempts: u32,
     /// The member that processes the record.
     pub member_id: Option<String>,
-    /// How long that member has held the record.
+    /// How long the member in `member_id` has held the record, in milliseconds.
     pub held_ms: Option<u64>,
     /// When the delay or the backoff ends, in milliseconds since the Unix epoch.
     pub due_ms: Option<i64>,
-    /// The cause of the last failure, such as `timeout`, or of the drop, such as `duplicate`.
+    /// Why the last attempt failed (such as `timeout`), or why the record was dropped (such as `duplicate`).
     pub cause: Option<String>,
-    /// The reason of the last failure, for people.
+    /// A human-readable description of the last failure.
     pub reason: Option<String>,
     /// The number of later records of the same key that wait for this one.
     pub blocks: u64,
@@ -58,19 +59,19 @@ pub struct RecordStatus {
 /// The delivery state of a record in a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RecordState {
-    /// Waits for a member.
+    /// The record is ready to be delivered to a consumer.
     Available,
     /// Waits for its delivery time.
     Delayed,
-    /// Waits for an earlier record of its key.
+    /// The record waits until an earlier record with the same key is settled.
     Blocked,
-    /// A member processes it.
+    /// A consumer holds the record's lock and is processing it.
     Acquired,
     /// Waits for its next attempt.
     Backoff,
     /// Accepted by a member, or settled by an operator.
     Done,
-    /// Not delivered again, and copied to the dead-letter topic if there is one.
+    /// The queue has given up on the record, and copies it to the dead-letter topic if there is one.
     Dead,
     /// Cancelled.
     Cancelled,
@@ -78,7 +79,8 @@ pub enum RecordState {
     Dropped,
     /// Not meant for this queue, for example because of its filter.
     Skipped,
-    /// Settled in an unknown way: the record is too old, or before the start of the queue or of a seek.
+    /// The record counts as settled, but the queue does not know its outcome. Either the record is too old, or it
+    /// precedes the offset at which the queue started or to which a seek moved it.
     Forgotten,
 }
 
@@ -110,13 +112,13 @@ impl RecordState {
         Self::ALL.into_iter().find(|state| state.name() == name)
     }
 
-    /// Checks whether the queue has finished with the record, unless it is reset.
+    /// Checks whether this state is final: the queue does not deliver the record again unless it is explicitly reset.
     #[must_use]
     pub const fn is_final(self) -> bool {
         !matches!(self, Self::Available | Self::Delayed | Self::Blocked | Self::Acquired | Self::Backoff)
     }
 
-    /// Returns the number in the network API.
+    /// Returns the protobuf enum value of this state.
     pub(super) fn number(self) -> i32 {
         self.forms().1.into()
     }

@@ -20,7 +20,8 @@ const DELAY_MAX: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 /// The longest wait in one call.
 const POLL_MAX: Duration = Duration::from_secs(10);
 
-/// The highest `batch_bytes_max` of a topic, so that only the topic limits the size of a task.
+/// The batch size limit of the producer that submits tasks. It is the highest `batch_bytes_max` that a topic can have,
+/// so the producer never refuses a task that the topic would accept.
 const BATCH_BYTES_MAX: u32 = 8_323_072;
 
 /// A record of a queue, from the view of its sender. Dropping it does not affect the record.
@@ -31,7 +32,8 @@ pub struct Task {
 }
 
 impl Queue {
-    /// Appends a record to the topic of the queue, regardless of the topic that it names. Returns once it is committed.
+    /// Appends a record to the queue's topic, ignoring the topic that is set in the record. Returns once the record is
+    /// committed.
     ///
     /// Other queues on the topic receive the record too. Concurrent calls share batches.
     ///
@@ -57,7 +59,8 @@ impl Queue {
         Ok(self.task_at(id.partition, id.offset))
     }
 
-    /// Submits a request, and returns the result of its worker as the reply; empty if there is none.
+    /// Submits a record as a request, and waits for the reply: the result that the worker stores for it. The reply is
+    /// empty if the worker stores no result.
     ///
     /// The timeout starts when the request is stored. At the timeout, the request is cancelled.
     ///
@@ -67,7 +70,8 @@ impl Queue {
         let task = self.submit(record).await?;
         let reply = task.result(timeout).await;
         if matches!(reply, Err(QueueError::TaskTimedOut { .. })) {
-            // The timeout is the more useful error: it names the task, so the caller can cancel it again.
+            // If cancelling fails, still return the timeout error. It contains the task ID, so the caller can retry the
+            // cancellation.
             drop(task.cancel().await);
         }
         reply.map(Option::unwrap_or_default)
@@ -92,7 +96,8 @@ impl Task {
         &self.id
     }
 
-    /// Returns the current status. For a duplicate, it is that of the first record with the same message ID.
+    /// Returns the current status. If the record was dropped as a duplicate, returns the status of the first record
+    /// with the same message ID.
     ///
     /// # Errors
     /// If the queue or the record does not exist, or the call fails.
@@ -109,7 +114,8 @@ impl Task {
         let remaining = || timeout.saturating_sub(started.elapsed());
         loop {
             polls += 1;
-            // Without a permit, the task is polled with backoff, so that slow tasks do not hide the results of others.
+            // A long poll needs a permit. If none becomes free within the backoff, ask for the status without waiting
+            // at the broker. Otherwise slow tasks that hold all permits would delay the results of finished tasks.
             let pause = cluster.backoff.random_delay(polls).min(remaining());
             let permit = tokio::time::timeout(pause, cluster.long_polls.acquire()).await;
             let wait = if permit.is_ok() { POLL_MAX.min(cluster.request_timeout / 3) } else { Duration::ZERO };

@@ -139,7 +139,8 @@ async fn process<T: TaskResult>(job: Job, handler: impl Future<Output = Result<T
     let handled = tokio::select! {
         biased;
         handled = handler => handled.unwrap_or_else(|panic| Err(panicked(&*panic))),
-        // The dropped job is released, which completes a cancellation.
+        // Returning drops the job, which releases its record. If the task was cancelled, the broker then completes the
+        // cancellation.
         _ = job.interrupted(), if aborts => return,
     };
     job.settle_nowait(handled.map_or_else(Failure::outcome, accept));

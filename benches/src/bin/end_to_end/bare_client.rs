@@ -26,7 +26,7 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// HTTP/2 windows of one stream and of a connection, as configured in the client crate.
 const CLIENT_WINDOWS: (u32, u32) = (4 * 1024 * 1024, 16 * 1024 * 1024);
 
-/// Timeout for the start and the end of the server.
+/// How long to wait for the server process to start or to exit.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// The size of messages.
@@ -129,7 +129,7 @@ async fn produce(mut client: BrokerClient<Channel>, batch: Bytes, batches: u64, 
     Ok(start.elapsed())
 }
 
-/// Builds a message like that of the producer.
+/// Builds a produce request like the ones that the real producer sends.
 fn request(number: u64, record_batch: Bytes) -> v1::ProduceRequest {
     let by = Some(v1::topic_ref::By::Id(Bytes::from_static(b"tidelog benches!")));
     let topic = Some(v1::TopicRef { by });
@@ -139,7 +139,7 @@ fn request(number: u64, record_batch: Bytes) -> v1::ProduceRequest {
 
 async fn fetch(mut client: BrokerClient<Channel>, credit_bytes: u32) -> Outcome<(u64, Duration)> {
     let request = v1::FetchRequest { credit_bytes, commands: Vec::new() };
-    // The stream stays open, like that of a consumer.
+    // Keep the request stream open after the first request, as a real consumer does.
     let requests = stream::iter([request]).chain(stream::pending());
     let start = Instant::now();
     let mut responses = client.fetch(requests).await?.into_inner();

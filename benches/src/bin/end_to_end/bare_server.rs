@@ -1,7 +1,8 @@
-//! Measures gRPC alone: a server with the messages and transport settings of a broker, which stores nothing or only the
-//! batches.
+//! A baseline server that measures gRPC alone. It uses a broker's messages and transport settings, but either discards
+//! batches or writes them to plain files.
 //!
-//! It runs in its own process like a broker. This program starts itself with a hidden command.
+//! Like a broker, the server runs in its own process: the benchmark starts its own executable with the hidden command
+//! `serve-bare`.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -22,7 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::bare_client::{FRAME_BYTES, MESSAGE_BYTES_MAX};
 use crate::bare_store::{BareStore, Storing};
 
-/// Serves until it receives a signal.
+/// Runs the baseline gRPC server until the process receives a signal.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ServeBare {
     /// Size of each batch that consumers receive.

@@ -1,4 +1,5 @@
-//! Stores batches as a minimal server would: one thread writes and another thread syncs, like the raw group commit.
+//! Stores batches as a minimal server would, with group commit: one thread writes them to plain files, and another
+//! thread syncs the files.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,7 +14,7 @@ use tidelog_benches::raw::RawFile;
 use tidelog_proto::api::v1::ProduceBatch;
 use tokio::sync::mpsc;
 
-/// Queue size: more than a client has in flight.
+/// Capacity of the channels between the threads. It exceeds the number of batches that a client has in flight.
 const BATCHES_MAX: usize = 1024;
 
 /// Files to which the batches of a stream are written round robin.

@@ -62,7 +62,7 @@ pub(crate) fn measure(tidelog: &Tidelog, scale: &Scale) -> Outcome<Section> {
     Ok(Section::new("Catch-up consume, GB/s of record batches", 4, &COLUMNS, rows, targets))
 }
 
-/// One row of the table.
+/// The setup of one consume benchmark, which yields one row of the result table.
 struct Consume<'a> {
     tidelog: &'a Tidelog,
     scale: &'a Scale,
@@ -105,7 +105,8 @@ impl<'a> Consume<'a> {
         Ok(vec![gigabytes / time.as_secs_f64(), (self.server.cpu_seconds()? - before) / gigabytes])
     }
 
-    /// Returns GB/s, million records/s, MB/s of values, CPU seconds per GB of broker and client, and KiB per batch.
+    /// Measures consuming from Tidelog. Returns six values: GB/s, million records/s, MB/s of record values, the
+    /// broker's CPU seconds per GB, the client's CPU seconds per GB, and KiB per batch.
     fn tidelog(&self, reading: Reading) -> Outcome<Vec<f64>> {
         let mut turn = Consumed::default();
         for _ in 0..self.passes {

@@ -23,7 +23,7 @@ const INTERVAL: Duration = Duration::from_micros(500);
 const SYNCS_WANTED: f64 = 2.0;
 const MILLIS_WANTED: f64 = 0.5;
 
-/// Rows of the first table.
+/// A workload whose latency is measured. Each is one row of the latency table.
 enum Load {
     /// Writes and syncs without Tidelog.
     Syncs,
@@ -42,7 +42,7 @@ const LOADS: [(&str, Load); 6] = [
     ("Tidelog, linger 0, acked beside 100 MB/s without a sync", Load::Beside("produce --rate 2000 --linger 0")),
 ];
 
-/// Rates up to the limit of this machine.
+/// The produce rates at which latency is measured: the row name, and the arguments for `tidelog bench`.
 const RATES: [(&str, &str); 5] = [
     ("500 records/s", "produce --rate 500"),
     ("2000 records/s", "produce --rate 2000"),
@@ -51,7 +51,7 @@ const RATES: [(&str, &str); 5] = [
     ("50000 records/s", "produce --rate 50000"),
 ];
 
-/// Compares acknowledgements and deliveries with syncs of the disk.
+/// Compares the latency of acknowledgements and of deliveries to a consumer with the latency of a plain disk sync.
 pub(crate) fn measure(dir: &Path, tidelog: &Tidelog, scale: &Scale) -> Outcome<Section> {
     let (address, time) = (tidelog.address(), scale.latency_time);
     let rows = rows(scale.rounds, &LOADS, |load| {
@@ -86,7 +86,7 @@ pub(crate) fn measure(dir: &Path, tidelog: &Tidelog, scale: &Scale) -> Outcome<S
     })
 }
 
-/// Measures acknowledgements at several rates.
+/// Measures the latency of acknowledgements at several produce rates.
 pub(crate) fn by_rate(tidelog: &Tidelog, scale: &Scale) -> Outcome<Section> {
     let rows = rows(scale.rounds, &RATES, |load| latencies(tidelog.address(), load, scale.rate_time))?;
     let columns = vec!["acked p50", "acked p99", "acked p99.9", "largest"];
@@ -99,7 +99,8 @@ fn latencies(address: &str, load: &str, time: &str) -> Outcome<[f64; 4]> {
     Ok(["p50", "p99", "p99.9", "max"].map(|share| report["latency_ms"][share].as_f64().unwrap_or(f64::NAN)))
 }
 
-/// Writes and syncs record values at the record rate, one after the other into an allocated file.
+/// Measures the disk's latency as a baseline: writes and syncs one record-sized block every `INTERVAL`, sequentially
+/// into a preallocated file.
 pub(crate) fn syncs(dir: &Path, count: u32) -> Outcome<[f64; 4]> {
     let file = RawFile::allocated(&dir.join("raw"), u64::from(count) * RECORD_BYTES as u64)?;
     settle(dir)?;

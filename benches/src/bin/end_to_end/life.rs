@@ -18,7 +18,7 @@ use crate::tidelog::Tidelog;
 /// The name of the first topic.
 const TOPIC: &str = "topic-1";
 
-/// Rows with their upper limits, in milliseconds or mebibytes.
+/// The name of each measurement and its target, an upper limit in milliseconds or mebibytes.
 const FIGURES: [(&str, f64); 5] = [
     ("from nothing to the first ack, ms", 150.0),
     ("idle, resident, MiB", 30.0),

@@ -1,5 +1,5 @@
-//! Measures Tidelog end to end, from the client crate to a broker process, and the limits of this machine's disk and of
-//! gRPC in the same run.
+//! Measures Tidelog end to end, from the client crate to a broker process. For comparison, the same run measures what
+//! this machine's disk and gRPC achieve without Tidelog.
 //!
 //! `benches/README.md` describes each row.
 
@@ -33,7 +33,7 @@ use bare_server::ServeBare;
 use scale::Scale;
 use tidelog::Tidelog;
 
-/// Measures Tidelog end to end, and the limits of this machine.
+/// Measures Tidelog end to end, and compares it with what this machine's disk and gRPC achieve alone.
 #[derive(Parser)]
 #[command(name = "end-to-end")]
 struct Arguments {
@@ -63,21 +63,22 @@ enum Hidden {
 /// A benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// Durable produce.
+    /// Throughput of producing records that are synced to disk before they are acknowledged.
     Produce,
-    /// Catch-up consume.
+    /// Throughput of consuming records that are already in the log.
     Consume,
     /// Latency at a modest rate.
     Latency,
-    /// Starts, restarts and memory of a broker.
+    /// Start time, restart time and memory use of a broker.
     Life,
-    /// Throughput and latency with more partitions, producers, larger records and higher rates, and with three brokers.
+    /// How throughput and latency change with partition count, record size, produce rate and broker count.
     Scaling,
     /// Comparison with Redis, NATS, RabbitMQ, Kafka and Iggy, if they are installed.
     Peers,
-    /// Acks and latency of queues, beside Redis, NATS, RabbitMQ and Kafka, if they are installed.
+    /// Throughput and latency of queues, compared with Redis, NATS, RabbitMQ and Kafka, if they are installed.
     Queues,
-    /// Queues with three brokers, single acks, delayed records and idle members.
+    /// Queue performance against its targets in four cases: three brokers, one ack at a time, delayed records, and idle
+    /// consumers.
     QueueTargets,
 }
 

@@ -20,7 +20,8 @@ use crate::scale::Scale;
 /// Timeout for a server to accept connections. Some servers start a language runtime such as the JVM first.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Total size of the values in a system's first measurement, and the maximum for later measurements.
+/// Total size of the record values in a system's first, trial measurement. Later measurements are sized by the measured
+/// speed, up to `MEGABYTES_MAX`.
 const TRIAL_MEGABYTES: f64 = 8.0;
 const MEGABYTES_MAX: f64 = 1000.0;
 
@@ -35,8 +36,8 @@ const TABLES: [(&str, &str, &str); 7] = [
     ("unsynced", "received", "Latency at 2,000 records/s until a consumer has a record, without a sync, ms"),
 ];
 
-/// The rows of a throughput table: bytes of a value, partitions, and bytes of a batch. The second row is also the load
-/// of the latency tables.
+/// The workloads of the throughput tables, one per row. The numbers are the value size in bytes, the partition count,
+/// and the batch size in bytes. The latency tables use the second workload.
 static WORKS: [(&str, [u32; 3]); 5] = [
     ("1 KiB, 1 partition", [1024, 1, 256 * 1024]),
     ("1 KiB, 6 partitions", [1024, 6, 256 * 1024]),
@@ -45,17 +46,17 @@ static WORKS: [(&str, [u32; 3]); 5] = [
     ("10 KiB, 1 partition", [10 * 1024, 1, 256 * 1024]),
 ];
 
-/// A system.
+/// A system in the comparison, such as Kafka or Tidelog itself.
 pub(crate) struct Peer {
     pub(crate) name: &'static str,
-    /// Its commands and other texts in `peers.toml`.
+    /// The system's entries in `peers.toml`, most of which are shell commands.
     pub(crate) texts: BTreeMap<&'static str, &'static str>,
-    /// The variables of its commands.
+    /// The environment variables that are passed to the system's commands.
     variables: BTreeMap<&'static str, String>,
 }
 
-/// The figures of one measurement, by load tool: MB/s for each row of [`WORKS`], or the median and the 99th percentile
-/// of a latency.
+/// The results of one measurement, keyed by load tool. A throughput tool yields MB/s for each row of [`WORKS`]. A
+/// latency tool yields the median and the 99th percentile.
 type Figures = BTreeMap<&'static str, Vec<f64>>;
 
 /// Measures Tidelog and the selected systems that are installed.
@@ -79,7 +80,8 @@ pub(crate) fn measure(dir: &Path, scale: &Scale, selected: &[String], report: &m
     Ok(())
 }
 
-/// Returns the installed systems that have a tool, and prints how to install the others. An empty selection means all.
+/// Returns the installed systems for which `peers.toml` defines the command `tool`, and prints how to install the
+/// missing ones. If `selected` is not empty, considers only the peers that it names.
 pub(crate) fn installed(dir: &Path, tool: &str, selected: &[String], report: &mut Report) -> Outcome<Vec<Peer>> {
     let mut peers = Vec::new();
     for (name, texts) in toml::from_str::<BTreeMap<_, BTreeMap<_, _>>>(include_str!("peers.toml"))? {
@@ -103,7 +105,8 @@ pub(crate) fn installed(dir: &Path, tool: &str, selected: &[String], report: &mu
     Ok(peers)
 }
 
-/// Warms memory: the host of a virtual machine provides pages slowly, which would slow down the first system.
+/// Touches `bytes` of memory by writing a file into the page cache. In a virtual machine, the first use of a page is
+/// slow, which would penalise the system that is measured first.
 pub(crate) fn warm_memory(dir: &Path, bytes: u64) -> io::Result<()> {
     let warm = dir.join("warm");
     io::copy(&mut io::repeat(0).take(bytes), &mut File::create(&warm)?)?;
@@ -115,7 +118,8 @@ impl Peer {
         self.variables.insert(variable, value.to_string());
     }
 
-    /// Returns a command of the system. Its `PATH` includes the programs of all installed systems.
+    /// Builds the command that `peers.toml` defines under `name` for this system. Its `PATH` includes the programs of
+    /// all installed systems.
     pub(crate) fn command(&self, name: &str, dir: &Path) -> Outcome<Command> {
         let program = env::current_exe()?;
         let programs = program.parent().ok_or("this program has no folder")?.display();
@@ -143,8 +147,8 @@ impl Peer {
         Ok(server)
     }
 
-    /// Starts the system in a new folder, runs its tools, and kills it. The figures of the previous turn determine the
-    /// number of records.
+    /// Measures the system once: starts it in a new folder, runs its load tools, and kills it. The throughput in
+    /// `previous`, the last measurement, determines how many records are sent.
     fn turn(&mut self, dir: &Path, durability: &str, previous: Option<&Figures>, scale: &Scale) -> Outcome<Figures> {
         fs::create_dir(dir)?;
         warm_memory(dir, 8 * scale.moved_bytes_min)?;

@@ -1,4 +1,4 @@
-//! Durable produce: the disk and gRPC alone compared with Tidelog, with the same batches.
+//! Compares Tidelog's durable produce throughput with what the disk alone and gRPC alone achieve with the same batches.
 
 use std::fs::File;
 use std::iter;
@@ -30,7 +30,7 @@ const SHARE_OF_STREAM: f64 = 0.5;
 /// Target for the broker's CPU time, in seconds per gigabyte of batches.
 const CPU_SECONDS_WANTED: f64 = 0.9;
 
-/// Maximum number of batches in the measurement of one sync per batch.
+/// Maximum number of batches to write in the baseline that syncs after every batch.
 const SYNCS_MAX: usize = 4000;
 
 /// With small batches, Tidelog should be this many times as fast as a writer that syncs after every batch.
@@ -77,7 +77,7 @@ pub(crate) fn measure(dir: &Path, tidelog: &Tidelog, scale: &Scale) -> Outcome<S
     Ok(Section::new("Produce, acks all, GB/s of record batches", 3, &COLUMNS, rows, targets))
 }
 
-/// One row of the table.
+/// The setup of one produce benchmark, which yields one row of the result table.
 struct Produce<'a> {
     dir: &'a Path,
     tidelog: &'a Tidelog,
@@ -129,7 +129,8 @@ impl<'a> Produce<'a> {
         (self.batches * self.batch_bytes as u64) as f64 / GB
     }
 
-    /// Writes batches in turn to one file per partition.
+    /// Measures the disk baseline: writes batches round-robin to one file per partition, while another thread syncs the
+    /// files.
     fn group_commit(&self, bytes: &[u8]) -> Outcome<Vec<f64>> {
         let partitions = self.shape.partitions;
         let file_bytes = self.batches.div_ceil(u64::from(partitions)) * self.batch_bytes as u64;
@@ -151,7 +152,8 @@ impl<'a> Produce<'a> {
         of_partitions.min(BYTES_IN_FLIGHT / self.batch_bytes).max(1)
     }
 
-    /// Runs gRPC and the group commit in one server, so that both share the processors.
+    /// Measures the combined baseline: one server receives batches over gRPC and syncs them by group commit, so that
+    /// both compete for the processors as they do in a broker.
     fn both(&self) -> Outcome<Vec<f64>> {
         settle(self.dir)?;
         let time = self.storing.produce(&self.tidelog.runtime, self.batches, self.in_flight())?;
@@ -177,7 +179,8 @@ impl<'a> Produce<'a> {
         Ok(vec![self.gigabytes() / time.as_secs_f64(), cpu_seconds / self.gigabytes()])
     }
 
-    /// Returns GB/s, million records/s, MB/s of values, KiB per batch, and CPU seconds per GB of broker and client.
+    /// Measures producing to Tidelog. Returns six values: GB/s, million records/s, MB/s of record values, KiB per
+    /// batch, the broker's CPU seconds per GB, and the client's CPU seconds per GB.
     fn tidelog(&self) -> Outcome<Vec<f64>> {
         let (topic, filled) = fill(self.tidelog, self.shape, &self.values, self.scale)?;
         self.tidelog.delete_topic(&topic)?;

@@ -1,4 +1,4 @@
-//! Queues: Tidelog beside other systems, and beside its own targets.
+//! Queue benchmarks, which compare Tidelog with other systems and with its own performance targets.
 
 pub(crate) mod comparison;
 mod loads;

@@ -9,7 +9,7 @@ pub(crate) struct Scale {
     pub(crate) rounds: usize,
     /// Bytes of values per measurement, for records of 1 KiB.
     large_record_bytes: u64,
-    /// Bytes of values per measurement, for records of 100 B, which take longer.
+    /// Bytes of values per measurement, for records of 100 B. Small records take longer per byte.
     small_record_bytes: u64,
     /// Minimum bytes of batches that a consumer, or a baseline without Tidelog, moves in one measurement. Smaller
     /// topics are read repeatedly. Shorter measurements are imprecise, because the system reports CPU time in steps of
@@ -19,11 +19,13 @@ pub(crate) struct Scale {
     pub(crate) text_bytes: u64,
     /// Number of synced writes in one measurement of disk latency.
     pub(crate) syncs: u32,
-    /// Arguments of `tidelog bench` that set the duration of measurements: latency, latency by rate, and throughput.
+    /// The `tidelog bench` arguments that set the duration of a latency measurement. `rate_time` does the same for the
+    /// latency at each rate, and `load_time` for throughput.
     pub(crate) latency_time: &'static str,
     pub(crate) rate_time: &'static str,
     pub(crate) load_time: &'static str,
-    /// Arguments of `tidelog bench` for the load before a broker restarts, and the duration of that load in seconds.
+    /// The load that fills a broker before its restart is timed: the arguments for `tidelog bench`, and the duration in
+    /// seconds.
     pub(crate) kept: (&'static str, u64),
     /// Approximate time for which each compared system produces in one measurement, in seconds.
     pub(crate) peer_seconds: u32,
@@ -36,7 +38,8 @@ pub(crate) struct Scale {
     pub(crate) queue_records: u64,
     /// Duration of a load on a queue, in seconds.
     pub(crate) queue_seconds: u64,
-    /// Duration of the measurement of idle members, in seconds: a multiple of the time between their keep-alives.
+    /// How long the cost of idle queue consumers is measured, in seconds. It is a multiple of their keep-alive
+    /// interval.
     pub(crate) idle_seconds: u64,
 }
 

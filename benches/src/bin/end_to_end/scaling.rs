@@ -42,7 +42,7 @@ pub(crate) fn throughput(dir: &Path, tidelog: &Tidelog, scale: &Scale) -> Outcom
     Ok(Section { title, charted: columns.len(), columns, rows, targets: Vec::new() })
 }
 
-/// Compares one broker with three, which each lead partitions.
+/// Compares a single broker with a cluster of three brokers that all lead partitions.
 pub(crate) fn three_brokers(dir: &Path, tidelog: &Tidelog, scale: &Scale) -> Outcome<Section> {
     let cluster = ClusterProcess::start(&dir.join("cluster"))?;
     let produce = |bootstrap: &str| -> Outcome<Vec<f64>> {

@@ -1,4 +1,4 @@
-//! The record sizes, partitions, compression and batches of a table row.
+//! The parameters of one workload: record size, partition count, compression and batch size.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use tidelog_client::{Compression, ProducerBuilder};
 /// Size of the values in a small batch.
 const SMALL_BATCH_BYTES: usize = 16 * 1024;
 
-/// Upper bound of the size that a batch and a record add to a value.
+/// Upper bounds for the encoding overhead in bytes, per batch and per record.
 const BATCH_OVERHEAD_BYTES: usize = 64;
 const RECORD_OVERHEAD_BYTES: usize = 12;
 
@@ -23,11 +23,12 @@ pub(crate) struct Shape {
 }
 
 impl Shape {
-    /// Many small batches.
+    /// The workload that produces many small batches.
     pub(crate) const SMALL_BATCHES: Self =
         Self { record_bytes: 1024, partitions: 6, compression: Compression::None, has_small_batches: true };
 
-    /// Returns all combinations with the client's defaults.
+    /// Returns every combination of record size, partition count and compression, each with the client's default batch
+    /// size.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         [(100, 1), (100, 6), (1024, 1), (1024, 6)].into_iter().flat_map(|(record_bytes, partitions)| {
             let shape = |compression| Self { record_bytes, partitions, compression, has_small_batches: false };
@@ -41,7 +42,7 @@ impl Shape {
         if self.has_small_batches { 11 } else { 8 }
     }
 
-    /// Configures a producer for these batches.
+    /// Applies this workload's compression and batch settings to a producer.
     pub(crate) fn configure(&self, producer: ProducerBuilder) -> ProducerBuilder {
         let producer = producer.compression(self.compression);
         if !self.has_small_batches {

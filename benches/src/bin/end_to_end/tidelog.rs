@@ -33,7 +33,7 @@ pub(crate) struct Tidelog {
 pub(crate) struct Produced {
     /// Time from the first record to the last acknowledgement.
     pub(crate) time: Duration,
-    /// CPU seconds of the broker and of this program. The client crate causes most of the latter.
+    /// CPU seconds used by the broker (index 0) and by this program (index 1), which mostly runs the client crate.
     pub(crate) cpu: [f64; 2],
 }
 
@@ -41,13 +41,13 @@ pub(crate) struct Produced {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Consumed {
     pub(crate) records: u64,
-    /// Bytes of values or of batches, depending on what was read. The other field is 0.
+    /// Bytes of record values that were read. When whole batches are read, this is 0 and `batch_bytes` is set instead.
     pub(crate) value_bytes: u64,
     pub(crate) batch_bytes: u64,
     pub(crate) batches: u64,
     /// Time from building the consumer to the last record.
     pub(crate) time: Duration,
-    /// CPU seconds of the broker and of this program. The client crate causes most of the latter.
+    /// CPU seconds used by the broker (index 0) and by this program (index 1), which mostly runs the client crate.
     pub(crate) cpu: [f64; 2],
 }
 
@@ -65,7 +65,7 @@ impl Tidelog {
     pub(crate) fn start(dir: &Path) -> Outcome<Self> {
         let data_dir = dir.join("broker");
         let broker = BrokerProcess::start(&data_dir, &[])?;
-        // The usual runtime of applications.
+        // Use Tokio's multi-threaded runtime, as a typical application does.
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let client = runtime.block_on(Client::connect(broker.address()))?;
         Ok(Self { runtime, client, broker, data_dir, topics: Cell::new(0) })
@@ -75,7 +75,8 @@ impl Tidelog {
     pub(crate) fn stop(self) -> Outcome<()> {
         let Self { runtime, client, broker, .. } = self;
         drop(client);
-        // Closes the connections, because the broker would wait for them.
+        // Dropping the runtime closes the client's connections. Otherwise the broker would wait for them during its
+        // shutdown.
         drop(runtime);
         broker.stop()?;
         Ok(())

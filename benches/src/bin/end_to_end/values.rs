@@ -1,4 +1,4 @@
-//! Generates the values of records before the clock starts.
+//! Generates record values in advance, so that generating them is not part of the measured time.
 
 use bytes::Bytes;
 use tidelog_benches::batches::FIRST_TIMESTAMP_MS;
@@ -12,7 +12,7 @@ pub(crate) struct Values {
 }
 
 impl Values {
-    /// Generates about `text_bytes` of values with `record_bytes` each.
+    /// Generates values of `record_bytes` each, about `text_bytes` in total.
     pub(crate) fn new(record_bytes: usize, text_bytes: u64) -> Self {
         let count = usize::try_from(text_bytes).unwrap_or(usize::MAX) / record_bytes;
         let mut lines = JsonLines::new(1);

@@ -1,4 +1,4 @@
-//! Fills a topic with the records of a table row, and counts its batches.
+//! Fills a topic with the records of one workload, and counts the resulting batches.
 
 use tidelog_benches::Outcome;
 use tidelog_benches::raw::settle;
@@ -8,16 +8,16 @@ use crate::shape::Shape;
 use crate::tidelog::{Produced, Reading, Tidelog};
 use crate::values::Values;
 
-/// Records that are produced before the clock starts, to connect.
+/// Number of records that are produced before timing starts, so that the producer is already connected.
 const WARM_UP_RECORDS: u64 = 1;
 
 /// The contents of a topic.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Filled {
     pub(crate) produced: Produced,
-    /// Records that were produced while the clock ran.
+    /// Number of records that were produced during the timed part, which excludes the warm-up.
     pub(crate) records: u64,
-    /// Batches, and their encoded size.
+    /// Number of batches in the topic. `batch_bytes` is their total encoded size.
     pub(crate) batches: u64,
     pub(crate) batch_bytes: u64,
 }

@@ -1,6 +1,7 @@
 //! Durable append: the speed of a group commit, where one thread writes and another one syncs.
 //!
-//! The raw writer never waits. Appends to Tidelog wait if too many bytes are in flight.
+//! The baseline writes to plain files and never waits for a sync. Appends to Tidelog wait if too many bytes are in
+//! flight.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -51,14 +52,14 @@ pub(crate) fn measure(dir: &Path, scale: &Scale) -> Outcome<Section> {
     Ok(Section::new("Durable append by group commit, GB/s", 0, &COLUMNS, rows, targets))
 }
 
-/// One row of the table.
+/// The setup of one durable append benchmark, which yields one row of the result table.
 struct Durable<'a> {
     dir: &'a Path,
     scale: &'a Scale,
     batch_bytes: usize,
     /// The frames of each partition.
     frames: Vec<Vec<Frame>>,
-    /// The bytes of `frames` in write order, for the raw writer.
+    /// The bytes of `frames` in write order, for the baseline that writes to plain files.
     pages: Pages,
 }
 
@@ -161,7 +162,8 @@ fn submit(handle: &LogHandle, frame: Frame, progress: &Arc<Progress>) -> Outcome
         match submission {
             Ok(()) => return Ok(()),
             Err(error) if error.retriable() => {
-                // A queued append completes eventually, and unparks this thread.
+                // The queue is full. Sleep until one of the queued appends completes and unparks this thread, then try
+                // again.
                 thread::park();
                 submission = handle.submit(error.into_request());
             }

@@ -29,7 +29,7 @@ pub(crate) fn measure(dir: &Path, scale: &Scale) -> Outcome<Section> {
         let log = sample_log::write(&log_dir, scale.large_log_bytes, batch_bytes)?;
         for (number, mut row) in look_up(&log, batch_bytes, scale)?.into_iter().enumerate() {
             row.name = format!("{} KiB batches, {}", batch_bytes / 1024, row.name);
-            // The first row is the checksum, which has no target.
+            // The first row is a baseline that only computes a batch's checksum, so it has no target.
             if number > 0 {
                 let name = format!("{}, p99", row.name);
                 targets.push(Target::new(name, Bound::Below(MICROS_WANTED), row.cells[1].median));
@@ -64,7 +64,7 @@ fn look_up(log: &SampleLog, batch_bytes: usize, scale: &Scale) -> Outcome<Vec<Ro
     })
 }
 
-/// Allocates more memory than caches hold.
+/// Returns `bytes` of random data. The caller chooses a size that exceeds the processor caches.
 fn memory(bytes: u64) -> Vec<u8> {
     let mut numbers = JsonLines::new(2);
     (0..bytes / 8).flat_map(|_| numbers.below(u64::MAX).to_le_bytes()).collect()

@@ -44,7 +44,7 @@ pub(crate) fn measure(dir: &Path, scale: &Scale) -> Outcome<Section> {
 /// A writer that is dropped without closing leaves the same files as a killed process.
 fn open(log: &SampleLog, is_clean: bool, scale: &Scale) -> Outcome<Spread> {
     if !is_clean {
-        // Drops a writer without closing the log.
+        // Simulate a crash: open the log, and drop its writer without closing it.
         sample_log::open(&log.dir, 0)?.writer.append(&[])?;
     }
     let mut seconds = Vec::new();

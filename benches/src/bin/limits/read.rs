@@ -1,4 +1,4 @@
-//! Sequential reads of cached data through the mapping, with all checksums verified.
+//! Measures sequential reads of a memory-mapped log in the page cache, with all checksums verified.
 
 use std::hint::black_box;
 use std::path::Path;
@@ -74,7 +74,7 @@ pub(crate) fn open_committed(dir: &Path) -> Outcome<Log> {
     Ok(log)
 }
 
-/// Reads the whole log.
+/// Reads the whole log, and returns the elapsed time in seconds.
 pub(crate) fn read_seconds(reader: &LogReader) -> Outcome<f64> {
     let start = Instant::now();
     let (mut next, end) = (reader.log_start_offset(), reader.log_end_offset());

@@ -31,7 +31,7 @@ pub(crate) fn write(dir: &Path, log_bytes: u64, batch_bytes: usize) -> Outcome<S
     let segments = log_bytes.div_ceil(log.writer.config().segment_bytes);
     let mut frames = Frames::new(identity(0), batch_bytes);
     let frame_bytes = frames.clone().next().map_or(1, |frame| frame.frame_bytes() as u64);
-    // Each segment ends with a remainder that is too small for a frame.
+    // Count the frames per segment and round down, because a frame cannot span two segments.
     let mut left = segments * ((log_bytes / segments - 64) / frame_bytes);
     while left > 0 {
         let count = usize::try_from(left).unwrap_or(usize::MAX).min(FRAMES_AT_ONCE);

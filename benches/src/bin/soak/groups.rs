@@ -1,4 +1,4 @@
-//! Consumer groups on three brokers: many that commit, and an idle one.
+//! Benchmarks consumer groups on three brokers: many groups that commit constantly, and one idle group.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// Groups that share a connection. Their members need fewer streams than a broker allows per connection.
+/// Number of groups that share one client connection. It is low enough that their streams stay within the broker's
+/// limit per connection.
 const GROUPS_PER_CLIENT: usize = 20;
 
 /// Timeout of each step.
@@ -63,7 +64,8 @@ pub(crate) fn committing(dir: &Path, is_quick: bool) -> Outcome<Section> {
     broker_process::run(&bootstrap, &format!("topic create load --partitions {partitions}"))?;
     let connect = |_| runtime.block_on(Client::connect(bootstrap.as_str()));
     let clients = (0..groups.div_ceil(GROUPS_PER_CLIENT)).map(connect).collect::<Result<Vec<Client>, _>>()?;
-    // The first request for a group creates the topic of the coordinators.
+    // Describe a nonexistent group, so that the brokers create the internal topic `__coordinator` before the
+    // measurement.
     drop(runtime.block_on(clients[0].admin().describe_group("none")));
 
     let (commits, counter) = (watch::Sender::new(false), Arc::new(AtomicU64::new(0)));
@@ -149,7 +151,7 @@ fn section(groups: usize, figures: [f64; 4], rebalanced: Spread) -> Section {
 /// Measures the CPU time of idle members, and the latency of occasional records.
 pub(crate) fn idle(dir: &Path, is_quick: bool) -> Outcome<Section> {
     let (members, watched) = if is_quick { (5, Duration::from_secs(1)) } else { (100, Duration::from_secs(30)) };
-    // A single thread suits programs that mostly wait, because no thread has to wake another one.
+    // Use one worker thread. The consumers mostly wait, and several threads would spend CPU time on waking each other.
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let cluster = ClusterProcess::start(dir)?;
     let bootstrap = cluster.bootstrap();
@@ -166,7 +168,7 @@ pub(crate) fn idle(dir: &Path, is_quick: bool) -> Outcome<Section> {
     let join = async || -> Outcome<Consumer> {
         Ok(Client::connect(bootstrap.as_str()).await?.consumer().group("idle").subscribe(["idle"]).build().await?)
     };
-    // The first member creates the topic of the coordinators.
+    // Join and leave once, so that the brokers create the internal topic `__coordinator` before the measurement.
     runtime.block_on(async { Outcome::Ok(join().await?.close().await?) })?;
     let alone = used()?;
     let mut reading = JoinSet::new();
@@ -177,8 +179,8 @@ pub(crate) fn idle(dir: &Path, is_quick: bool) -> Outcome<Section> {
     let together = used()?;
     let report = broker_process::run(&bootstrap, "bench e2e --topic idle --rate 20 --warm-up 0 --duration 10")?;
     drop(reading);
-    // Subtract the CPU time without members. That baseline drifts by as much as the members use, so it is the mean of a
-    // measurement before and one after.
+    // Subtract the CPU time that is used without any members. This baseline drifts by about as much as the members
+    // cost, so take the mean of one measurement before they join and one after they leave.
     let cost = together - f64::midpoint(alone, used()?);
     drop(runtime);
     cluster.stop()?;

@@ -1,4 +1,5 @@
-//! One broker: under a load of many clients, idle after it, and idle with many unused partitions.
+//! Measures a single broker in three situations: under load from many clients, idle after that load, and idle with many
+//! unused partitions.
 
 use std::path::Path;
 use std::time::Instant;
@@ -15,19 +16,21 @@ const CLIENTS: u32 = 50;
 /// Warm-up time: long enough for every Raft group to fill its ring buffers once, which raises memory use.
 const WARM_UP_SECONDS: u64 = 150;
 
-/// Duration of an idle measurement, and of the wait for start-up work to finish before it, in seconds.
+/// Duration of an idle measurement in seconds. Before it, the benchmark waits `SETTLE_SECONDS` for start-up work to
+/// finish.
 const IDLE_SECONDS: u64 = 20;
 const SETTLE_SECONDS: u64 = 5;
 
-/// Allowed memory growth from the first to the second half of the load: a share, plus a fixed amount for variations of
-/// the allocator.
+/// Memory use may grow by this fraction between the first and the second half of the load. `GROWTH_MIB` is allowed on
+/// top, for fluctuations of the allocator.
 const GROWTH_SHARE: f64 = 0.05;
 const GROWTH_MIB: f64 = 8.0;
 
 /// Target for the CPU time of an idle broker, in percent of a core.
 const IDLE_PERCENT: f64 = 3.0;
 
-/// `tidelog bench e2e` checks that each record arrives once and in order.
+/// Measures a broker's resource use during and after a long load. The load comes from `tidelog bench e2e`, which also
+/// checks that each record arrives once and in order.
 pub(crate) fn under_load(dir: &Path, seconds: u64, is_quick: bool) -> Outcome<Section> {
     let broker = BrokerProcess::start(dir, &[])?;
     let (warm_up, half, idle) = if is_quick { (1, 2, 2) } else { (WARM_UP_SECONDS, seconds / 2, IDLE_SECONDS) };
@@ -57,7 +60,7 @@ pub(crate) fn under_load(dir: &Path, seconds: u64, is_quick: bool) -> Outcome<Se
         charted: 0,
         columns: COLUMNS.to_vec(),
         targets: vec![
-            // Each client may leave out one record that is due when the load ends.
+            // Allow one missing record per client: a record that is due just as the load ends may never be sent.
             Target::new(
                 "records not received",
                 Bound::AtMost(CLIENTS.into()),

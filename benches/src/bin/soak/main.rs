@@ -29,7 +29,7 @@ struct Arguments {
 /// A benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// A broker under load, and idle after it.
+    /// Resource use of a broker under load, and while it is idle afterwards.
     Load,
     /// A broker with many unused partitions.
     Idle,

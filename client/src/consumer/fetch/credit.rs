@@ -29,7 +29,7 @@ pub(crate) struct Credit {
 struct Balance {
     /// The bytes that the broker may still push; negative after a batch that exceeded the credit.
     credit_bytes: i64,
-    /// The bytes from this stream that the application has not taken.
+    /// The bytes received on this stream that are still buffered for the application.
     buffered_bytes: i64,
 }
 
@@ -47,7 +47,7 @@ impl Credit {
         self.shares = signed(streams_max).max(1);
     }
 
-    /// Adds a stream without credit.
+    /// Adds a new stream, which starts with zero credit.
     pub(crate) fn open(&mut self, stream: StreamId) {
         self.streams.entry(stream).or_default();
     }

@@ -25,11 +25,11 @@ pub(crate) struct FetchSettings {
     pub(crate) out_of_range: OutOfRange,
     pub(crate) decode_limits: DecodeLimits,
     pub(crate) backoff: Backoff,
-    /// The time without an answer to `open` after which a stream counts as stuck.
+    /// How long the broker may take to answer an `open` command before the stream counts as stuck.
     pub(crate) open_timeout: Duration,
 }
 
-/// The partitions of a consumer.
+/// The state machine that tracks a consumer's partitions, their buffered batches and the flow control credit.
 #[derive(Debug)]
 pub(crate) struct Fetcher {
     settings: FetchSettings,
@@ -39,7 +39,8 @@ pub(crate) struct Fetcher {
     pub(crate) is_member: bool,
     assignments: Vec<Assignment>,
     pub(crate) credit: Credit,
-    /// The partition of each open fetch id.
+    /// Maps each fetch id to its partition. A fetch id identifies an open partition in the messages of a `Fetch`
+    /// stream.
     by_fetch_id: HashMap<u32, Slot>,
     next_fetch_id: u32,
     /// Fetch ids that are open at a broker but no longer needed.
@@ -84,7 +85,7 @@ impl Fetcher {
         self.assignments[slot.0].progress.iter().for_each(|progress| progress.revoke());
     }
 
-    /// Returns the slot of an assigned partition.
+    /// Returns the slot (the index in `assignments`) of a partition; `None` if the partition is not assigned.
     pub(crate) fn slot(&self, topic: &str, partition: u32) -> Option<Slot> {
         let is_it = |it: &Assignment| {
             it.topic.as_str() == topic && it.partition.get() == partition && it.phase != Phase::Revoked
@@ -96,7 +97,8 @@ impl Fetcher {
         &self.assignments[slot.0]
     }
 
-    /// Checks whether no more records follow without a seek.
+    /// Checks whether every partition has reached its end or failed, so that only a seek could yield more records.
+    /// Always false for a group member.
     pub(crate) fn is_finished(&self) -> bool {
         !self.is_member && self.assignments.iter().all(Assignment::is_finished)
     }
@@ -194,7 +196,8 @@ impl Fetcher {
         step.open(stream, fetch_id, assignment, &route, self.settings.isolation, self.filter.as_deref());
     }
 
-    /// Handles an event of a partition. Returns the partition if its known leader is stale.
+    /// Handles an event that a broker sent for a partition. If the event shows that the cached leader is stale, returns
+    /// the partition so that the caller updates the metadata.
     pub(crate) fn take(
         &mut self,
         stream: StreamId,
@@ -276,7 +279,7 @@ impl Fetcher {
         }
     }
 
-    /// Stops a partition with a corrupt batch.
+    /// Stops reading a partition because the broker sent a corrupt batch.
     fn corrupt(&mut self, slot: Slot, error: BatchError) {
         self.stop(slot, Phase::Failed);
         let position = offset_of(self.assignments[slot.0].next);
@@ -296,7 +299,8 @@ impl Fetcher {
         }
     }
 
-    /// Handles the closing of a partition by its broker. Returns the partition if the known leader is stale.
+    /// Handles a broker's notice that it has closed a partition. If the reason shows that the cached leader is stale,
+    /// returns the partition so that the caller updates the metadata.
     fn closed(&mut self, slot: Slot, reason: CloseReason, moment: Moment) -> Option<Stale> {
         let settings = self.settings;
         let assignment = &mut self.assignments[slot.0];
@@ -332,8 +336,8 @@ impl Fetcher {
         None
     }
 
-    /// Handles the loss of a stream. Returns the topics that were read on it. Their partitions resume after the
-    /// buffered batches.
+    /// Handles the loss of a stream, and returns the topics that were read on it. Buffered batches are kept, and each
+    /// partition is later reopened at the offset after them.
     pub(crate) fn stream_lost(&mut self, lost: StreamId, moment: Moment) -> BTreeSet<TopicName> {
         self.credit.close(lost);
         self.to_close.retain(|(stream, _)| *stream != lost);
@@ -369,8 +373,8 @@ impl Fetcher {
                 let next = batch.header().next_offset();
                 let end = assignment.end;
                 assignment.position = Some(end.map_or(next, |end| next.min(end)));
-                // Control batches and empty batches are never buffered. If this was the last buffered batch, advance
-                // the position past any that followed it.
+                // Control batches and empty batches are never buffered. Once the buffer is empty, advance the position
+                // past such batches if they followed the batch that is being returned.
                 if assignment.ready.is_empty()
                     && end.is_none()
                     && let Some(next) = offset_of(assignment.next)
@@ -410,7 +414,8 @@ impl Fetcher {
         if is_failed && at.is_none() && !has_batches {
             return;
         }
-        // The buffer is dropped. Otherwise a long pause would reduce the credit of the other partitions.
+        // Drop the partition's buffered batches. Otherwise they would occupy buffer space that the other partitions
+        // need during the pause.
         self.drop_ready(slot);
         self.stop(slot, Phase::Closed);
         let assignment = &mut self.assignments[slot.0];
@@ -425,7 +430,7 @@ impl Fetcher {
         self.assignments[slot.0].is_paused = false;
     }
 
-    /// Stops a partition with a batch that cannot be decoded.
+    /// Stops reading a partition because one of its batches cannot be decoded. Returns the error for the application.
     pub(crate) fn undecodable(&mut self, slot: Slot, at: Offset, error: BatchError) -> ConsumeError {
         self.drop_ready(slot);
         self.stop(slot, Phase::Failed);

@@ -13,7 +13,7 @@ use crate::connection::backoff::{Backoff, Moment};
 use crate::consumer::group::commit_position::CommitPosition;
 use crate::{BrokerError, ConsumeError};
 
-/// The index of a partition in its consumer.
+/// The index of a partition in the fetcher's list of assigned partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Slot(pub(crate) usize);
 
@@ -24,7 +24,8 @@ pub(crate) enum Ready {
     Batch {
         batch: RecordBatch,
         from: Offset,
-        /// The stream whose credit the batch uses.
+        /// The stream that delivered the batch. While buffered, the batch counts against that stream's share of the
+        /// buffer.
         stream: StreamId,
     },
     /// The error that stopped the partition.
@@ -34,7 +35,7 @@ pub(crate) enum Ready {
 /// The state of reading a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Not open. It is opened as soon as possible.
+    /// The partition is not open at any broker. The fetcher opens it as soon as possible.
     Closed,
     /// Opened at a broker.
     Open {
@@ -57,15 +58,15 @@ pub(crate) enum Phase {
 
 /// An assigned partition.
 ///
-/// Invariants: `ready` holds batches in the order of their offsets, starting at `position`. `next` is the position
-/// after them. So after any interruption no record is repeated or skipped.
+/// Invariants: `ready` holds batches in offset order, starting at `position`, and `next` is the position after the last
+/// of those batches. Fetching resumes at `next` after an interruption, so no record is repeated or skipped.
 #[derive(Debug)]
 pub(crate) struct Assignment {
     pub(crate) topic: Arc<TopicName>,
     pub(crate) partition: PartitionId,
     /// The id of the topic when the partition was first opened.
     pub(crate) topic_id: Option<TopicId>,
-    /// The end of the range, exclusive.
+    /// The offset at which reading stops, exclusive; `None` to read indefinitely.
     pub(crate) end: Option<Offset>,
     /// The position for the next `open` or `seek`.
     pub(crate) next: Position,
@@ -78,14 +79,15 @@ pub(crate) struct Assignment {
     pub(crate) ready: VecDeque<Ready>,
     /// The number of consecutive failures.
     pub(crate) failures: u32,
-    /// The end of the backoff before the partition is opened again. If only its leader was unknown, the partition is
-    /// opened as soon as the leader is known.
+    /// When the backoff ends and the partition is opened again. If the last try failed only because the leader was
+    /// unknown, the backoff ends early, as soon as the leader is known.
     pub(crate) retry_at: Duration,
     /// Whether the partition could not be opened because its leader was unknown.
     pub(crate) is_unrouted: bool,
     /// The last reported high watermark.
     pub(crate) high_watermark: Option<Offset>,
-    /// The progress of the application, for group members.
+    /// How far the application has processed the partition, which determines the offset to commit; `None` without a
+    /// group.
     pub(crate) progress: Option<Arc<CommitPosition>>,
 }
 
@@ -115,7 +117,7 @@ impl Assignment {
         offset_of(self.next).zip(self.end).is_some_and(|(next, end)| next >= end)
     }
 
-    /// Checks whether no more records follow without a seek.
+    /// Checks whether the partition has stopped and its buffer is empty, so that it has nothing more to return.
     pub(crate) fn is_finished(&self) -> bool {
         matches!(self.phase, Phase::Finished | Phase::Failed | Phase::Revoked) && self.ready.is_empty()
     }

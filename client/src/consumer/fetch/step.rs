@@ -19,7 +19,8 @@ pub(crate) trait FetchStreams {
     /// to exclude followers.
     fn route(&self, topic: &TopicName, partition: PartitionId, from_leader: bool) -> Option<Route>;
 
-    /// Returns the stream to the broker of a route if it has room for a request, and opens one if there is none.
+    /// Returns the stream to `route.broker`, and opens one if there is none. Returns `None` if the stream has no room
+    /// for a request.
     fn stream(&mut self, route: &Route) -> Option<StreamId>;
 
     /// Checks whether a stream has room for a request.
@@ -29,7 +30,7 @@ pub(crate) trait FetchStreams {
     fn broker_count(&self) -> usize;
 }
 
-/// A decoded event of a partition from its broker.
+/// A decoded event that a broker sent for one partition.
 #[derive(Debug)]
 pub(crate) enum FetchEvent {
     Opened {
@@ -38,7 +39,7 @@ pub(crate) enum FetchEvent {
     },
     Batches {
         batches: Vec<Result<RecordBatch, BatchError>>,
-        /// The next position, if the filter has left out records.
+        /// The offset at which reading continues. Set if the broker has skipped records that do not match the filter.
         next_offset: Option<Offset>,
         high_watermark: Offset,
         bytes: usize,
@@ -61,7 +62,7 @@ pub(crate) struct FetchStep {
     pub(crate) requests: BTreeMap<StreamId, v1::FetchRequest>,
     /// The topics with an unknown leader.
     pub(crate) unrouted: BTreeSet<TopicName>,
-    /// The streams without an answer for too long.
+    /// The streams whose broker has not answered an `open` or `seek` command in time.
     pub(crate) stuck: BTreeSet<StreamId>,
     /// The streams without open partitions, which must be closed.
     pub(crate) idle: BTreeSet<StreamId>,

@@ -23,7 +23,7 @@ pub(crate) struct OpenFetchStreams {
     fetching: Arc<ConsumerShared>,
     lost: mpsc::Sender<(StreamId, CallError)>,
     pub(crate) open: BrokerStreams<v1::FetchRequest>,
-    /// The metadata of the current step.
+    /// The metadata snapshot that the current call of `Fetcher::step` uses to find brokers.
     pub(crate) metadata: Arc<Metadata>,
     /// The rack of the consumer, to read from replicas in the same rack.
     rack: Option<Arc<str>>,
@@ -44,15 +44,15 @@ impl OpenFetchStreams {
         let address = Arc::clone(&route.address);
         let (id, old) = self.open.start(route, |id, queue| async move {
             let ended = run(&cluster, &fetching, id, &address, queue).await;
-            // Fails only if the consumer is gone.
+            // Report the end of the stream to the fetch task. Sending fails only if that task has ended.
             let _ = lost.send((id, ended.err().unwrap_or_else(|| ended_by_broker(&address)))).await;
         });
         if let Some(old) = old {
             old.task.abort();
             let reason = "the broker has another address now".to_owned();
             let error = CallError::Unreachable { address: old.address.to_string(), reason };
-            // Report the loss from a new task. The current task is the reader of this queue, so it would deadlock if it
-            // waited for room.
+            // Report the replaced stream as lost, from a new task. The current task is the reader of the `lost` queue,
+            // so it would deadlock if it waited for room there.
             let lost = self.lost.clone();
             tokio::spawn(async move {
                 let _ = lost.send((old.id, error)).await;
@@ -113,7 +113,8 @@ async fn run(
     Ok(())
 }
 
-/// Passes an event to the fetcher, and wakes the consumer. Returns the partition if its known leader is stale.
+/// Passes an event to the fetcher, and wakes the consumer. If the event shows that the cached leader is stale, returns
+/// the affected partition.
 fn take(
     fetching: &ConsumerShared,
     stream: StreamId,

@@ -13,7 +13,8 @@ use crate::consumer::shared::{ConsumerShared, wake_reader};
 use crate::metadata::Metadata;
 use crate::{CallError, ConsumeError};
 
-/// The length of the queue for lost streams. There is one stream for each broker, so a short queue is enough.
+/// The capacity of the channel that reports lost streams. There is only one stream per broker, so a small capacity is
+/// enough.
 const LOST_MAX: usize = 16;
 
 /// How long the task sleeps if nothing is due.
@@ -48,7 +49,7 @@ impl FetchTask {
         }
     }
 
-    /// Does all work that is due. Returns the time of the next work.
+    /// Does all work that is due. Returns when the next step is due.
     fn step(&mut self) -> Option<Duration> {
         let metadata = Arc::clone(&self.changes.borrow_and_update());
         let mut state = self.fetching.state.lock();
@@ -80,7 +81,7 @@ impl FetchTask {
         step.wakes_at
     }
 
-    /// Handles the loss of a stream. The next step waits for the backoff.
+    /// Handles the loss of a stream. A later step reopens its partitions, after a backoff.
     fn stream_lost(&mut self, stream: StreamId) {
         self.streams.open.remove(stream);
         let topics = self.fetching.state.lock().fetcher.stream_lost(stream, self.fetching.moment());

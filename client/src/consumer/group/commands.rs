@@ -23,7 +23,7 @@ pub struct OffsetCommit {
     pub metadata: String,
 }
 
-/// A command of the consumer to the task.
+/// A command that the consumer sends to its membership task.
 #[derive(Debug)]
 pub(crate) enum Command {
     Commit(PendingCommit),
@@ -32,17 +32,17 @@ pub(crate) enum Command {
     Leave,
 }
 
-/// Sends commits to the task while the consumer exists.
+/// A handle that sends commits to the membership task. It stops working when the consumer is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Commits {
     pub(crate) commands: mpsc::WeakSender<Command>,
     pub(crate) request_timeout: Duration,
-    /// The configured addresses, for errors.
+    /// The bootstrap addresses, for error messages.
     pub(crate) addresses: Arc<str>,
 }
 
 impl Commits {
-    /// Commits these offsets, or the positions if `None`.
+    /// Commits `offsets`. If it is `None`, commits the consumer's current positions.
     pub(crate) async fn commit(&self, offsets: Option<Vec<OffsetCommit>>) -> Result<(), CommitError> {
         let (reply, outcome) = oneshot::channel();
         let closed = || CommitError::Call(CallError::Closed);
@@ -68,7 +68,7 @@ pub(crate) struct PendingCommit {
 
 impl PendingCommit {
     pub(crate) fn answer(self, outcome: Result<(), CommitError>) {
-        // Fails if the caller has stopped waiting.
+        // Sending fails only if the caller has stopped waiting, so the error is ignored.
         drop(self.reply.send(outcome));
     }
 }

@@ -10,7 +10,8 @@ use tokio::sync::Notify;
 /// Stands for an unknown offset: no broker has resolved the start position yet. Greater than all offsets.
 const UNKNOWN: u64 = u64::MAX;
 
-/// The processed and returned records of a partition. Written by the consumer, read by the member's task.
+/// Tracks how far the application has read and processed a partition, to determine the offset to commit. The consumer
+/// writes it, and the membership task reads it.
 #[derive(Debug)]
 pub(crate) struct CommitPosition {
     /// The offset to commit: all records below are processed.
@@ -18,18 +19,20 @@ pub(crate) struct CommitPosition {
     /// The offset after the last taken record. A returned record counts as taken once the application asks for the next
     /// one.
     taken: AtomicU64,
-    /// Start and end of the skipped offsets that follow the last batch for the application. They contain only control
-    /// batches, empty batches or filtered records, so a commit may advance past them.
+    /// The range of offsets that the fetcher has skipped since it last buffered a batch. The range contains only
+    /// control batches, empty batches or filtered records, so a commit may advance past it.
     passed: Mutex<(Offset, Offset)>,
-    /// The number of `PartitionLease`s, each for a batch or revocation that the application is processing. Increased
-    /// only under the fetcher's lock, so that no records of a revoked partition are returned.
+    /// The number of `PartitionLease`s: one for each batch or revocation event that the application is processing. The
+    /// count increases only under the fetcher's lock, so a partition cannot be revoked between taking a batch and
+    /// leasing it.
     holds: AtomicU32,
-    /// Whether the partition is revoked. The remaining records of its batch are not returned then.
+    /// Whether the partition is revoked. If so, the consumer discards the rest of the partition's current batch.
     is_revoked: AtomicBool,
 }
 
 impl CommitPosition {
-    /// Starts at `start`; `None` if no broker has resolved the start position yet.
+    /// Creates the tracker with `start` as the offset to commit. `start` is `None` if no broker has resolved the start
+    /// position yet.
     pub(crate) fn new(start: Option<Offset>) -> Arc<Self> {
         let progress = Self {
             done: AtomicU64::new(UNKNOWN),
@@ -46,7 +49,8 @@ impl CommitPosition {
     pub(crate) fn done(&self) -> Option<Offset> {
         let done = Some(self.done.load(Ordering::Acquire)).filter(|done| *done != UNKNOWN).map(Offset::new)?;
         let (last, passed) = *self.passed.lock();
-        // If all returned records are processed, the skipped ones after them count as processed too.
+        // If the application has processed all fetched records, also commit past the control batches and filtered
+        // records that follow them.
         Some(if done == last { passed.max(done) } else { done })
     }
 
@@ -91,13 +95,14 @@ impl CommitPosition {
     pub(crate) fn mark(&self, next: Offset) {
         let further = |done| (done == UNKNOWN || done < next.get()).then_some(next.get());
         if next > Offset::ZERO {
-            // Fails if the offset to commit is already higher.
+            // The update fails if the offset to commit is already at or above `next`, which is fine.
             let _ = self.done.fetch_update(Ordering::AcqRel, Ordering::Acquire, further);
         }
     }
 
-    // The application changes `holds` and then reads `is_revoked`; the member's task writes `is_revoked` and then
-    // reads `holds`. So at least one of them sees the other's change.
+    // These methods use `SeqCst` so that a revoked partition is always released. The application changes `holds` and
+    // then reads `is_revoked`, while the membership task writes `is_revoked` and then reads `holds`. At least one side
+    // therefore sees the other's write.
 
     pub(crate) fn is_held(&self) -> bool {
         self.holds.load(Ordering::SeqCst) > 0
@@ -116,12 +121,12 @@ impl CommitPosition {
 #[derive(Debug)]
 pub(crate) struct PartitionLease {
     pub(crate) progress: Arc<CommitPosition>,
-    /// Notifies the task of the group member that a revoked partition may be free.
+    /// Wakes the membership task when the lease is dropped, so that the task can release a revoked partition.
     member_wake: Arc<Notify>,
 }
 
 impl PartitionLease {
-    /// Must be called under the fetcher's lock.
+    /// Takes a lease on a partition. The caller must hold the fetcher's lock.
     pub(crate) fn new(progress: Arc<CommitPosition>, member_wake: &Arc<Notify>) -> Self {
         progress.holds.fetch_add(1, Ordering::SeqCst);
         Self { progress, member_wake: Arc::clone(member_wake) }

@@ -1,4 +1,4 @@
-//! A member of a consumer group, in a session with its coordinator or between two sessions.
+//! The state of a consumer group member that persists across reconnections to the coordinator.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::rebalance_events::{AssignedPartition, Rebalance, Revocation};
 use crate::CommitError;
 use crate::consumer::shared::ConsumerShared;
 
-/// The state of a member, which outlives its sessions.
+/// The state of a group member, which persists across reconnections to the coordinator.
 pub(crate) struct Member {
     pub(crate) fetching: Arc<ConsumerShared>,
     pub(crate) settings: GroupSettings,
@@ -96,8 +96,8 @@ impl Member {
         Ok(())
     }
 
-    /// Releases all partitions, because the group may have reassigned them. The member rejoins if the coordinator has
-    /// not removed it.
+    /// Drops all partitions after the session has expired or failed, because the group may have reassigned them.
+    /// Reports them to the application as lost.
     pub(crate) fn lose(&mut self) {
         let lost = self.membership.assigned();
         let mut state = self.fetching.state.lock();

@@ -56,8 +56,8 @@ struct Held {
     start_offset: Option<Offset>,
     /// Where reading starts if the group has no committed offset.
     start: Position,
-    /// Whether the newest assignment contains the partition. A partition that was revoked and then assigned again is
-    /// first released, and then read again.
+    /// Whether the newest assignment contains the partition. This can be true for a revoked partition that the group
+    /// has assigned again: the member completes the revocation first, and then restarts reading.
     is_wanted: bool,
 }
 
@@ -67,12 +67,12 @@ pub(crate) struct Membership {
     partitions: BTreeMap<Key, Held>,
     /// The group epoch of the newest assignment, sent with every commit.
     pub(crate) epoch: u64,
-    /// The number of the newest assignment.
+    /// The sequence number of the newest assignment. The member includes it when it reports which partitions it reads.
     number: u64,
     /// Whether the set of partitions that the member reads has changed since the last report to the coordinator.
     has_changed: bool,
-    /// Set when a partition moved to another member before the records that the application took from it were
-    /// committed. Cleared when a commit reports this as `CommitError::Fenced`.
+    /// Set when a partition moved to another member while the application had uncommitted records from it. Cleared when
+    /// a commit reports the loss as `CommitError::Fenced`.
     has_lost: bool,
 }
 
@@ -92,7 +92,8 @@ pub(crate) struct ToCommit {
 }
 
 impl Membership {
-    /// Applies an assignment: starts to read new partitions at the committed offsets, and revokes missing ones.
+    /// Applies an assignment: starts to read new partitions at their committed offsets, and revokes the partitions that
+    /// the assignment no longer contains.
     pub(crate) fn take(
         &mut self,
         assignment: &v1::GroupAssignment,
@@ -149,7 +150,7 @@ impl Membership {
         done.collect()
     }
 
-    /// Marks all taken records as processed.
+    /// Marks the records that the application has taken as processed, in every partition.
     pub(crate) fn finish_all(&self) {
         self.partitions.values().for_each(|held| held.progress.finish());
     }
@@ -157,8 +158,9 @@ impl Membership {
     /// Prepares a commit of offsets that the application passed explicitly, and marks the records below them as
     /// processed.
     ///
-    /// Returns `None` if a partition is not assigned, or if an offset is left over from an earlier assignment of the
-    /// partition: it is below the offset where reading started, and the application has not moved back there.
+    /// Returns `None` if a partition is not assigned, or if an offset is stale. An offset is stale if it is below the
+    /// offset where reading started and the application did not seek back, because it must then stem from an earlier
+    /// assignment of the partition.
     pub(crate) fn named(&self, offsets: &[OffsetCommit]) -> Option<Vec<ToCommit>> {
         let find = |it: &OffsetCommit| {
             let is_it = |(key, held): &(&Key, &Held)| held.topic.as_str() == it.topic && key.1.get() == it.partition;
@@ -178,7 +180,7 @@ impl Membership {
         Some(named.into_iter().map(set).collect())
     }
 
-    /// Notes committed offsets, and offsets that will never be committed.
+    /// Records `offsets` as committed, so that automatic commits do not send them again.
     pub(crate) fn committed(&mut self, offsets: &[ToCommit]) {
         for ToCommit { key, offset, .. } in offsets {
             if let Some(held) = self.partitions.get_mut(key) {
@@ -197,8 +199,8 @@ impl Membership {
         }
     }
 
-    /// Releases revoked partitions whose offsets are committed. Some of them may have been assigned to this member
-    /// again; restarts reading those, and returns them.
+    /// Releases the revoked partitions whose offsets are committed. If the group has meanwhile assigned such a
+    /// partition to this member again, reading restarts. Returns the restarted partitions.
     pub(crate) fn release(&mut self, fetcher: &mut Fetcher, auto_commit: AutoCommit) -> Vec<AssignedPartition> {
         let is_over = |held: &Held| {
             let (done, commits) = (held.progress.done(), auto_commit != AutoCommit::Off);
@@ -219,8 +221,8 @@ impl Membership {
         assigned
     }
 
-    /// Returns whether a partition moved to another member before the records that the application took from it were
-    /// committed, and clears that flag.
+    /// Returns and clears `has_lost`: whether a partition moved to another member while the application had uncommitted
+    /// records from it.
     pub(crate) fn take_lost(&mut self) -> bool {
         std::mem::take(&mut self.has_lost)
     }
@@ -233,7 +235,7 @@ impl Membership {
         })
     }
 
-    /// Prepares for a new stream, on which nothing was reported yet.
+    /// Prepares for a new stream to the coordinator, on which the member must report its partitions again.
     pub(crate) fn reconnect(&mut self) {
         (self.number, self.has_changed) = (0, true);
     }

@@ -37,13 +37,15 @@ pub enum Rebalance {
     },
     /// The group revoked these partitions. Dropping the [`Revocation`] releases them to other members.
     Revoked(Revocation),
-    /// The group removed the member. Other members may already read these partitions, including uncommitted records.
+    /// The group removed the member. Other members may already be reading these partitions, and receive the records
+    /// that this member has not committed.
     Lost(Vec<AssignedPartition>),
 }
 
 /// Revoked partitions that another member waits for. The consumer returns no more records of them.
 ///
-/// They are released when this is dropped and the application has asked for another record.
+/// The partitions are released once this value is dropped and the application has asked the consumer for another
+/// record.
 #[derive(Debug)]
 pub struct Revocation {
     partitions: Vec<AssignedPartition>,

@@ -13,7 +13,7 @@ use super::member::Member;
 use super::membership::{AutoCommit, Membership, ToCommit};
 use crate::{CallError, CommitError};
 
-/// The maximum of offsets in one commit, which must fit into an entry of the coordinator's log.
+/// The maximum number of offsets in one commit. A commit must fit into one entry of the coordinator's log.
 const OFFSETS_MAX: usize = 5_000;
 
 /// A stream to the coordinator.
@@ -24,7 +24,7 @@ pub(crate) struct Session {
     /// The send times of unanswered heartbeats, by sequence.
     heartbeats: BTreeMap<u64, Instant>,
     next_sequence: u64,
-    /// `None` before the first assignment.
+    /// The heartbeat interval that the coordinator sends with each assignment; `None` before the first assignment.
     heartbeat_interval: Option<Duration>,
     heartbeat_due: Instant,
     commit_due: Instant,
@@ -33,7 +33,7 @@ pub(crate) struct Session {
     opened: Instant,
     /// Whether a request could not be sent.
     is_stuck: bool,
-    /// Whether the coordinator refused an automatic commit, which is then not repeated at once.
+    /// Whether the coordinator refused an automatic commit. The flag prevents an immediate retry.
     refused: bool,
 }
 
@@ -108,8 +108,8 @@ impl Session {
         }
     }
 
-    /// Returns the time at which the coordinator counts as unreachable: early enough to find another one before the
-    /// session expires.
+    /// Returns the time at which a silent coordinator counts as unreachable. The time is early enough to find the new
+    /// coordinator before the session expires.
     fn deadline(&self, member: &Member) -> Instant {
         let session_timeout = member.settings.session_timeout;
         let alive_until = member.alive_until.unwrap_or(self.opened + session_timeout);
@@ -117,7 +117,8 @@ impl Session {
         unanswered.map_or(alive_until, |unanswered| unanswered.min(alive_until))
     }
 
-    /// Sends the due commits, releases and heartbeats.
+    /// Sends the commits and heartbeats that are due, and releases revoked partitions that the application is done
+    /// with.
     fn step(&mut self, member: &mut Member, has_finished: bool) {
         let now = Instant::now();
         let is_leaving = member.leave_until.is_some() && !has_finished;
@@ -199,8 +200,8 @@ impl Session {
         false
     }
 
-    /// Leaves the group and waits for the end of the stream. A static member stays in the group until its session
-    /// expires, so that a restarted one can take over.
+    /// Leaves the group and waits for the end of the stream. A static member only closes the stream: it stays in the
+    /// group until its session expires, so that it gets its partitions back after a restart.
     async fn leave(&mut self, member: &Member, mut responses: Streaming<v1::JoinResponse>) -> Result<(), CallError> {
         if member.settings.subscription.instance_id.is_none() {
             self.send(v1::join_request::Step::Leave(v1::MemberLeave {}));
@@ -260,8 +261,8 @@ impl Session {
     }
 }
 
-/// Resolves the waiting commits. A commit without explicit offsets also fails, with `Fenced`, if a partition moved to
-/// another member before the records that the application took from it were committed.
+/// Sends the result of a commit to the callers that wait for it. A caller that committed its current positions gets
+/// `Fenced` if a partition with uncommitted records has moved to another member.
 fn answer_all(waiting: Vec<PendingCommit>, membership: &mut Membership, error: Option<CommitError>) {
     let is_lost = waiting.iter().any(|waiting| waiting.offsets.is_none()) && membership.take_lost();
     for waiting in waiting {

@@ -26,7 +26,7 @@ use crate::{Admin, CallError, ConsumeError};
 /// The length of the command queue. Further commands wait for room.
 const COMMANDS_MAX: usize = 64;
 
-/// The length of the request queue to the coordinator: a heartbeat, a commit and some more.
+/// The capacity of the request queue to the coordinator: room for a heartbeat, a commit and a few other requests.
 const REQUESTS_MAX: usize = 8;
 
 /// The longest wait for finding the coordinator and for its first answer. While the member has a session, it waits only
@@ -76,7 +76,7 @@ impl MemberHandle {
     /// Returns a stream of rebalances, starting with the current assignment.
     pub(crate) async fn rebalances(&self) -> Rebalances {
         let (listener, rebalances) = Rebalances::new();
-        // Fails if the task has ended. The stream of rebalances then ends too.
+        // Sending fails only if the membership task has ended. The returned stream then ends at once.
         drop(self.commands.send(Command::Listen(listener)).await);
         rebalances
     }
@@ -90,7 +90,7 @@ impl MemberHandle {
     }
 }
 
-/// The task, which keeps the member in its group.
+/// The background task that keeps the member in its group.
 struct MemberTask {
     cluster: Arc<Cluster>,
     member: Member,
@@ -190,7 +190,7 @@ impl MemberTask {
         route.map(|route| route.address.to_string()).ok_or(CallError::NoLeader)
     }
 
-    /// Updates the coordinator from the error, or requests a metadata refresh.
+    /// Updates the cached coordinator if the error names the new one, and requests a metadata refresh in any case.
     fn update_coordinator(&self, error: &CallError) {
         let topic = coordinator_topic();
         if let CallError::Refused { error, .. } = error

@@ -11,7 +11,8 @@ use super::outcome::{self, ACCEPT, RELEASE};
 use crate::queue::error::SettleError;
 use crate::queue::member::command::{BatchReply, Command, Reply, Settlement};
 
-/// Jobs that are settled with one message to each leader. A dropped batch is released.
+/// Jobs that are settled together, with one message to each leader. Dropping the batch releases its records for
+/// redelivery.
 ///
 /// A settlement is not atomic: if the lock of one record is lost, the outcome still applies to the others.
 #[derive(Debug)]
@@ -31,7 +32,7 @@ impl JobBatch {
     /// Accepts all records, like [`Job::accept`].
     ///
     /// # Errors
-    /// The first error of a record.
+    /// If settling fails for any record. The first such error is returned.
     pub async fn accept(self) -> Result<(), SettleError> {
         self.settle(ACCEPT).await
     }
@@ -44,15 +45,15 @@ impl JobBatch {
     /// Reports a failure of all records, like [`Job::retry`].
     ///
     /// # Errors
-    /// The first error of a record.
+    /// If settling fails for any record. The first such error is returned.
     pub async fn retry(self, reason: impl ToString) -> Result<(), SettleError> {
         self.settle(outcome::retry(reason.to_string(), None)).await
     }
 
-    /// Returns all records unprocessed, like [`Job::release`].
+    /// Hands all records back to the queue unprocessed, like [`Job::release`].
     ///
     /// # Errors
-    /// The first error of a record.
+    /// If settling fails for any record. The first such error is returned.
     pub async fn release(self) -> Result<(), SettleError> {
         self.settle(RELEASE).await
     }
@@ -60,7 +61,7 @@ impl JobBatch {
     /// Rejects all records, like [`Job::reject`].
     ///
     /// # Errors
-    /// The first error of a record.
+    /// If settling fails for any record. The first such error is returned.
     pub async fn reject(self, reason: impl ToString) -> Result<(), SettleError> {
         self.settle(outcome::reject(reason.to_string())).await
     }
@@ -82,7 +83,8 @@ impl JobBatch {
             settlements.push(Settlement { id: job.id(), outcome: outcome.clone(), reply: reply() });
         }
         if let Some(commands) = commands {
-            // Fails if the consumer is closed, which drops the replies.
+            // Sending fails if the consumer is closed. The reply channels are then dropped, so a waiting caller gets
+            // `SettleError::Closed`.
             drop(commands.send(Command::SettleAll(settlements)));
         }
     }

@@ -16,20 +16,22 @@ const STARTED: u8 = 1;
 const CANCELLED: u8 = 2;
 const REVOKED: u8 = 4;
 
-/// The record of a [`Job`](crate::Job) and the facts of its delivery. Cheap to clone.
+/// The record of a [`Job`](crate::Job), with details of its delivery such as the attempt number and lock ID. Cheap to
+/// clone.
 #[derive(Clone, Debug)]
 pub struct JobContext(Arc<Delivered>);
 
 /// The reason to stop processing a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Interruption {
-    /// The task is cancelled. The lock stays valid: `accept` completes the task, every other outcome cancels it.
+    /// Cancellation of the task was requested. The lock stays valid: accepting the job still completes the task, and
+    /// any other outcome cancels it.
     Cancelled,
     /// The lock is lost, and another member may receive the record.
     Revoked,
 }
 
-/// Identifies a delivery. A record that is delivered again has another lock.
+/// Identifies one delivery of a record. Each redelivery of the record has a new lock ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct DeliveryId {
     pub(crate) partition: u32,
@@ -44,7 +46,8 @@ struct Delivered {
     lock_ms: u32,
     attempt: u32,
     delivery_count: u32,
-    /// Only gains bits. One atomic, so that both sides agree on whether the start or an interruption came first.
+    /// The `STARTED`, `CANCELLED` and `REVOKED` bits, which are never cleared. They share one atomic, so that the
+    /// application and the background task agree on whether the job was started before it was interrupted.
     flags: AtomicU8,
     interrupted: Notify,
 }
@@ -77,7 +80,8 @@ impl JobContext {
         serde_json::from_slice(self.value()).map_err(|error| Failure::reject(format!("invalid JSON value: {error}")))
     }
 
-    /// Returns the ID of the lock. It increases within a partition, also across leaders, so it can fence older holders.
+    /// Returns the ID of the lock. Lock IDs increase within a partition, even across leader changes, so they can serve
+    /// as fencing tokens.
     #[must_use]
     pub fn lock_id(&self) -> u64 {
         self.0.lock_id
@@ -133,12 +137,12 @@ impl JobContext {
         self.interruption() == Some(Interruption::Revoked)
     }
 
-    /// Claims the job for the application. Returns `false` if it was interrupted before.
+    /// Marks the job as started by the application. Returns `false` if the job was already interrupted.
     pub(crate) fn start(&self) -> bool {
         self.0.flags.fetch_or(STARTED, Ordering::SeqCst) == 0
     }
 
-    /// Interrupts the job. Returns whether the application has claimed it.
+    /// Interrupts the job. Returns whether the application had already started it.
     pub(crate) fn interrupt(&self, interruption: Interruption) -> bool {
         let flag = if interruption == Interruption::Cancelled { CANCELLED } else { REVOKED };
         let before = self.0.flags.fetch_or(flag, Ordering::SeqCst);

@@ -1,4 +1,4 @@
-//! The outcomes of jobs, checked against the limits of brokers.
+//! Builds the outcomes with which jobs are settled, and checks their results and delays against the brokers' limits.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tidelog_proto::queue::{RESULT_BYTES_MAX, RETRY_DELAY_MAX};
 
 use crate::queue::error::SettleError;
 
-/// The part of a reason that brokers keep.
+/// Brokers store at most this many bytes of a failure reason.
 const REASON_BYTES_MAX: usize = 256;
 
 pub(crate) const ACCEPT: Outcome = Outcome::Accept(v1::Accept { result: None });
@@ -38,7 +38,7 @@ impl Failure {
         Self { is_final: true, ..Self::retry(reason) }
     }
 
-    /// Sets the delay until the next delivery, at most 7 days. Default: as the queue's configs define.
+    /// Sets the delay until the next delivery, at most 7 days. Default: the backoff that is configured for the queue.
     #[must_use]
     pub const fn after(mut self, delay: Duration) -> Self {
         self.delay = Some(delay);

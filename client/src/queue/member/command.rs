@@ -1,4 +1,4 @@
-//! The commands of jobs and of the consumer, and the replies of the member's task.
+//! The commands that jobs and the queue consumer send to the consumer's background task, and its replies.
 
 use std::sync::Arc;
 
@@ -15,13 +15,14 @@ type Sender = oneshot::Sender<Result<(), SettleError>>;
 pub(crate) enum Command {
     Settle(Settlement),
     SettleAll(Vec<Settlement>),
-    /// Withdraws all credit.
+    /// Stops new deliveries by taking back the flow control credit from all brokers.
     Stop,
-    /// Leaves the queue once all outcomes are answered. The sender is dropped after that.
+    /// Leaves the queue once the brokers have answered all settlements. The enclosed sender is then dropped, which
+    /// wakes the caller of `close`.
     Close(oneshot::Sender<()>),
 }
 
-/// The outcome or the renewal of one delivery.
+/// A request to settle one delivered record, or to renew its lock.
 #[derive(Debug)]
 pub(crate) struct Settlement {
     pub(crate) id: DeliveryId,
@@ -29,7 +30,8 @@ pub(crate) struct Settlement {
     pub(crate) reply: Reply,
 }
 
-/// Receives the answer to a settlement. If it is dropped instead, the caller gets [`SettleError::Closed`].
+/// Where to send the broker's answer to a settlement. If this is dropped without an answer, the waiting caller gets
+/// [`SettleError::Closed`].
 #[derive(Debug)]
 pub(crate) enum Reply {
     None,
@@ -42,7 +44,7 @@ pub(crate) enum Reply {
 pub(crate) struct BatchReply {
     unanswered: usize,
     first_error: Option<SettleError>,
-    /// `None` after the last answer.
+    /// Sends the combined result to the caller; `None` once the result is sent.
     sender: Option<Sender>,
 }
 

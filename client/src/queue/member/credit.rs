@@ -1,7 +1,9 @@
-//! Divides the free slots of a member among its streams, so that the prefetch is exact. Does no I/O.
+//! Flow control for a queue consumer: divides the free part of its prefetch among the brokers as credit, the number of
+//! records that each may push. The prefetch is never exceeded. Does no I/O.
 //!
-//! Without a backlog, the leaders have equal standing credit, and push new records at once. While some brokers report a
-//! backlog, they get all slots, as drains: unused credit then returns by itself.
+//! While no broker has a backlog, all leaders hold equal credit, so that they can push new records at once. When
+//! brokers report a backlog, all free credit goes to them in drain requests. A drain request makes the broker push the
+//! records that it has, and give back the rest of its credit.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +11,7 @@ use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::consume_request::Step;
 use tidelog_proto::ids::BrokerId;
 
-/// The credit of all streams.
+/// The flow control credit of a queue consumer: how many records each broker may still push.
 #[derive(Debug, Default)]
 pub(super) struct Credits {
     streams: BTreeMap<BrokerId, Credit>,
@@ -19,12 +21,14 @@ pub(super) struct Credits {
 #[derive(Debug, Default)]
 struct Credit {
     delivered: u64,
-    /// The number of records that may still arrive.
+    /// The unused credit: the number of records that may still arrive from this broker.
     unused: u64,
-    /// Whether a drain is unanswered. The stream gets no credit meanwhile, as its unused part is unknown.
+    /// Whether the broker has yet to answer a drain request, which asks it to use or give back its credit. The broker
+    /// gets no new credit until then, because it is unknown how much it will give back.
     is_draining: bool,
     has_backlog: bool,
-    /// When the backlog was last served. The lowest turn is next.
+    /// The value of `last_turn` when this broker last got credit for its backlog. The broker with the lowest value is
+    /// served next.
     turn: u64,
 }
 
@@ -56,13 +60,16 @@ impl Credits {
     pub(super) fn grant(&mut self, slots: u64, leads: impl Fn(BrokerId) -> bool, mut send: impl FnMut(BrokerId, Step)) {
         let mut free = slots.saturating_sub(self.streams.values().map(|credit| credit.unused).sum());
         let leaders = self.streams.keys().filter(|broker| leads(**broker)).count() as u64;
-        // A single leader has all credit anyway. Another broker with a backlog is a leader that is not known yet.
+        // Move credit to the brokers with a backlog only if several brokers compete for it; a sole leader already has
+        // all of it. A supposed follower that reports a backlog competes too: it is a new leader that the metadata does
+        // not show yet.
         let is_contended = self.streams.iter().any(|(broker, it)| it.has_backlog && (leaders > 1 || !leads(*broker)));
         if is_contended {
             self.serve_backlogs(free, &mut send);
             return self.withdraw(send);
         }
-        // With fewer slots than leaders, the share is 0: the slots wait for the first broker that reports a backlog.
+        // Split the credit equally among the leaders. If `slots` is less than the number of leaders, the share is 0,
+        // and no credit is granted until a broker reports a backlog.
         let share = slots / leaders.max(1);
         for (broker, credit) in self.streams.iter_mut().filter(|(_, credit)| !credit.is_draining) {
             let added = share.saturating_sub(credit.unused).min(free);
@@ -76,7 +83,7 @@ impl Credits {
         }
     }
 
-    /// Requests all standing credit back.
+    /// Asks every broker with unused credit to give it back.
     pub(super) fn withdraw(&mut self, mut send: impl FnMut(BrokerId, Step)) {
         for (broker, credit) in self.streams.iter_mut().filter(|(_, it)| it.unused > 0 && !it.is_draining) {
             send(*broker, credit.drain(0));
@@ -151,7 +158,8 @@ mod tests {
             for step in 0..600 {
                 let id = random.u32(0..3);
                 let broker = &mut brokers[id as usize];
-                // In the second half, only messages move.
+                // From step 300 on, only deliver the pending messages and add no new work, so that the exchange can
+                // come to rest.
                 match random.u32(0..if step < 300 { 24 } else { 16 }) {
                     0..8 => broker.step(),
                     8..16 => {

@@ -1,4 +1,5 @@
-//! The records that a member holds, and their settlements until a broker has answered. Does no I/O and reads no clock.
+//! Tracks the records that a queue consumer holds, and keeps each settlement until a broker has answered it. Does no
+//! I/O and reads no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,19 +14,20 @@ use crate::queue::error::SettleError;
 use crate::queue::job::context::{DeliveryId, Interruption, JobContext};
 use crate::queue::job::outcome::{ACCEPT, RELEASE, RENEW};
 
-/// The maximum number of records in one message: half of the brokers' limit for items.
+/// The maximum number of records in one settlement message: half of what brokers accept.
 const MESSAGE_RECORDS_MAX: usize = 5_000;
 
-/// The size of results at which a message is full.
+/// A settlement message is full once the task results in it reach this total size.
 const MESSAGE_RESULT_BYTES: usize = 1024 * 1024;
 
-/// The number of records that brokers accept in the first request of a stream.
+/// The maximum number of held records that a consumer may report to the broker when it opens a stream.
 const REPORTED_MAX: usize = 100_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Held {
-    /// The jobs without an outcome. A revoked job stays until the application has reached it: otherwise, a stuck
-    /// application would keep acquiring records and exhaust their attempts.
+    /// The jobs that are not settled yet. A prefetched job whose lock was revoked stays here, and counts against the
+    /// prefetch, until the application skips it. Otherwise a stuck application would keep receiving records, let their
+    /// locks expire, and use up their attempts.
     jobs: BTreeMap<DeliveryId, JobContext>,
     /// Settlements that are not sent yet, or must be sent again.
     unsent: Vec<Settlement>,
@@ -39,7 +41,7 @@ pub(super) struct Held {
 }
 
 impl Held {
-    /// Returns the used slots of the prefetch. A record frees its slot when its outcome is sent.
+    /// Returns how many records count against the prefetch. A record counts until its settlement is sent.
     pub(super) fn used_slots(&self) -> usize {
         self.jobs.len() + self.unsent.len()
     }
@@ -49,7 +51,7 @@ impl Held {
         self.unsent.is_empty() && self.sent.is_empty()
     }
 
-    /// Checks whether a broker has not answered a message yet.
+    /// Checks whether any settlement message sent to `broker` is still unanswered.
     pub(super) fn awaits(&self, broker: BrokerId) -> bool {
         self.sent.keys().any(|(to, _)| *to == broker)
     }
@@ -58,7 +60,8 @@ impl Held {
     pub(super) fn deliver(&mut self, broker: BrokerId, job: &JobContext) -> bool {
         let id = job.id();
         let newest = self.newest.entry(id.partition).or_insert((id.lock_id, broker));
-        // One broker delivers in order. Its lock IDs only start again if the queue is created again.
+        // A lower lock ID from a different broker means that the record comes from a former leader. From the same
+        // broker, which delivers in order, a lower ID means that the queue was recreated, so the record is valid.
         if id.lock_id < newest.0 && broker != newest.1 {
             self.unsent.push(Settlement { id, outcome: RELEASE, reply: Reply::None });
             return false;
@@ -84,12 +87,13 @@ impl Held {
         self.unsent.push(settlement);
     }
 
-    /// Interrupts a job, unless it has an outcome.
+    /// Interrupts a job, unless it is already settled.
     pub(super) fn interrupt(&mut self, id: DeliveryId, interruption: Interruption) {
         let Some(job) = self.jobs.get(&id).filter(|job| !job.is_revoked()) else { return };
         match (interruption, job.interrupt(interruption)) {
             (Interruption::Revoked, true) => drop(self.jobs.remove(&id)),
-            // The application will skip the job, so the cancellation need not wait for it.
+            // The application has not started this job and will skip it. Release the record now, so that the
+            // cancellation completes without waiting for the application.
             (Interruption::Cancelled, false) => {
                 job.interrupt(Interruption::Revoked);
                 self.unsent.push(Settlement { id, outcome: RELEASE, reply: Reply::None });
@@ -98,12 +102,14 @@ impl Held {
         }
     }
 
-    /// Renews the locks in a partition with the next messages, which also reports them to a new leader.
+    /// Schedules the locks in a partition for renewal at the next `flush`. A renewal also informs a new leader of the
+    /// locks.
     pub(super) fn renew(&mut self, partition: u32) {
         self.unrenewed.insert(partition);
     }
 
-    /// Renews all locks with the next messages. Returns the shortest lock duration; `None` without locks.
+    /// Schedules all locks for renewal at the next `flush`. Returns the shortest lock duration; `None` if no locks are
+    /// held.
     pub(super) fn renew_all(&mut self) -> Option<Duration> {
         self.unrenewed.extend(self.jobs.keys().map(|id| id.partition));
         self.jobs.values().filter(|job| !job.is_revoked()).map(JobContext::lock_duration).min()
@@ -119,7 +125,8 @@ impl Held {
         let renewals = if due.is_empty() { Vec::new() } else { self.renewals(|partition| due.contains(&partition)) };
         let mut ready = std::mem::take(&mut self.unsent);
         self.unsent.extend(ready.extract_if(.., |it| route(it.id.partition).is_none()));
-        // Renewals come first: a new leader must know a lock before its outcome.
+        // Send the renewals first. A new leader learns of a lock from its renewal, and must know the lock before the
+        // record is settled.
         for mut left in [renewals, ready] {
             left.sort_by_key(|it| it.id);
             while let Some(broker) = left.first().and_then(|first| route(first.id.partition)) {
@@ -130,7 +137,8 @@ impl Held {
         }
     }
 
-    /// Reports all locks to a broker that may have become their leader. Its answers are ignored.
+    /// Returns messages that renew all held locks, to inform a broker that may have become a leader. The messages are
+    /// not tracked, so the broker's answers are ignored.
     pub(super) fn announce(&mut self) -> Vec<v1::Settlements> {
         self.renewals(|_| true).chunks(MESSAGE_RECORDS_MAX).map(|renewals| self.message(renewals)).collect()
     }
@@ -171,7 +179,7 @@ impl Held {
         retried
     }
 
-    /// Sends the settlements again that a lost stream did not answer.
+    /// Handles the loss of the stream to `broker`: queues its unanswered settlements to be sent again.
     pub(super) fn lose_stream(&mut self, broker: BrokerId) {
         let lost: Vec<_> = self.sent.extract_if(.., |(to, _), _| *to == broker).flat_map(|(_, sent)| sent).collect();
         lost.into_iter().for_each(|settlement| self.resend(settlement));
@@ -184,11 +192,12 @@ impl Held {
         }
     }
 
-    /// Returns a renewal for each lock in some partitions, in order.
+    /// Returns a renewal for each held lock in the partitions that `includes` selects, ordered by partition and offset.
     fn renewals(&self, includes: impl Fn(u32) -> bool) -> Vec<Settlement> {
         let jobs = self.jobs.iter().filter(|(_, job)| !job.is_revoked()).map(|(id, _)| *id);
-        // A former leader may never answer. Other outcomes in flight are left out: if one has taken effect, the renewal
-        // could acquire its record again.
+        // Also renew the locks of records whose accept is in flight, because it may have gone to a former leader that
+        // never answers. Skip records with another outcome in flight, such as a release: if that outcome has taken
+        // effect, a renewal could lock the record again.
         let accepted = self.sent.values().flatten().filter(|sent| matches!(sent.outcome, Outcome::Accept(_)));
         let all = jobs.chain(self.unsent.iter().chain(accepted).map(|settlement| settlement.id));
         let ids: BTreeSet<DeliveryId> = all.filter(|id| includes(id.partition)).collect();
@@ -209,12 +218,14 @@ impl Drop for Held {
     }
 }
 
-/// Removes the settlements of one message from a sorted list.
+/// Removes and returns as many settlements from the sorted list `left` as fit into one message. Takes only the
+/// partitions that `includes` selects.
 fn take_message(left: &mut Vec<Settlement>, includes: impl Fn(u32) -> bool) -> Vec<Settlement> {
     let (mut count, mut bytes, mut last) = (0, 0, None);
     let is_deferred = |it: &mut Settlement| {
         let record = Some((it.id.partition, it.id.offset));
-        // An answer names only partition and offset, so a message contains a record at most once.
+        // A second settlement of the same record waits for the next message. The broker's answer identifies settlements
+        // only by partition and offset, so it could not tell the two apart.
         if count == MESSAGE_RECORDS_MAX || bytes >= MESSAGE_RESULT_BYTES || record == last || !includes(it.id.partition)
         {
             return true;
@@ -229,7 +240,8 @@ fn take_message(left: &mut Vec<Settlement>, includes: impl Fn(u32) -> bool) -> V
     std::mem::replace(left, deferred)
 }
 
-/// Combines consecutive records with consecutive locks and the same outcome, unless they have a result.
+/// Converts settlements to message items. A run with consecutive offsets, consecutive lock IDs and the same outcome
+/// becomes one item. An accept that carries a task result always gets its own item.
 fn items(settlements: &[Settlement]) -> Vec<v1::Settlement> {
     let continues = |last: &Settlement, next: &Settlement| {
         let DeliveryId { partition, offset, lock_id } = last.id;

@@ -43,7 +43,8 @@ fn runs(messages: &[v1::Settlements]) -> Vec<(u64, u32, Outcome)> {
     items.map(|item| (item.offset, item.count, item.outcome.clone().unwrap())).collect()
 }
 
-/// Returns an answer that refuses offset 0 if there is a code.
+/// Returns a broker's answer to `message`. If `code` is set, the answer refuses the settlement of offset 0 with that
+/// error.
 fn answer(message: &v1::Settlements, code: Option<ErrorCode>) -> v1::SettlementResult {
     let refuse = |code| v1::RefusedSettlement { partition: 0, offset: 0, error: Some(v1::Error::new(code, "refused")) };
     v1::SettlementResult { sequence: message.sequence, refused: code.map(refuse).into_iter().collect() }

@@ -1,7 +1,8 @@
-//! Detects a silently broken stream by probes on the stream itself.
+//! Detects that a queue consumer's stream has silently broken, by sending probe requests on that stream.
 //!
-//! HTTP/2 pings have one interval for a whole connection. Probes follow soon after a request, but are rare while the
-//! member is idle, so that thousands of idle members cost a broker almost nothing.
+//! HTTP/2 pings are not used, because their interval is fixed for the whole connection. Probes adapt: one is sent soon
+//! after an unanswered request, but only rarely while the consumer is idle. Thousands of idle consumers therefore cost
+//! a broker almost nothing.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,10 +18,12 @@ use tonic::body::Body;
 
 use crate::connection::pool::KEEP_ALIVE_TIMEOUT;
 
-/// The number of silent checks after which an idle stream is probed: about 30 s by default.
+/// An idle stream is probed after this many consecutive checks have found no traffic, which takes about 30 s by
+/// default.
 const IDLE_CHECKS: u32 = 14;
 
-/// The traffic of a stream. Each flag is set by the side that sees the traffic, and cleared by [`Liveness::broken`].
+/// Records whether a stream has recently sent or received anything. [`Liveness::broken`] periodically reads and clears
+/// the flags.
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
     has_sent: AtomicBool,
@@ -32,12 +35,14 @@ impl Liveness {
         self.has_sent.store(true, Ordering::Relaxed);
     }
 
-    /// Watches the frames of a response, because a whole message can take long on a slow link.
+    /// Wraps a response body so that every received frame counts as a sign of life. Waiting for a whole message could
+    /// take too long on a slow link.
     pub(super) fn watch(self: &Arc<Self>, body: Body) -> Body {
         Body::new(Watched { body, liveness: Arc::clone(self) })
     }
 
-    /// Calls `probe` while the stream is silent. Resolves with the timeout of the first probe without an answer.
+    /// Waits until the stream is found to be broken. Calls `probe` when the stream has been silent for too long. If no
+    /// answer arrives in time, returns how long it waited for the answer.
     pub(super) async fn broken(&self, interval: Duration, connect_timeout: Duration, probe: impl Fn()) -> Duration {
         let (mut silent_checks, mut timeout) = (0, connect_timeout.max(KEEP_ALIVE_TIMEOUT));
         loop {

@@ -39,11 +39,12 @@ pub(super) struct Streams {
     pub(super) events: mpsc::Receiver<Event>,
 }
 
-/// Dropping it aborts the call.
+/// An open `Consume` stream to one broker. Dropping it aborts the gRPC call.
 struct Stream {
     id: u64,
     address: Arc<str>,
-    /// Bounded by the prefetch: a broker that reads no requests receives no credit either.
+    /// The requests to send. The channel needs no bound: a broker that stops reading receives no new credit, so the
+    /// prefetch limits how many settlements can pile up.
     requests: mpsc::UnboundedSender<v1::ConsumeRequest>,
     liveness: Arc<Liveness>,
     task: AbortHandle,
@@ -89,7 +90,8 @@ impl Streams {
     pub(super) fn send(&self, broker: BrokerId, step: Step) {
         if let Some(stream) = self.open.get(&broker) {
             stream.liveness.note_request();
-            // Fails if the stream has ended, which its last event reports.
+            // Sending fails if the stream has ended. The error can be ignored, because the stream reports its end as an
+            // event.
             drop(stream.requests.send(v1::ConsumeRequest { step: Some(step) }));
         }
     }
@@ -135,7 +137,8 @@ impl Call {
             Ok(channel) => channel,
             Err(error) => return error,
         };
-        // Brokers answer an empty settlement at once. No other message has its sequence, which is 0.
+        // The probe is an empty settlement message, which brokers answer at once. Its sequence number is 0, which real
+        // settlements never use, so the answer cannot be mistaken for theirs.
         let probe = || drop(self.probes.send(v1::ConsumeRequest { step: Some(Step::Settle(Default::default())) }));
         let settings = self.connections.settings;
         tokio::select! {
@@ -168,7 +171,7 @@ impl Call {
     }
 
     async fn report(&self, message: Result<v1::ConsumeResponse, CallError>) {
-        // Fails only if the member has ended, which aborts this task.
+        // Sending fails only if the consumer's background task has ended, in which case this task is aborted too.
         drop(self.events.send(Event { broker: self.broker, stream: self.stream, message }).await);
     }
 }

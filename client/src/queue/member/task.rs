@@ -1,4 +1,5 @@
-//! The task of a member: follows the leaders, passes records to the consumer, and sends settlements and credit.
+//! The background task of a queue consumer: tracks the partition leaders, passes records to the consumer, and sends
+//! settlements and flow control credit to the brokers.
 //!
 //! It keeps a stream to every replica of the topic, not only to the leaders. A new leader can then announce itself, and
 //! the member reports its locks within one round trip, even if the former leader hangs.
@@ -24,19 +25,20 @@ use crate::queue::error::QueueError;
 use crate::queue::job::Job;
 use crate::queue::job::context::{DeliveryId, Interruption, JobContext};
 
-/// How long a closing member waits for the answers to its outcomes.
+/// How long a closing consumer waits for the brokers to answer its pending settlements.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a member waits for the brokers to confirm that it has left.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a former leader may keep credit or unanswered settlements before its stream is replaced.
+/// How long a former leader has to give back its credit and answer pending settlements. After that, its stream is
+/// closed, so that both can go to the new leader.
 const FORMER_LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The shortest interval between renewals.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// The time without a retry after which the backoff starts again.
+/// After this long without a retry, the backoff is reset to its initial delay.
 const BACKOFF_RESET: Duration = Duration::from_secs(3);
 
 /// The settings of a member.
@@ -45,7 +47,7 @@ pub(crate) struct MemberSettings {
     pub(crate) member_id: String,
     pub(crate) client_id: String,
     pub(crate) prefetch: usize,
-    /// 0: the default of the brokers.
+    /// The total size of unsettled records at which a broker pauses delivery; 0 selects the broker's default.
     pub(crate) bytes_max: u32,
     pub(crate) auto_renew: bool,
 }
@@ -64,7 +66,8 @@ enum Timer {
 pub(crate) struct MemberTask {
     queue: Queue,
     settings: MemberSettings,
-    /// Cloned for new jobs. Weak, so that the task notices when the application has dropped everything.
+    /// The sender of this task's command channel, cloned into each new job. It is weak, so that the channel closes when
+    /// the application has dropped the consumer and all jobs.
     commands: mpsc::WeakUnboundedSender<Command>,
     deliveries: mpsc::UnboundedSender<Result<Vec<Job>, QueueError>>,
     streams: Streams,
@@ -116,13 +119,14 @@ impl MemberTask {
     /// Runs until the consumer is closed or dropped, or the queue is gone.
     pub(crate) async fn run(mut self, commands: mpsc::UnboundedReceiver<Command>) {
         let served = self.serve(commands).await;
-        // Revokes the remaining jobs before the brokers pass their records to other members.
+        // Dropping the old `Held` marks the remaining jobs as revoked. Do that before leaving, because the brokers then
+        // pass the records to other consumers.
         self.held = Held::default();
         if let Err(error) = served {
-            // Fails if the application has dropped the consumer.
+            // Sending fails only if the application has stopped or dropped the consumer, so the failure is ignored.
             drop(self.deliveries.send(Err(error)));
         }
-        // After a timeout, the brokers treat the member as lost.
+        // A timeout can be ignored: the brokers then handle this consumer like one whose connection was lost.
         let _ = timeout(LEAVE_TIMEOUT, self.streams.leave()).await;
     }
 
@@ -182,11 +186,12 @@ impl MemberTask {
         self.start_timer(Timer::Close, CLOSE_TIMEOUT);
     }
 
-    /// Sends settlements, and with them the credit for their slots.
+    /// Sends the pending settlements, and then grants the brokers credit for the part of the prefetch that is now free.
     fn send(&mut self) {
         let Self { streams, credits, held, routes, leaders, paused, .. } = self;
         if self.is_stopped {
-            // Precedes the releases, whose records would otherwise return to this member.
+            // Take back the credit before releasing records below. Otherwise the brokers could redeliver the released
+            // records to this same consumer.
             credits.withdraw(|broker, step| streams.send(broker, step));
         }
         let route = |partition: u32| {
@@ -247,7 +252,8 @@ impl MemberTask {
     fn open_stream(&mut self, broker: BrokerId, address: Arc<str>) {
         let MemberSettings { member_id, client_id, bytes_max, .. } = self.settings.clone();
         let (queue, acquired) = (self.queue.name().to_owned(), self.held.acquired());
-        // The first request has no answer. The renewal finds the locks that were lost while there was no stream.
+        // The open request reports the held locks, but the broker does not answer it. Renew the locks as well, because
+        // the answer to a renewal shows which of them were lost while disconnected.
         for run in &acquired {
             if self.leader(run.partition) == Some(broker) {
                 self.held.renew(run.partition);
@@ -277,7 +283,8 @@ impl MemberTask {
             Err(error) => {
                 self.close_stream(broker);
                 self.back_off(Timer::Reconnect(broker));
-                // A follower may not know a new queue yet.
+                // Only an error from a leader can be fatal. A follower may refuse the stream merely because it has not
+                // learned of a new queue yet.
                 if self.leaders.contains(&broker) {
                     match error {
                         error if error.is_retriable() => self.refresh(None),
@@ -313,26 +320,28 @@ impl MemberTask {
             self.held.announce().into_iter().for_each(|locks| self.streams.send(broker, Step::Settle(locks)));
             self.paused.clear();
             self.refresh(Some(broker));
-            // The broker may not know the new leaders yet.
+            // Schedule a second metadata refresh, because the broker may not know the new leaders yet.
             self.back_off(Timer::Retry);
         } else if message.has_available && !self.leaders.contains(&broker) {
             self.refresh(Some(broker));
         }
         if !jobs.is_empty() {
-            // If the consumer is stopped, the dropped jobs are released.
+            // Sending fails if the consumer is stopped. The jobs are then dropped, which releases their records.
             drop(self.deliveries.send(Ok(jobs)));
         }
     }
 
     fn take_records(&mut self, broker: BrokerId, records: Vec<v1::DeliveredRecord>) -> Vec<Job> {
-        // Without a handle, the member is about to leave, which releases the records.
+        // If the application has dropped the consumer and all jobs, ignore the records. This task is about to leave the
+        // queue, which releases them.
         let Some(commands) = self.commands.upgrade() else { return Vec::new() };
         if let Some(lock_ms) = records.iter().map(|record| record.lock_ms).min() {
             self.renew_within(Duration::from_millis(lock_ms.into()));
         }
         let (mut jobs, mut is_misrouted) = (Vec::with_capacity(records.len()), false);
         for record in records {
-            // Either the sender or the route is outdated. In both cases, the current leader must know the lock.
+            // The record did not come from the cached leader, so either that broker is a former leader or the cache is
+            // stale. Renew the lock, so that the current leader knows of it in both cases.
             if self.leader(record.partition) != Some(broker) {
                 self.held.renew(record.partition);
                 is_misrouted = true;
@@ -378,13 +387,13 @@ impl MemberTask {
         }
     }
 
-    /// Starts a timer, unless it is due earlier.
+    /// Sets a timer to fire after `delay`. If the timer is already set to fire earlier, it stays unchanged.
     fn start_timer(&mut self, timer: Timer, delay: Duration) {
         let due = Instant::now() + delay;
         self.timers.entry(timer).and_modify(|earlier| *earlier = due.min(*earlier)).or_insert(due);
     }
 
-    /// Starts a timer with the next delay of its backoff, unless it runs.
+    /// Sets a timer to fire after its next backoff delay. Does nothing if the timer is already running.
     fn back_off(&mut self, timer: Timer) {
         self.timers.entry(timer).or_insert_with(|| {
             let recent = self.retries.get(&timer).filter(|(_, last)| last.elapsed() < BACKOFF_RESET);

@@ -1,4 +1,5 @@
-//! Changes records without a lock: seek, replay, settle, cancel.
+//! Administrative changes to the delivery state of records: seek, replay, settle and cancel. The caller need not hold
+//! the records' locks.
 
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::queues_client::QueuesClient;
@@ -11,15 +12,18 @@ use crate::queue::error::QueueError;
 use crate::queue::status::RecordState;
 use crate::{ConsumedRecord, Position};
 
-/// A change of records that needs no lock.
+/// An administrative change to the delivery state of records. The caller need not hold the records' locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordAction {
-    /// Delivers the records at once, with 0 failed attempts, regardless of their delay and expiry. Leaves acquired,
-    /// blocked and unread records unchanged.
+    /// Makes the records deliverable at once, ignoring their delay and expiry, and resets their failed attempts to 0.
+    /// Does not affect records that a consumer holds, that wait for an earlier record with the same key, or that the
+    /// queue has not read yet.
     Reset,
-    /// Like `Reset`, but only for dead and forgotten records, so that it can be repeated.
+    /// Like `Reset`, but affects only records in the states `Dead` and `Forgotten`. The action is therefore safe to
+    /// repeat.
     Redrive,
-    /// Settles unsettled records as done, and revokes their locks. A dead record stops blocking its key.
+    /// Marks unsettled records as done, and revokes their locks. Applied to a dead-lettered record, it unblocks the
+    /// later records with the same key.
     Settle,
     /// Settles unsettled records as cancelled, and interrupts their jobs.
     Cancel,
@@ -43,8 +47,9 @@ pub struct ChangeSummary {
     pub selected: u64,
     /// The number of changed records; 0 in a dry run.
     pub changed: u64,
-    /// The number of dead letters that a redrive appends to the topic as copies, which consumer groups see too. A dry
-    /// run does not detect the copies that compaction makes necessary.
+    /// The number of dead letters that a redrive appended to the topic as copies, because their original records no
+    /// longer exist. Consumer groups see these copies too. A dry run may count too few, as it does not detect originals
+    /// that compaction has removed.
     pub copied: u64,
 }
 
@@ -101,8 +106,8 @@ impl Queue {
         Ok(summary)
     }
 
-    /// Delivers the selected records again, in this queue only. Without states, selects the settled records that are
-    /// meant for this queue.
+    /// Delivers the selected records again, in this queue only. If `selection.states` is empty, selects the records in
+    /// all final states except `Skipped`.
     ///
     /// # Errors
     /// See [`Queue::change_selected`].
@@ -114,7 +119,8 @@ impl Queue {
         self.change_selected(selection, RecordAction::Reset, pace).await
     }
 
-    /// Moves the queue in all partitions, like [`Queue::seek_partition`]. Returns the new offset of each.
+    /// Seeks to `position` in every partition, like [`Queue::seek_partition`]. Returns the new offset of each
+    /// partition.
     ///
     /// # Errors
     /// If an offset is beyond the end of the log, or a call fails. Some partitions may be moved by then.
@@ -126,7 +132,8 @@ impl Queue {
         Ok(offsets)
     }
 
-    /// Settles the records before an offset, delivers all others as new ones, and revokes all locks in the partition.
+    /// Restarts delivery in a partition at `offset`. Earlier records count as settled, and records from `offset` on are
+    /// delivered as if they were new. All locks in the partition are revoked.
     ///
     /// # Errors
     /// If the offset is beyond the end of the log, or the call fails.
@@ -138,7 +145,7 @@ impl Queue {
     }
 }
 
-/// Divides selected records into steps at a pace.
+/// Splits the selected records into chunks (steps), and returns them no faster than the rate limit allows.
 pub(super) struct Steps {
     pages: RecordPages,
     limiter: RateLimiter,
@@ -147,17 +154,19 @@ pub(super) struct Steps {
 
 impl Steps {
     pub(super) fn new(queue: &Queue, mut selection: RecordSelection, pace: Pace) -> Result<Self, QueueError> {
-        // Without a fixed end, a redrive of records that fail again would never finish.
+        // Stop at the current end of the log. Otherwise a redrive might never finish, because records that fail again
+        // become new dead letters.
         selection.to.get_or_insert(Position::End);
         let limiter = RateLimiter::new(pace.rate)?;
         let limiter = if pace.dry_run { RateLimiter::new(None)? } else { limiter };
-        // Each step is listed just before its change, so a slow operation does not act on outdated states.
+        // Fetch only one chunk of records at a time, just before it is changed, so that a slow operation does not act
+        // on outdated states.
         let pages = queue.records(selection).page_size(u32::try_from(limiter.step_records()).unwrap_or(u32::MAX));
         let remaining = pace.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
         Ok(Self { pages, limiter, remaining })
     }
 
-    /// Waits for the next step. Returns its partition and its records.
+    /// Waits until the rate limit allows the next chunk of records, and returns the chunk with its partition.
     pub(super) async fn next(&mut self) -> Result<Option<(u32, Vec<ConsumedRecord>)>, QueueError> {
         if self.remaining == 0 {
             return Ok(None);

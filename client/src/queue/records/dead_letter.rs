@@ -7,7 +7,8 @@ use tidelog_proto::queue as names;
 
 use crate::{ConsumedRecord, Record};
 
-/// A record that a queue no longer delivers. Fields are empty if their header is missing or malformed.
+/// A record that a queue has given up on and copied to its dead-letter topic. The failure details are parsed from the
+/// record's headers; a field is empty if its header is missing or malformed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetter {
     /// The record in the dead-letter topic.
@@ -22,11 +23,12 @@ pub struct DeadLetter {
     pub attempts: u32,
     /// The last 8 failures, oldest first.
     pub history: Vec<FailedAttempt>,
-    /// Why the value and the headers of the original are missing: `too_large` or `deleted`.
+    /// Set if the dead letter lacks the original record's value and headers. It states the reason: `too_large` or
+    /// `deleted`.
     pub incomplete: Option<String>,
 }
 
-/// The position of the original of a dead letter. Its text form is `TOPIC/PARTITION@OFFSET`.
+/// The position of the record from which a dead letter was copied. Its text form is `TOPIC/PARTITION@OFFSET`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetterSource {
     /// The topic.
@@ -64,7 +66,7 @@ impl DeadLetter {
         }
     }
 
-    /// Returns the position of the original if it was in the topic with this ID.
+    /// Returns the position of the original record, provided that it came from the topic with the ID `topic_id`.
     pub(super) fn source_in(&self, topic_id: &str) -> Option<&DeadLetterSource> {
         self.source.as_ref().filter(|_| header(&self.record, names::DLQ_TOPIC_ID) == Some(topic_id))
     }
@@ -91,7 +93,7 @@ impl fmt::Display for DeadLetterSource {
     }
 }
 
-/// Checks whether the copy of a dead letter keeps a header.
+/// Checks whether a header is kept when a dead letter is copied back to the queue's topic.
 pub(super) fn is_redriven(key: &str, value: Option<&[u8]>) -> bool {
     match key {
         names::DELIVER_AT | names::EXPIRES_AT | names::MESSAGE_ID | names::ONLY_FOR_QUEUE => false,
@@ -100,7 +102,8 @@ pub(super) fn is_redriven(key: &str, value: Option<&[u8]>) -> bool {
     }
 }
 
-/// Returns the last header with this name: a queue adds its headers after those of the original.
+/// Returns the value of the last header with this name. The original record may have a header of the same name, but the
+/// queue appends its own headers last.
 fn header<'a>(record: &'a ConsumedRecord, name: &str) -> Option<&'a str> {
     std::str::from_utf8(record.headers.iter().filter(|header| header.key == name).last()?.value?).ok()
 }

@@ -21,11 +21,12 @@ pub struct RecordSelection {
     pub from: Option<Position>,
     /// The last position in each partition, exclusive. Default: the end of the log.
     pub to: Option<Position>,
-    /// The states. Default: all that are not final, and dead records that block their key.
+    /// The states to select. If empty, selects all unsettled records, plus dead-lettered records that block later
+    /// records with the same key.
     pub states: Vec<RecordState>,
     /// A [`Filter`](crate::Filter) expression.
     pub filter: Option<String>,
-    /// The member ID or client ID of the member that processes the records.
+    /// Selects only records held by the consumer with this member ID or client ID.
     pub member: Option<String>,
 }
 
@@ -66,7 +67,7 @@ impl Queue {
         RecordPages { queue: self.clone(), selection, page_size: RECORDS_PER_CALL_MAX, first: (0, 0), ranges: None }
     }
 
-    /// Returns the offset of a position in each partition.
+    /// Resolves `position` to an offset in each partition.
     ///
     /// # Errors
     /// If the topic is deleted, or a call fails.
@@ -161,7 +162,7 @@ impl RecordPages {
     }
 }
 
-/// Returns the offset of a position in each of the partitions.
+/// Resolves `position` to an offset in each of the given partitions.
 pub(crate) async fn resolve_position(
     admin: &Admin,
     topic: &str,
@@ -173,7 +174,8 @@ pub(crate) async fn resolve_position(
         Position::Offset(offset) => return Ok(vec![offset.get(); partitions.len()]),
         Position::Start => vec![OffsetSpec::Earliest],
         Position::End => vec![end],
-        // The end applies if no record is that new. It is read first, so a record that arrives in between is included.
+        // Fall back to the end offset if no record has this timestamp or a later one. The end is looked up first, so
+        // that a record that arrives between the two lookups is not skipped.
         Position::Timestamp(ms) => vec![end, OffsetSpec::Timestamp(ms)],
     };
     let mut offsets = vec![0; partitions.len()];

@@ -6,13 +6,14 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::queue::error::QueueError;
 
-/// The longest interval between two records.
+/// The longest allowed interval between two records. A lower rate is refused as invalid.
 const INTERVAL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The delay that a limiter catches up on. Timers fire up to 2 ms late, which would otherwise cap the rate.
+/// How much lost time the rate limiter makes up for. Timers fire up to 2 ms late, so high rates could not be reached
+/// without catching up.
 const CATCH_UP_MAX: Duration = Duration::from_millis(10);
 
-/// The time whose records are changed in one call.
+/// One call to a broker changes as many records as the rate allows in this period.
 const STEP: Duration = Duration::from_millis(50);
 
 /// Limits an operation on many records. The default has no limits.
@@ -20,16 +21,16 @@ const STEP: Duration = Duration::from_millis(50);
 pub struct Pace {
     /// The maximum number of records per second.
     pub rate: Option<f64>,
-    /// Whether the records are only counted.
+    /// If set, the operation only counts the selected records and changes nothing.
     pub dry_run: bool,
     /// The maximum number of records.
     pub limit: Option<u64>,
 }
 
-/// Spreads records evenly over time. An idle period allows no burst.
+/// A rate limiter that spaces records evenly over time. It does not save up idle time for a later burst.
 #[derive(Debug)]
 pub(crate) struct RateLimiter {
-    /// Zero without a limit.
+    /// The time between two records; zero if the rate is unlimited.
     interval: Duration,
     next: Instant,
 }
@@ -41,7 +42,7 @@ impl RateLimiter {
         Ok(Self { interval, next: Instant::now() })
     }
 
-    /// Returns how many records may pass together.
+    /// Returns how many records to process in one call: as many as the rate allows in `STEP`, and at least one.
     pub(crate) fn step_records(&self) -> usize {
         usize::try_from(STEP.as_nanos() / self.interval.as_nanos().max(1)).unwrap_or(usize::MAX).max(1)
     }
@@ -53,7 +54,7 @@ impl RateLimiter {
         }
     }
 
-    /// Counts records that have passed.
+    /// Charges `records` against the rate limit, which postpones the time at which `ready` returns.
     pub(crate) fn count(&mut self, records: usize) {
         if !self.interval.is_zero() {
             let idle = self.next.elapsed().saturating_sub(CATCH_UP_MAX);

@@ -17,19 +17,21 @@ use crate::queue::error::QueueError;
 use crate::queue::status::{RecordState, TaskId};
 use crate::{PartitionId, Position, Record};
 
-/// How often a redrive tries to reset a record whose move to the dead-letter topic is not committed yet.
+/// The maximum number of tries to make a dead record deliverable again. A try has no effect while the record's move to
+/// the dead-letter topic is still uncommitted.
 const RESETS_MAX: u32 = 5;
 
-/// The dead letters of a queue that were neither redriven nor discarded. Selections refer to the dead-letter topic.
+/// The dead letters of a queue that were neither redriven nor discarded. Partitions and offsets passed to its methods
+/// refer to the dead-letter topic, not to the queue's own topic.
 #[derive(Clone, Debug)]
 pub struct DeadLetters {
     source: Queue,
-    /// The ID of the source's topic, as in the headers of dead letters.
+    /// The ID of the topic that the `source` queue reads, in the text form that dead-letter headers use.
     topic_id: String,
     letters: Queue,
 }
 
-/// The result of resetting the original of a dead letter.
+/// The result of trying to make a dead letter's original record deliverable again.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Original {
     Reset,
@@ -81,7 +83,8 @@ impl DeadLetters {
         Ok(self.list(RecordSelection::record(partition, offset), 1).await?.pop())
     }
 
-    /// Drops the selected dead letters, and unblocks their keys. The dead-letter topic keeps them until its retention.
+    /// Discards the selected dead letters, which unblocks later records with the same keys. The records remain in the
+    /// dead-letter topic until retention deletes them.
     ///
     /// # Errors
     /// If the selection or the rate is invalid, or a call fails. Some dead letters may be dropped by then.
@@ -102,8 +105,9 @@ impl DeadLetters {
 
     /// Delivers the records of the selected dead letters again, with 0 failed attempts.
     ///
-    /// The original is reset in place, so other readers of the topic see nothing. If it is deleted, a copy is appended,
-    /// which other queues skip. An incomplete dead letter without an original stays.
+    /// Normally only the delivery state of the original record is reset, so other readers of the topic see no new
+    /// record. If the original was deleted, a copy of the dead letter is appended, which other queues skip. If the dead
+    /// letter also lacks the original value, it cannot be redriven and remains a dead letter.
     ///
     /// # Errors
     /// If the selection or the rate is invalid, or a call fails. A second redrive continues with the rest.
@@ -146,8 +150,8 @@ impl DeadLetters {
 
     /// Replaces a dead letter with an edited record, usually from [`DeadLetter::to_record`].
     ///
-    /// The record is appended to the topic, behind the waiting records of its key. Other queues skip it, but consumer
-    /// groups see it. Its schedule, its message ID and the headers of the dead letter are removed.
+    /// The record is appended to the topic, so it comes after any waiting records with the same key. Other queues skip
+    /// it, but consumer groups see it. Its delivery time, expiry time, message ID and dead-letter headers are removed.
     ///
     /// # Errors
     /// If a call fails. The dead letter then stays, although the record may be stored.
@@ -158,7 +162,8 @@ impl DeadLetters {
         Ok(task.id().clone())
     }
 
-    /// Addresses a record to the source queue, and to the partition of the original unless its key has changed.
+    /// Prepares `record` to replace a dead letter, and marks it so that only the source queue delivers it. It goes to
+    /// the original record's partition, unless it has a different key or names a partition.
     fn copy(&self, letter: &DeadLetter, mut record: Record) -> Record {
         let source = letter.source_in(&self.topic_id).filter(|_| record.key == letter.record.key);
         record.partition = record.partition.or(source.map(|source| PartitionId::new(source.partition)));
@@ -166,7 +171,7 @@ impl DeadLetters {
         record.header(ONLY_FOR_QUEUE, self.source.name().to_owned())
     }
 
-    /// Resets the originals of dead letters. Returns one result for each dead letter.
+    /// Makes the original records of dead letters deliverable again. Returns one result for each dead letter.
     async fn reset_originals(&self, letters: &[DeadLetter]) -> Result<Vec<Original>, QueueError> {
         let mut by_partition = BTreeMap::<u32, Vec<(usize, u64)>>::new();
         for (index, letter) in letters.iter().enumerate() {
@@ -198,7 +203,8 @@ impl DeadLetters {
         Ok(originals)
     }
 
-    /// Lets the later records of a dead letter's key proceed. An original that was replayed meanwhile stays unsettled.
+    /// Unblocks the later records with a dead letter's key, by settling its original record. Does nothing if the
+    /// original is no longer dead, for example because it was replayed.
     async fn unblock(&self, letter: &DeadLetter) -> Result<(), QueueError> {
         if self.source.listing().config("on_dead_letter") == Some("block")
             && let Some(source) = letter.source_in(&self.topic_id)

@@ -1,4 +1,4 @@
-//! Compares Tidelog's queues with those of other systems, which all sync records and acks.
+//! Compares Tidelog's queues with the queues of other systems. Every system syncs records and acks to disk.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -16,7 +16,7 @@ use super::workers::Workers;
 use crate::peers::{self, Peer};
 use crate::scale::Scale;
 
-/// The figures of a turn, with Tidelog's targets.
+/// The name of each value that is measured for a system, and Tidelog's target for that value, if any.
 const FIGURES: [(&str, Option<Bound>); 6] = [
     ("durable acks/s", Some(Bound::AtLeast(100_000.0))),
     ("client CPU meanwhile, % of a core", None),
@@ -26,15 +26,16 @@ const FIGURES: [(&str, Option<Bound>); 6] = [
     ("produce to handler at 2,000/s, p99, ms", Some(Bound::AtMost(3.0))),
 ];
 
-/// The indexes of the figures that also have a target in relation to each peer.
+/// Indexes into `FIGURES` of the values for which Tidelog also has a target relative to each compared system.
 const ACKS: usize = 0;
 const TO_HANDLER: [usize; 2] = [4, 5];
 
-/// A peer's server and driver. Both run during all rounds, so that their virtual machines keep their compiled code.
+/// The server and the load generator of a compared system. Both keep running through all rounds, so that runtimes such
+/// as the JVM keep their JIT-compiled code.
 struct RunningPeer {
     peer: Peer,
     driver: Child,
-    /// Absent only during the drop.
+    /// The server process; `None` only after `drop` has taken it.
     server: Option<ChildProcess>,
     dir: TempDir,
 }
@@ -90,13 +91,15 @@ impl RunningPeer {
 
 impl Drop for RunningPeer {
     fn drop(&mut self) {
-        // Errors cannot be returned here. Only a kill also ends the processes that the server has started.
+        // Errors are ignored, because `drop` cannot return them. The server is killed rather than stopped, because only
+        // `kill` also ends its child processes.
         let _ = self.driver.kill().and_then(|()| self.driver.wait());
         let _ = self.server.take().map(ChildProcess::kill);
     }
 }
 
-/// Returns a table with a column for each system. A round has the figures of Tidelog, then those of each peer.
+/// Returns a table with a column for each system. Each round in `rounds` lists Tidelog's values first, followed by each
+/// peer's values.
 fn table(rounds: &Rounds, running: &[RunningPeer]) -> Outcome<Section> {
     let columns: Vec<&str> = ["Tidelog"].into_iter().chain(running.iter().map(|running| running.peer.name)).collect();
     let (mut rows, mut targets) = (Vec::new(), Vec::new());

@@ -1,4 +1,5 @@
-//! The loads of a Tidelog queue. `benches/queue-driver` runs the same loads against other systems.
+//! The workloads that are run against a Tidelog queue. `benches/queue-driver` runs the same workloads against other
+//! systems.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -16,10 +17,10 @@ use crate::tidelog::Tidelog;
 /// Records that are produced together to build a backlog.
 const RECORDS_PER_STORE: u64 = 2000;
 
-/// Single acks for each second of a load's nominal duration.
+/// The benchmark that acks one record at a time sends this many acks for each second of `Scale::queue_seconds`.
 const SINGLE_ACKS_PER_SECOND: u64 = 500;
 
-/// Records per second at the fixed rate, and the number of records at its start that do not count.
+/// Records per second in the fixed-rate benchmark. Its first `WARM_UP_RECORDS` records are not measured.
 const RATE: u64 = 2000;
 const WARM_UP_RECORDS: u64 = 1000;
 
@@ -70,7 +71,7 @@ pub(super) async fn backlog(
     workers.wait_until(|progress| progress.confirmed() > 0).await?;
     let cpu_seconds = || ProcessUsage::of(process::id()).map(|usage| usage.cpu_seconds);
     let (cpu_before, before, start) = (cpu_seconds()?, workers.progress.confirmed(), Instant::now());
-    // The last tenth does not count, because workers run out of records.
+    // Stop measuring after 90 % of the backlog, because workers run out of records near the end and the rate drops.
     let (counted, time) = (scale.queue_records / 10 * 9, Duration::from_secs(scale.queue_seconds));
     workers.wait_until(|progress| progress.confirmed() >= counted || start.elapsed() >= time).await?;
     let (confirmed, seconds) = (workers.progress.confirmed(), start.elapsed().as_secs_f64());
@@ -84,7 +85,8 @@ pub(super) async fn backlog(
     Ok([(confirmed - before) as f64 / seconds, cpu_percent])
 }
 
-/// Accepts one record at a time. Returns the [`summary`] of the times until the confirmation.
+/// Accepts one record at a time, and measures how long the broker takes to confirm each ack. Returns the median and the
+/// 99th percentile in milliseconds.
 pub(super) async fn single_acks(client: &Client, scale: &Scale) -> Outcome<[f64; 2]> {
     let queue = create_queue(client, "single", 1).await?;
     let records = scale.queue_seconds * SINGLE_ACKS_PER_SECOND;
@@ -103,8 +105,8 @@ pub(super) async fn single_acks(client: &Client, scale: &Scale) -> Outcome<[f64;
     tokio::time::timeout(PATIENCE, member).await??
 }
 
-/// Produces at a fixed rate. Returns the [`summary`] of the times from when a record is due to be sent until its
-/// handler runs.
+/// Produces at a fixed rate, and measures the latency from each record's scheduled send time until a worker handles it.
+/// Returns the median and the 99th percentile in milliseconds.
 pub(super) fn fixed_rate(tidelog: &Tidelog, scale: &Scale) -> Outcome<[f64; 2]> {
     let Tidelog { runtime, client, .. } = tidelog;
     let queue = runtime.block_on(create_queue(client, "rate", 1))?;
@@ -113,7 +115,7 @@ pub(super) fn fixed_rate(tidelog: &Tidelog, scale: &Scale) -> Outcome<[f64; 2]> 
     let (records, start_nanos) = (scale.queue_seconds * RATE, now_nanos()?);
     for number in 0..WARM_UP_RECORDS + records {
         let due_nanos = start_nanos + number * 1_000_000_000 / RATE;
-        // The timers of the runtime are too coarse: they round up to milliseconds.
+        // Park the thread rather than use a Tokio timer, which would round the wait up to whole milliseconds.
         while let Some(left) = due_nanos.checked_sub(now_nanos()?) {
             thread::park_timeout(Duration::from_nanos(left));
         }

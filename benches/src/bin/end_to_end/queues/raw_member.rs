@@ -15,7 +15,8 @@ use super::workers::{PREFETCH, Progress};
 /// Maximum number of unsent requests: an ack and a grant of credit for each record.
 const REQUESTS_MAX: usize = 2 * PREFETCH;
 
-/// Accepts records until the stream fails. Grants credit for each confirmed ack.
+/// Receives and acks records until the stream fails. For each ack that the broker confirms, allows it to push one more
+/// record.
 pub(super) async fn work(address: String, queue: String, progress: Arc<Progress>) -> Outcome<()> {
     let channel = Endpoint::from_shared(format!("http://{address}"))?.connect().await?;
     let (sender, mut requests) = mpsc::channel(REQUESTS_MAX);

@@ -1,4 +1,5 @@
-//! The targets of queues that need no other system: replication, single acks, delayed records and idle members.
+//! Checks queue performance against fixed targets in four cases: replication, one ack at a time, delayed records, and
+//! idle consumers.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -19,7 +20,7 @@ use crate::latency;
 use crate::scale::Scale;
 use crate::tidelog::Tidelog;
 
-/// The figures of a round, with their targets.
+/// The name of each value that a round measures, and its target, if any.
 const FIGURES: [(&str, Option<Bound>); 11] = [
     ("three brokers, durable acks/s", Some(Bound::AtLeast(50_000.0))),
     ("each ack in its own message, durable acks/s", Some(Bound::AtLeast(40_000.0))),
@@ -38,11 +39,13 @@ const SYNCS: u32 = 1500;
 const DUE_PER_MS: u64 = 10;
 const IDLE_MEMBERS: usize = 1000;
 
-/// Time for the queue to read the delayed records, in addition to twice the time that they take to produce.
+/// Extra time for the queue to read all delayed records before the first is due. The total delay is this plus twice the
+/// time that producing the records takes.
 const READ_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) fn measure(dir: &Path, scale: &Scale) -> Outcome<Section> {
-    // Each idle member has a connection, and the usual limit is 1,024 descriptors.
+    // Raise the file descriptor limit: each of the 1,000 idle consumers has its own connection, and the usual limit is
+    // only 1,024.
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })?;
     let rounds = Rounds::run(
@@ -74,7 +77,8 @@ fn three_brokers(dir: &Path, scale: &Scale) -> Outcome<Vec<f64>> {
     Ok(vec![acks])
 }
 
-/// Measures acks that share no message, and then acks that share no sync, beside the syncs of the disk.
+/// Measures unbatched acks in two ways: the throughput when each ack is sent in its own message, and the latency when
+/// only one ack is in flight. Also measures the disk's sync latency as a baseline.
 fn single_acks(dir: &Path, tidelog: &Tidelog, scale: &Scale) -> Outcome<Vec<f64>> {
     let [acks, _] = tidelog.runtime.block_on(loads::backlog(&tidelog.client, 1, scale, |queue| {
         Workers::spawn(|progress| raw_member::work(tidelog.address().to_owned(), queue.name().to_owned(), progress))
@@ -84,8 +88,9 @@ fn single_acks(dir: &Path, tidelog: &Tidelog, scale: &Scale) -> Outcome<Vec<f64>
     Ok(vec![acks, sync_p50, sync_p99, ack_p99, ack_p99 / (2.0 * sync_p99 + 0.5)])
 }
 
-/// Produces the same delayed records to a broker without a queue, `plain`, and to one with a queue. Returns how much
-/// more the memory of the latter grows, its unread records, and the lateness in the first seconds of the schedule.
+/// Measures the cost of delayed records. Produces them to `tidelog`, which has a queue, and to the baseline broker
+/// `plain`, which has none. Returns the extra memory that the queue needs in MB, the number of records that it has not
+/// read, and the p50 and p99 of how late records are delivered.
 fn delayed(plain: &Tidelog, tidelog: &Tidelog, scale: &Scale) -> Outcome<Vec<f64>> {
     let anonymous = |of: &Tidelog| of.broker.usage().map(|usage| usage.resident_anonymous_bytes as f64 / 1e6);
     let excess = || Outcome::Ok(anonymous(tidelog)? - anonymous(plain)?);
@@ -110,7 +115,8 @@ fn delayed(plain: &Tidelog, tidelog: &Tidelog, scale: &Scale) -> Outcome<Vec<f64
         let at_first_delivery = excess()?;
         let [p50, p99] = workers.latency(counted).await?;
         let growth = excess()?.max(at_first_delivery) - before;
-        // Unread records need no memory, so the growth is only valid without them.
+        // Also report how many records the queue has not read yet. They take no memory, so `growth` is meaningful only
+        // if that number is 0.
         let unread: u64 = queue.describe().await?.partitions.iter().map(|partition| partition.unread).sum();
         Ok(vec![growth, unread as f64, p50, p99])
     })
@@ -123,7 +129,7 @@ fn idle(tidelog: &Tidelog, scale: &Scale) -> Outcome<Vec<f64>> {
         for _ in 0..IDLE_MEMBERS {
             let client = Client::connect(tidelog.address()).await?;
             let mut consumer = client.queue(queue.name()).open().await?.consumer().build();
-            // The task ends with the runtime.
+            // The spawned task keeps the consumer waiting until the runtime shuts down.
             tokio::spawn(async move { consumer.next().await });
         }
         while queue.describe().await?.members.len() < IDLE_MEMBERS {

@@ -19,11 +19,11 @@ pub(super) const PREFETCH: usize = 100;
 
 const VALUE_BYTES: usize = 100;
 
-/// Timeout for a condition, and the interval between two checks.
+/// How long `wait_until` waits for its condition, which it checks every `CHECK_INTERVAL`.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Running workers. Dropping it aborts them.
+/// The running worker tasks. Dropping this value aborts them.
 pub(super) struct Workers {
     tasks: JoinSet<Outcome<()>>,
     pub(super) progress: Arc<Progress>,
@@ -65,8 +65,8 @@ impl Workers {
         Ok(())
     }
 
-    /// Waits until handlers have received this number of records with a due time. Returns the [`summary`] of their
-    /// latencies.
+    /// Waits until the workers have measured the latency of `records` records. Returns the median and the 99th
+    /// percentile in milliseconds.
     pub(super) async fn latency(&mut self, records: u64) -> Outcome<[f64; 2]> {
         self.wait_until(|progress| progress.latencies().len() as u64 >= records).await?;
         Ok(summary(self.progress.latencies().clone()))
@@ -97,7 +97,8 @@ impl Progress {
     }
 }
 
-/// Returns a record's value. Workers measure the latency of records with a due time.
+/// Builds a record value that contains `due_nanos`, the time from which a worker measures the record's latency. With
+/// `None`, the record is not measured.
 pub(super) fn value(due_nanos: Option<u64>) -> Bytes {
     let mut value = vec![0; VALUE_BYTES];
     value[..8].copy_from_slice(&due_nanos.unwrap_or(0).to_be_bytes());
@@ -114,8 +115,9 @@ pub(super) fn summary(nanos: Vec<u64>) -> [f64; 2] {
     percentiles(nanos, [500, 990]).map(|nanos| nanos as f64 / 1e6)
 }
 
-/// Accepts the available records together. The client frees a prefetch slot when it sends an ack, so the worker limits
-/// its unconfirmed acks itself. Otherwise more acks would share a sync than in other systems.
+/// Runs one worker, which acks the available records in batches. The worker limits its unconfirmed acks, because the
+/// client alone would fetch more records as soon as an ack is sent. Without the limit, Tidelog could cover more acks
+/// with one disk sync than the other systems, which would be unfair.
 async fn work(bootstrap: String, queue: String, progress: Arc<Progress>) -> Outcome<()> {
     let queue = Client::connect(bootstrap).await?.queue(queue).open().await?;
     let mut consumer = queue.consumer().prefetch(PREFETCH).build();
