@@ -82,8 +82,8 @@ impl Cluster {
         Ok(Self { machines, is_traced })
     }
 
-    /// Sets each machine's clock, which timestamps log entries, close to the simulated system clock, which starts in
-    /// 1970. Queues compare the times in record headers with both clocks.
+    /// Moves each machine's clock, which timestamps log entries, back to 1970, where the simulated system clock starts.
+    /// Queues compare the times in record headers with both clocks.
     pub(crate) fn align_clocks(&self) {
         // Start slightly after 1970, so that backward clock jumps cannot make the time negative.
         self.machines.iter().for_each(|machine| machine.life.borrow().set_now_ms(4 * CLOCK_JUMP_MS_MAX));
