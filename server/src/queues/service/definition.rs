@@ -108,6 +108,10 @@ async fn put_dead_letter_queue(
 /// Deletes a queue, and the queue of its dead letters.
 pub(super) async fn delete_queue(node: &Node, name: &str) -> Result<(), v1::Error> {
     let queue = existing(node, name).await?;
+    let owner = name.strip_suffix(DLQ_SUFFIX).and_then(|owner| GroupId::new(owner).ok());
+    if let Some(owner) = owner.filter(|owner| node.metadata.state().borrow().queue(owner).is_some()) {
+        return Err(invalid("name", format!("{name} holds the dead letters of queue {owner}, and is deleted with it")));
+    }
     let dead_letters = queue_name(&format!("{name}{DLQ_SUFFIX}")).ok();
     let dead_letters = dead_letters.filter(|name| node.metadata.state().borrow().queue(name).is_some());
     for name in dead_letters.into_iter().chain([queue.name.clone()]) {
