@@ -94,7 +94,7 @@ impl QueueClients {
         for task in tasks {
             task.await?;
         }
-        inspection::wait_until_idle(&queues).await;
+        inspection::wait_until_idle(&queues, workload.partitions).await;
         let read = clients.read_to_end(workload.partitions, |record| {
             let value = record.value.as_deref().and_then(|value| str::from_utf8(value).ok()?.parse().ok());
             let (partition, value) = (name(record.partition.get()), value.unwrap_or(u64::MAX));

@@ -286,7 +286,10 @@ impl Faults {
         let is_free = |id: &u32| self.acting.iter().all(|(_, other)| !other.brokers().contains(id));
         let loses_a_copy = matches!(fault, Fault::Rot(_) | Fault::Replaced(_));
         let is_possible = fault.brokers().iter().all(is_free) && !(loses_a_copy && self.has_lost_a_copy);
-        if is_possible && fault.begin(sim, cluster) {
+        // A short run ends with each replica as the leader. A corrupt one may never return: its quarantine moves files
+        // between directories, which the simulated disk does not support.
+        let is_wanted = self.speedup == 1 || !matches!(fault, Fault::Rot(_));
+        if is_possible && is_wanted && fault.begin(sim, cluster) {
             self.has_lost_a_copy |= loses_a_copy;
             if let Fault::Replaced(id) = fault {
                 self.replacements.request(id);

@@ -13,8 +13,10 @@ use crate::network;
 /// The time before each planned transfer and before the first fault, in milliseconds.
 const PAUSE_MS: std::ops::Range<u64> = 100..1200;
 
-/// Runs the clients until the faults are over. To start the faults, sets `victim` to the ID of the leader that the
-/// first fault should hit.
+/// Requests of each producer before the first disturbance, so that each partition has enough records to judge.
+const CALM_SENDS: u32 = 5;
+
+/// Runs the clients until the faults are over. Sets `victim` to a leader when the faults are to begin.
 ///
 /// `hop` is the longest time that a message takes.
 pub(crate) async fn run(
@@ -40,7 +42,8 @@ pub(crate) async fn run(
     let pause = Duration::from_millis(fastrand::u64(80..200)) * workload.partitions;
     let queues = QueueClients::start(Clients { pause, ..clients.clone() }, workload).await?;
     let wait = |factor| sleep(Duration::from_millis(fastrand::u64(PAUSE_MS)) * factor);
-    wait(2).await;
+    sleep(pause * CALM_SENDS).await;
+    wait(1).await;
     for _ in 0..fastrand::u8(..3) {
         queues.transfer().await;
         wait(1).await;

@@ -26,9 +26,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of concurrent requests for the results that members stored with their accepts.
 const REQUESTS_MAX: usize = 64;
 
-/// Waits until the counts of each queue stop changing, and every remaining record is either blocked or not due until
-/// after the run.
-pub(super) async fn wait_until_idle(queues: &[Queue]) {
+/// Waits until only records remain that are delayed beyond the run, or blocked, and the counts no longer change.
+pub(super) async fn wait_until_idle(queues: &[Queue], partitions: u32) {
     let is_idle = |it: &QueuePartition| {
         it.undelivered + it.available + it.acquired + it.backoff + it.dead == 0
             && it.next_due_ms.is_none_or(|due_ms| due_ms > clock_ms() + DAY_MS / 2)
@@ -36,7 +35,10 @@ pub(super) async fn wait_until_idle(queues: &[Queue]) {
     let idle = queues.iter().map(async |queue| {
         let mut before = None;
         loop {
-            let idle = queue.describe().await.ok().filter(|described| described.partitions.iter().all(is_idle));
+            // A description lacks the partitions whose leader the client does not know.
+            let whole =
+                queue.describe().await.ok().filter(|described| described.partitions.len() == partitions as usize);
+            let idle = whole.filter(|described| described.partitions.iter().all(is_idle));
             let now = idle.map(|described| described.partitions.iter().map(counts).collect::<Vec<_>>());
             if now.is_some() && now == before {
                 return;
