@@ -37,10 +37,13 @@ pub(crate) enum Command {
     Dev(dev::DevCommand),
     /// Run a broker. A single broker is a complete cluster.
     ///
-    /// Flags override environment variables, which override the config file. TIDELOG_NODE_ID sets the config node_id,
-    /// and so on. Once the broker is ready, it writes its addresses to standard output. It logs to standard error:
-    /// TIDELOG_LOG sets the filter (default: info), and TIDELOG_LOG_FORMAT=json writes one JSON object per line. SIGINT
-    /// or SIGTERM starts a clean shutdown; a second signal stops the broker at once.
+    /// Flags override environment variables, which override the config file. The variable for a config is TIDELOG_ plus
+    /// its name in upper case: TIDELOG_NODE_ID sets node_id.
+    ///
+    /// Once the broker is ready, it writes its addresses to standard output. It logs to standard error: TIDELOG_LOG
+    /// sets the log filter (default: info), and TIDELOG_LOG_FORMAT=json writes one JSON object per line.
+    ///
+    /// SIGINT or SIGTERM starts a clean shutdown; a second signal stops the broker at once.
     #[command(after_help = "Examples:
   tidelog serve --data-dir data
   tidelog serve --config tidelog.toml --listen 0.0.0.0:7420 \\
@@ -88,7 +91,7 @@ pub(crate) enum Command {
     /// Measure throughput and latency.
     #[command(subcommand)]
     Bench(bench::BenchCommand),
-    /// Manage named clusters for --context.
+    /// Manage contexts: saved names for cluster addresses, for use with --context.
     #[command(subcommand)]
     Context(context::ContextCommand),
     /// Check and print broker configs.

@@ -163,7 +163,8 @@ impl Shared {
         match changed.await.unwrap_or_else(|_| Err(Failure::Refused("the broker aborted the request".to_owned()))) {
             Ok(location) => Page { location: Some(location), ..page(StatusCode::SEE_OTHER, "text/plain", "") },
             Err(Failure::Form(refusal)) => {
-                // A form's path is the path of its page plus one segment.
+                // Show a rejected form on its own page again. That page's path is the form's path without the last
+                // segment.
                 if path.len() > 1 {
                     path.pop();
                 }
@@ -203,7 +204,7 @@ impl Shared {
         }
     }
 
-    /// Applies a form, and returns the URL of the page that shows the result.
+    /// Makes the change that a submitted form requests, and returns the URL of the page that shows the result.
     async fn change(&self, client: &Client, path: &[String], form: &SentForm, host: &str) -> Result<String, Failure> {
         if !self.may_change {
             return Err(Failure::Refused("the config console_changes of this broker is off".to_owned()));
@@ -248,7 +249,7 @@ impl Shared {
 /// Samples the cluster until the console is dropped.
 async fn sample(console: Weak<Shared>, metrics: impl Fn() -> String + Send + Sync) {
     while let Some(console) = console.upgrade() {
-        // Without an answer there is no sample, which leaves a gap in the charts.
+        // If the client cannot connect, skip this sample, which leaves a gap in the charts.
         if let Ok(client) = console.client().await {
             console.history.sample(&client, &metrics()).await;
         }

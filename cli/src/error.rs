@@ -64,7 +64,7 @@ pub(crate) enum CommandError {
     /// A variable that configures logging has an invalid value.
     #[error("{variable} is {text:?}, which is not a {wanted} is valid")]
     Logging { variable: &'static str, text: String, wanted: &'static str },
-    /// The system refuses threads or signal handlers.
+    /// The operating system refused to start a thread or to install a signal handler.
     #[error("cannot start threads or handle signals: {0}; check ulimit -u")]
     Runtime(io::Error),
     /// The first signal ended the command before its work was complete.
@@ -109,7 +109,8 @@ pub(crate) enum CommandError {
     UnknownPartition { topic: String, partition: u32, partition_count: usize },
     #[error("{0}")]
     ProducerConfig(#[from] ProducerConfigError),
-    /// The first record that was not stored, the cause, and the option that resumes there.
+    /// `tidelog produce` stopped early. The message names the first record that was not stored, the cause, and the
+    /// option that resumes at that record.
     #[error("{0}")]
     Produce(String),
     #[error("{0}")]
@@ -148,7 +149,7 @@ pub(crate) enum CommandError {
 }
 
 impl CommandError {
-    /// Returns the exit status: wrong usage if the command line alone causes the error.
+    /// Returns the exit status for this error. Errors caused by the command line alone get the status for wrong usage.
     pub(crate) const fn exit_status(&self) -> ExitStatus {
         match self {
             Self::Usage(_) | Self::Config(ConfigError::Value { source: Source::Flag(_), .. }) => ExitStatus::WrongUsage,
@@ -209,7 +210,8 @@ const fn export_hint(error: &ExportError) -> &'static str {
 
 fn connect_hint(addresses: &str, error: &CallError) -> String {
     if matches!(error, CallError::Address { .. }) {
-        // `addresses` ends with the setting that they came from, in parentheses.
+        // `addresses` looks like `HOST:PORT (SOURCE)`, where SOURCE is the setting that selected the cluster. Keep only
+        // the part in parentheses.
         return addresses.split_once(" (").map_or_else(String::new, |(_, source)| format!(" ({source}"));
     }
     let is_local = ["127.0.0.1", "localhost", "[::1]"].iter().any(|host| addresses.contains(host));

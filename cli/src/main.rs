@@ -36,7 +36,7 @@ struct Cli {
 fn main() -> ExitCode {
     commands::shell::completions::answer_shell(Cli::command);
     keep_freed_memory();
-    // A wrong command line ends here, with exit code 2.
+    // If the command line is invalid, the process exits here with code 2.
     let cli = Cli::try_parse().unwrap_or_else(|error| flags::foreign::with_equivalent(error).exit());
     let status = match cli.command.run(cli.options, Cli::command) {
         Ok(Outcome::Done) => ExitStatus::Done,

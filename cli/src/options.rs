@@ -19,7 +19,7 @@ pub(crate) struct Options {
     pub(crate) quiet: bool,
 }
 
-/// The result of a command that did its work.
+/// The result of a command that ran to completion. It determines the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Done,
@@ -41,7 +41,7 @@ impl Options {
         Ok(Outcome::Done)
     }
 
-    /// Prints the only result of a command, as text or as an object.
+    /// Prints the only result of a command, as text or as a JSON object.
     pub(crate) fn print_line(self, text: impl Display, json: impl FnOnce() -> Value) -> Result<Outcome, CommandError> {
         self.print(|output| output.line(text, json))
     }

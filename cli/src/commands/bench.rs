@@ -153,7 +153,7 @@ impl BenchCommand {
             }
             Self::Consume(_) => {
                 let ranges = read::filled(topic).await?;
-                // A client without a partition would do nothing.
+                // Start at most one consumer per partition, since any further consumer would be idle.
                 let count = load.clients.min(u32::try_from(ranges.len()).unwrap_or(u32::MAX));
                 let readers = connect(count).await?;
                 let (schedule, measured) = schedule_all(count);
@@ -174,7 +174,7 @@ impl BenchCommand {
 }
 
 impl Run {
-    /// Reports each second until the end, then the totals.
+    /// Prints results once a second until the benchmark ends, then prints the totals.
     async fn end(
         self,
         command: &BenchCommand,
@@ -189,8 +189,8 @@ impl Run {
             tokio::select! {
                 biased;
                 () = interrupt.asked() => {
-                    // Only an interrupt calls `stop`, which shortens the measured time. Clients that have completed all
-                    // their records exit slightly before the scheduled end, which must not shorten it.
+                    // `stop` ends the measured period early, so it is called only on an interrupt. In a normal run,
+                    // clients may finish slightly ahead of schedule, but the whole period still counts.
                     self.measured.stop();
                     is_interrupted = true;
                     break;

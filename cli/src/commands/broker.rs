@@ -1,4 +1,4 @@
-//! A broker and its configs.
+//! The commands that run a broker and check its configs.
 
 pub(crate) mod config;
 pub(crate) mod serve;

@@ -43,7 +43,8 @@ pub(crate) enum ClusterCommand {
     #[command(after_help = "Example:
   tidelog cluster remove 4")]
     Remove(Broker),
-    /// Prepare a broker for a restart with an empty data directory. It then copies its replicas from the other brokers.
+    /// Prepare the cluster for a broker to restart with an empty data directory. After the restart, the broker copies
+    /// its replicas from the other brokers.
     #[command(after_help = "Example, after the disk of broker 2 was replaced:
   tidelog cluster replace 2
   tidelog serve --node-id 2 --data-dir NEW --join BROKER1:7420")]

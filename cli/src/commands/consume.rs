@@ -25,10 +25,10 @@ use crate::records::output_format::OutputRecord;
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::Counted;
 
-/// How often a group member commits the offsets of written records.
+/// How often a group member commits the offsets of the records that it has printed.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum number of records that a group member writes between two flushes.
+/// The maximum number of records that a group member prints before it flushes standard output.
 const WRITTEN_TOGETHER: u64 = 10_000;
 
 /// Consume records and write them to standard output.
@@ -71,7 +71,7 @@ pub(crate) struct Consume {
     /// Same as --offsets start, for users of Kafka's tools.
     #[arg(long, hide = true, conflicts_with = "offsets")]
     from_beginning: bool,
-    /// Read the last N records of all partitions together, ordered by timestamp.
+    /// Read the N newest records, in timestamp order. N is the total across partitions, not a count per partition.
     #[arg(long, value_name = "N", conflicts_with_all = ["offsets", "from_beginning", "group", "count"],
         value_parser = clap::value_parser!(u32).range(1..=LAST_MAX))]
     last: Option<u32>,
@@ -86,14 +86,15 @@ pub(crate) struct Consume {
     /// is `%v\n`. No line break is added unless the format has a \n.
     #[arg(short, long, conflicts_with = "meta_only")]
     format: Option<FormatParts>,
-    /// Select records by an expression over key, value, timestamp, header.NAME and, where values are JSON, value.NAME,
-    /// with == != < <= > >= ~ (a pattern), && || ! and parentheses.
+    /// Read only the records that match this expression, such as 'key == "u7"'. The fields are key, value, timestamp,
+    /// header.NAME, and value.NAME for a field of a JSON value. Compare them with == != < <= > >= or ~ (pattern match).
+    /// Combine conditions with && || ! and parentheses.
     #[arg(long, value_name = "EXPR", value_parser = values::filter)]
     filter: Option<Filter>,
     /// Skip records of open and aborted transactions.
     #[arg(long)]
     read_committed: bool,
-    /// Write the position, timestamp and size of records, without keys and values.
+    /// Print only the position, timestamp and size of each record, not its key and value.
     #[arg(long)]
     meta_only: bool,
     #[command(flatten)]
@@ -165,12 +166,13 @@ impl Consume {
         }
     }
 
-    /// Checks whether the command ends by itself.
+    /// Checks whether --count, --last or an offset range limits the read, so that the command ends without an
+    /// interrupt.
     const fn is_bounded(&self) -> bool {
         self.count.is_some() || self.last.is_some() || self.offsets.to.is_some()
     }
 
-    /// Explains on a terminal what is read, and why there may be no output yet.
+    /// Prints a note to the terminal that says what the command reads, and why there may be no output yet.
     fn explain(&self, options: Options) {
         if !options.quiet {
             tell_times(self.offsets);
@@ -227,7 +229,8 @@ impl Consume {
         Ok(Some(builder.build().await?))
     }
 
-    /// Sets a filter on the brokers, from --filter and the range of times.
+    /// Sets the filter that brokers apply for this consumer. It combines --filter with `range`, a condition on
+    /// timestamps.
     fn filtered(&self, builder: ConsumerBuilder, range: Option<String>) -> ConsumerBuilder {
         match (&self.filter, range) {
             (None, None) => builder,
@@ -251,7 +254,7 @@ impl Consume {
             _ => return Err(UsageError::GroupStart.into()),
         };
         for topic in &self.topics {
-            // A topic that does not exist is most likely misspelt.
+            // Fail if the topic does not exist, because its name is most likely misspelt.
             client.admin().describe_topic(topic).await?;
         }
         if self.count == Some(0) {
@@ -336,7 +339,7 @@ impl Consume {
     }
 }
 
-/// The last record of each partition that a member has read but not flushed yet.
+/// For each partition, the last record that a group member has read but not yet flushed to standard output.
 #[derive(Default)]
 struct Unwritten(BTreeMap<(TopicName, PartitionId), ConsumedRecord>);
 

@@ -48,7 +48,7 @@ pub(crate) enum ContextCommand {
     },
 }
 
-/// Parses a list of addresses into the client's normal form.
+/// Validates a list of broker addresses, and returns it as normalized by the client library.
 fn addresses(text: &str) -> Result<String, String> {
     Client::builder(text).addresses().map(|addresses| addresses.join(",")).map_err(|error| error.to_string())
 }

@@ -14,7 +14,7 @@ use crate::options::{Options, Outcome};
 use crate::session::running;
 use crate::terminal::{Output, Progress};
 
-/// Default limit of the input.
+/// The default of --input-bytes.
 const INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 #[derive(Debug, Args)]

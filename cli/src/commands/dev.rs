@@ -52,7 +52,7 @@ pub(crate) enum DevCommand {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Up {
-    /// Number of brokers [default: 3, or as many as the cluster has].
+    /// Number of brokers [default: 3 for a new cluster; an existing cluster keeps its size].
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=9))]
     nodes: Option<u32>,
     /// Directory for the data [default: the directory used last time, or ~/.local/share/tidelog/dev].
@@ -163,7 +163,7 @@ impl DevCommand {
     }
 }
 
-/// Returns the data directory of the last cluster, or else the default one.
+/// Returns the data directory that `tidelog dev` used last, or the default directory if there is no saved state.
 fn default_data_dir() -> Result<PathBuf, CommandError> {
     if let Some(last) = DevState::load()? {
         return Ok(last.data_dir);
@@ -198,7 +198,8 @@ fn print_cluster(cluster: &DevCluster, output: &mut Output) -> Result<(), Comman
     output.line(text, || json!({ "type": "dev", "event": "up", "data_dir": data_dir, "in_use": true }))
 }
 
-/// Returns why commands do not use the local cluster at `bootstrap`, and how to change that; `None` if they use it.
+/// If commands would connect to a cluster other than the local one at `bootstrap`, returns a message that says why and
+/// how to switch. Otherwise returns `None`.
 fn other_cluster(bootstrap: &str) -> Result<Option<String>, CommandError> {
     let chosen_by = Connection::default().chosen_by()?;
     // A context that does not exist has no addresses.

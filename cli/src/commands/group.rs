@@ -18,7 +18,8 @@ use crate::terminal::Output;
 pub(crate) enum GroupCommand {
     /// List all consumer groups and queues.
     ///
-    /// If there are queues, the last column is the kind. The lag of a queue is the number of its unsettled records.
+    /// If there are queues, an extra column KIND marks each row as consumer or queue. The lag of a queue is the number
+    /// of records that it has not finished processing.
     #[command(after_help = "Example:
   tidelog group list")]
     List(list::List),

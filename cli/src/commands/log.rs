@@ -18,10 +18,10 @@ use crate::options::{Options, Outcome};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LogCommand {
-    /// Print a file of a log: the frames and batches of a segment, the entries of an index, or a checkpoint.
+    /// Print one file from a log directory: a segment with its frames and batches, an index, or a checkpoint.
     ///
-    /// A frame with a wrong checksum is reported with its position, and the dump continues with the next valid frame.
-    /// The exit code is then 1.
+    /// A frame is the checksummed unit in which a segment stores data. A frame with a wrong checksum is reported with
+    /// its position, and the dump continues with the next valid frame. The exit code is then 1.
     #[command(after_help = "Examples:
   tidelog log dump \\
     data/7d444840-9dc0-11d1-b245-5ffdce74fad2/0/00000000000000000000-0.log
@@ -34,8 +34,8 @@ pub(crate) enum LogCommand {
     /// This checks all checksums and records, the order of frames and segments, the indexes and the checkpoint. It
     /// changes nothing.
     ///
-    /// Each finding is marked as damage or as a note. Damage sets the exit code to 1. A note needs no action: for
-    /// example, when a crash has cut off the last write, the broker truncates it at its next start.
+    /// Each finding is marked as damage or as a note. Damage sets the exit code to 1. A note needs no action. An
+    /// example is a last write left incomplete by a crash, which the broker removes at its next start.
     #[command(after_help = "Examples:
   tidelog log verify data
   tidelog log verify --output json \\

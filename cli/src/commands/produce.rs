@@ -46,14 +46,14 @@ pub(crate) struct Produce {
     /// Topic to produce to.
     #[arg(required_unless_present = "topic_flag")]
     topic: Option<String>,
-    /// Files to read records from, one record per line unless --format is set. `-` is standard input, which is also the
-    /// default without --value.
+    /// Files to read records from, one record per line unless --format is set. `-` means standard input. Without files
+    /// and without --value, the command reads standard input.
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
     /// The same as TOPIC, for users of Kafka's tools and kcat.
     #[arg(id = "topic_flag", short = 't', long = "topic", hide = true, value_name = "TOPIC")]
     topic_flag: Option<String>,
-    /// Value of a record to send, instead of files. Can be repeated.
+    /// Send a record with this value instead of reading files. Repeat the flag to send several records.
     #[arg(short, long, value_name = "TEXT", conflicts_with = "files", allow_hyphen_values = true)]
     value: Vec<String>,
     /// Key for every record that has none.
@@ -65,15 +65,19 @@ pub(crate) struct Produce {
     /// Store empty values as null. In a compacted topic such a record is a tombstone: it deletes its key.
     #[arg(long)]
     null: bool,
-    /// Format of the input: %k key (none if empty), %v value, %p partition, %T timestamp, %h{name} header. The text
-    /// after a field is its delimiter. Without a delimiter, the last field ends at the line break. Add {hex}, {base64}
-    /// or {json} to %k or %v to decode it. `json` reads the output of `consume --output json` and
-    /// `replay --output json`.
+    /// Format of the input: either a pattern, such as '%k=%v', or the word `json`.
+    ///
+    /// A pattern has these fields: %k key (an empty key means no key), %v value, %p partition, %T timestamp, %h{name}
+    /// header. The text after a field is its delimiter. If no text follows the last field, it ends at the line break.
+    /// To decode a single key or value, add {hex}, {base64} or {json} to its field, as in %v{hex}.
+    ///
+    /// `--format json` uses no pattern. It reads each line as a whole record, as printed by
+    /// `tidelog consume --output json` and `tidelog replay --output json`.
     #[arg(short, long)]
     format: Option<RecordFormat>,
-    /// Read CSV, with commas, semicolons or tabs. The first row names the columns: key, value, partition, timestamp and
-    /// header.NAME. Without a column `value`, each row becomes a JSON object with the columns as members. If there is
-    /// no header row, name the columns with --format, such as '%k,%v'.
+    /// Read CSV, separated by commas, semicolons or tabs. The first row names the columns: key, value, partition,
+    /// timestamp and header.NAME. If no column is named `value`, the whole row becomes the record's value, as a JSON
+    /// object. If there is no header row, name the columns with --format, such as '%k,%v'.
     #[arg(long)]
     csv: bool,
     /// CSV column whose value is also used as the record key.
@@ -121,7 +125,7 @@ fn trace_context(text: &str) -> Result<TraceContext, String> {
 impl Produce {
     pub(crate) fn run(mut self, options: Options) -> Result<Outcome, CommandError> {
         if let Some(topic) = self.topic_flag.take() {
-            // With --topic, the first argument is a file.
+            // With --topic, the first positional argument is a file, although clap has parsed it as TOPIC.
             self.files.splice(..0, self.topic.replace(topic).map(PathBuf::from));
         }
         self.check()?;
@@ -204,7 +208,7 @@ impl Produce {
         }
     }
 
-    /// Sends a chunk. Returns the reason if the command has to stop.
+    /// Sends all records of one input chunk. If the command has to stop early, returns the reason.
     async fn send_all(&self, chunk: Chunk, sending: &mut Sending, interrupt: &mut Interrupt) -> Option<Stop> {
         let bytes_before = sending.bytes;
         let origin = |number| Origin { source: chunk.source.clone(), number };
@@ -343,13 +347,13 @@ struct Sending {
     producer: Producer,
     deliveries: Deliveries<Origin>,
     progress: Progress,
-    /// Size of the input that was sent.
+    /// The number of input bytes sent so far.
     bytes: u64,
     /// The input position of the next record to send; `None` until a record has been read.
     next: Option<Origin>,
     /// Whether to warn about quoted fields, which suggest that the input is CSV.
     may_be_csv: bool,
-    /// Whether the check for UTF-16 input, done on the first record only, is still to come.
+    /// True until the first record has been checked for UTF-16 text. Later records are not checked.
     may_be_utf16: bool,
     has_warned_of_quotes: bool,
 }
@@ -363,7 +367,8 @@ struct Stop {
 }
 
 impl Stop {
-    /// Describes the reason and the results, with the option that resumes at the first record that was not stored.
+    /// Returns the message for an early stop: its cause, the record counts, and the option that resumes at the first
+    /// record that was not stored.
     fn describe(&self, counts: DeliveryCounts) -> String {
         let cause = match (&self.first, &self.cause) {
             (Some(first), Some(cause)) => format!("{first}: {cause}"),
@@ -422,8 +427,8 @@ impl Sending {
         }
     }
 
-    /// Warns if the first record looks like UTF-16. Without a byte order mark the input may be anything, so it is
-    /// stored unchanged.
+    /// Warns if the first record looks like UTF-16. The record is not converted, because input without a byte order
+    /// mark could also be binary data.
     fn warn_of_utf16(&mut self, record: &InputRecord, origin: impl Fn() -> Origin) {
         if std::mem::take(&mut self.may_be_utf16) && record.value.as_ref().is_some_and(|value| looks_like_utf16(value))
         {

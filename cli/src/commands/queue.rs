@@ -26,9 +26,11 @@ use crate::terminal::Output;
 pub(crate) enum QueueCommand {
     /// Create a queue, which delivers the records of a topic one by one.
     ///
-    /// Members share the records and acknowledge each one individually: accept, retry, release or reject. Other
-    /// consumers still read the whole topic. A record that keeps failing moves to the dead-letter topic, QUEUE.dlq by
-    /// default. If the queue exists, the command sets the given configs and keeps its position.
+    /// The consumers of a queue, called members, share its records and acknowledge each one individually: accept,
+    /// retry, release or reject. Consumers outside the queue still read the whole topic. A record that keeps failing
+    /// moves to the dead-letter topic, QUEUE.dlq by default.
+    ///
+    /// If the queue already exists, the command only sets the given configs. The queue keeps its position in the topic.
     #[command(after_help = "Examples:
   tidelog queue create emails --topic orders
   tidelog queue create invoices --topic orders --start earliest \\
@@ -37,24 +39,26 @@ pub(crate) enum QueueCommand {
     Create(create::Create),
     /// List all queues with their backlog.
     ///
-    /// READY records wait for a member. WAITING records wait for their time, their next attempt, or an earlier record
-    /// of their key. OLDEST is the age of the oldest unsettled record.
+    /// READY counts the records that can be delivered now. WAITING counts the records that are delayed, waiting for a
+    /// retry, or blocked by an earlier record with the same key. OLDEST is the age of the oldest record that the queue
+    /// has not finished processing.
     #[command(after_help = "Example:
   tidelog queue list --output json")]
     List(list::List),
-    /// Describe a queue: its records by state, members and configs.
+    /// Describe a queue: the number of records in each state, the members, and the configs.
     #[command(after_help = "Example:
   tidelog queue describe emails")]
     Describe(describe::Describe),
     /// Alter configs of a queue.
     ///
-    /// A new filter applies to the records that the queue reads from now on; `tidelog queue seek` applies it to older
-    /// ones.
+    /// A new filter applies only to records that the queue reads from now on. To apply it to older records, move the
+    /// queue back with `tidelog queue seek`.
     #[command(after_help = "Examples:
   tidelog queue alter emails --lock 2m -c retention_hold_ms=14d
   tidelog queue alter emails -c lock_ms=          # back to the default")]
     Alter(policy::Alter),
-    /// Stop the deliveries of a queue. Members can still settle the records that they hold.
+    /// Pause the deliveries of a queue. Its consumers can still acknowledge the records that they have already
+    /// received.
     #[command(after_help = "Example:
   tidelog queue pause emails")]
     Pause(policy::Pause),
@@ -67,28 +71,31 @@ pub(crate) enum QueueCommand {
   tidelog queue delete emails")]
     Delete(delete::Delete),
     Consume(consume::Consume),
-    /// List records with their delivery state, without acquiring them.
+    /// List the records of a queue with their delivery state, without consuming or locking them.
     #[command(after_help = "Examples:
   tidelog queue records emails --state backoff --filter 'key == \"u7\"'
   tidelog queue records emails --member mailer-1 -f '%o %v\\n'")]
     Records(records::Records),
-    /// Move a queue: settle all records before a position, and deliver all others as new ones.
+    /// Move a queue to another position in its topic.
     ///
-    /// Members may stay connected. They lose the locks of the records that they hold.
+    /// Records before the position are no longer delivered. Records from the position onward are delivered as if they
+    /// were new. Consumers may stay connected, but they lose their locks on the records that they are processing.
     #[command(after_help = "Examples:
   tidelog queue seek emails --to @-1h --dry-run
   tidelog queue seek emails --to end              # discard the backlog")]
     Seek(seek::Seek),
     /// Deliver selected records again, in this queue only. Other records are not affected.
     ///
-    /// The dead letter of a replayed record stays listed; `tidelog queue dlq QUEUE redrive` also removes it.
+    /// If a replayed record is a dead letter, it stays in the list of dead letters. To deliver it again and also remove
+    /// it from that list, use `tidelog queue dlq QUEUE redrive`.
     #[command(after_help = "Examples:
   tidelog queue replay emails --from @-1h --filter 'key == \"u7\"' --rate 100
   tidelog queue replay emails --from start --state backoff   # retry now")]
     Replay(replay::Replay),
     /// List, show, edit, drop and redrive the dead letters of a queue.
     ///
-    /// Without a command, this lists them. Filters can use the headers tidelog-dlq-cause and tidelog-dlq-reason.
+    /// Without a subcommand, the dead letters are listed. To select them by why they failed, use --filter with the
+    /// headers tidelog-dlq-cause and tidelog-dlq-reason.
     Dlq(dlq::Dlq),
     /// Submit a task: produce one record to the topic of a queue, and print the ID of the task.
     #[command(after_help = "Examples:
@@ -99,7 +106,7 @@ pub(crate) enum QueueCommand {
     #[command(after_help = "Example:
   tidelog queue status emails/0/1")]
     Status(task::Status),
-    /// Cancel tasks. If a member processes a task, the broker asks it to stop.
+    /// Cancel tasks. If a consumer is already processing a task, the broker asks that consumer to stop.
     #[command(after_help = "Example:
   tidelog queue cancel \"$(tidelog queue submit emails -v hello --delay 1h)\"")]
     Cancel(task::Cancel),

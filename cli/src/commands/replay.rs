@@ -37,10 +37,10 @@ use target::{Into, Target};
 /// How often the progress is stored, so that the replay can resume.
 const NOTE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Waits of at least this length are announced.
+/// If the next record is due at least this far in the future, the command prints a note that it is waiting.
 const ANNOUNCED_FROM: Duration = Duration::from_secs(30);
 
-/// Waits shorter than this are not worth a timer.
+/// If the next record is due sooner than this, the command writes it without sleeping.
 const WAIT_MIN: Duration = Duration::from_millis(1);
 
 /// Replay a range of a topic to standard output, a file or another topic, at the original speed or faster.
@@ -78,17 +78,20 @@ pub(crate) struct Replay {
     /// Maximum number of bytes per second in keys and values, such as 500KB, 5MB or 64KiB.
     #[arg(long)]
     rate: Option<Rate>,
-    /// Where to write records: stdout, file:PATH, or topic:NAME. If the topic has the same number of partitions,
-    /// records keep their partition; otherwise their key determines it. A file must not exist, unless the replay
-    /// resumes.
+    /// Where to write records: stdout, file:PATH, or topic:NAME.
+    ///
+    /// If the target topic has as many partitions as the source, records keep their partition number. Otherwise they
+    /// are partitioned by key. A target file must not exist yet, unless you are resuming a replay into it.
     #[arg(long, value_name = "TARGET")]
     into: Into,
-    /// Format of a record for standard output or a file, as for consume.
+    /// Format of each record written to standard output or a file; see `tidelog consume --help` for the syntax.
     #[arg(short, long)]
     format: Option<FormatParts>,
-    /// File that stores the progress [default with file:PATH: PATH.replay]. After an interruption or a crash, run the
-    /// same command again to resume. Normally no record is written twice. The latest records may be repeated if the
-    /// target topic has a different partition count than the source, or if records were deleted from it.
+    /// File that stores the progress [default: PATH.replay if the target is file:PATH].
+    ///
+    /// After an interruption or a crash, run the same command again to resume. Normally no record is written twice. The
+    /// latest records may be repeated if the target topic has a different partition count than the source, or if
+    /// records were deleted from the target topic.
     #[arg(long, value_name = "FILE", value_parser = values::path())]
     state: Option<PathBuf>,
     #[command(flatten)]
@@ -127,7 +130,7 @@ impl Replay {
     ) -> Result<Outcome, CommandError> {
         let state_path = self.state.clone().or_else(|| self.into.default_state());
         let start = self.start(range, options, state_path.as_ref());
-        // No record was replayed yet.
+        // An interrupt during startup reports 0 records, since nothing has been replayed yet.
         let interrupted = ReplayError::Interrupted { records: 0, state: None };
         let (mut state, mut target, mut merge) = interrupt.cancels(interrupted, start).await?;
         let progress = Progress::records(state.left(), options.quiet);
@@ -192,7 +195,7 @@ impl Replay {
         let format = output_record(self.format.as_ref(), false, options.output)?;
         let partition_count = client.admin().describe_topic(&self.topic).await?.partitions.len();
         let merge = Merge::start(&client, &self.topic, &state).await?;
-        // The file is created last, so that a failed start leaves none.
+        // Open the target after the source, so that a failure to open the source leaves no empty output file behind.
         let mut target = Target::open(&self.into, format, &client, partition_count, &state).await?;
         if let Some(path) = state_path {
             target.note(&mut state, path).await?;
@@ -258,7 +261,7 @@ impl Replay {
 
 /// Announces on standard error how long the replay will wait before the next record.
 fn announce(wait: Duration, timestamp_ms: i64) {
-    // Seconds hardly matter in a wait of hours.
+    // Round a wait of an hour or more down to whole minutes.
     let unit = if wait >= Duration::from_secs(3600) { 60 } else { 1 };
     let wait = DurationText(Duration::from_secs(wait.as_secs() / unit * unit));
     eprintln!(

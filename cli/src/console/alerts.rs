@@ -13,7 +13,7 @@ use super::view::{ANSWER_TIMEOUT, Shown, View};
 use crate::commands::monitoring::alert::is_queue_rule;
 use crate::session::Brokers;
 
-/// How long a page waits for brokers if it shows only the number of alerts.
+/// How long to wait for brokers when fetching the alert count for the navigation bar.
 const COUNT_TIMEOUT: Duration = Duration::from_millis(500);
 
 const COLUMNS: [Column; 4] = [text("What is wrong"), text("Alert"), times("Since"), numbers("Broker")];
@@ -68,7 +68,7 @@ pub(super) fn of(brokers: &Brokers) -> Alerts {
     alerts
 }
 
-/// Returns the address of the page that shows the subject of an alert.
+/// Returns the URL of the page for the group, queue or other resource that an alert is about.
 fn address(rule: &str, group_id: Option<&str>) -> String {
     match group_id.map(encoded) {
         Some(queue) if rule == "queue-dead-letters" => format!("/queues/{queue}/dlq"),

@@ -1,4 +1,5 @@
-// Refreshing, local times, sorting tables, copying and following a topic. The pages are readable without it.
+// Refreshes pages, converts times to local time, sorts tables, copies records and follows topics. The pages remain
+// readable without this script.
 "use strict";
 
 const REFRESH_MS = 5000;
@@ -104,7 +105,8 @@ async function refresh() {
   setTimeout(refresh, REFRESH_MS);
 }
 
-// Restores the page's URL after a rejected form, and removes the notice, so that a reload does not show it again.
+// After a rejected form, puts the page's own URL back into the address bar. Also removes the success message from the
+// URL, so that a reload does not show it again.
 const answered = document.getElementById("page-address")?.dataset.address;
 const address = new URL(location);
 address.searchParams.delete("done");
@@ -129,7 +131,7 @@ document.addEventListener("click", async (event) => {
   setTimeout(() => { link.textContent = "Copy"; }, 2000);
 });
 
-// Adds new records to the page while the button is pressed.
+// Adds new records to the page while the "Follow" button is switched on.
 const follow = document.getElementById("follow");
 if (follow) {
   // Counts the presses of the button. A poll from before the last press is ignored.

@@ -67,7 +67,7 @@ pub(super) async fn show(view: View<'_>, group_id: &str) -> Shown {
 fn numbers_of(group: &GroupDescription, lags: &[Option<Behind>]) -> Markup {
     let committed = group.partitions.iter().zip(lags);
     let committed = committed.filter(|(partition, _)| partition.topic.is_some() && partition.committed.is_some());
-    // The sum is unknown if one lag is unknown.
+    // The total lag is unknown if the lag of any partition is unknown.
     let behind: Option<u64> = committed.map(|(_, lag)| lag.as_ref()?.records()).sum();
     html! {
         dl.numbers {

@@ -1,4 +1,4 @@
-//! Samples of the last hour, for charts. The numbers of samples, groups and queues bound the memory.
+//! Keeps samples of the last hour for charts. Limits on the number of samples, groups and queues bound the memory use.
 
 mod latency;
 mod queues;
@@ -37,7 +37,8 @@ const SAMPLES_MAX: usize = 361;
 /// Maximum number of groups whose lag is kept: those with the largest lag.
 const GROUPS_MAX: usize = 100;
 
-/// The most queues that are sampled: the first by name. Each needs requests of its own.
+/// The maximum number of queues that are sampled, in order of name. It is limited because each queue costs extra
+/// requests.
 const QUEUES_MAX: usize = 100;
 
 /// Rates and latencies since the previous sample.
@@ -146,7 +147,7 @@ impl History {
         }
         kept.retain(|_, samples| !samples.is_empty());
         while kept.len() > GROUPS_MAX {
-            // Drops the group whose last sample is the oldest.
+            // Evict the group that has gone longest without a new sample.
             let oldest = kept.iter().min_by_key(|(_, samples)| samples.back().copied()).map(|(group, _)| group.clone());
             oldest.and_then(|group| kept.remove(&group));
         }

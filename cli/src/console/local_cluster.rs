@@ -14,7 +14,8 @@ use crate::terminal::listed;
 #[derive(Debug)]
 pub(super) struct LocalCluster {
     cluster: DevCluster,
-    /// The broker that serves this console. It cannot stop itself and still respond.
+    /// The ID of the broker that serves this console. The console does not stop this broker, since it could then not
+    /// respond.
     own_id: u32,
 }
 

@@ -42,7 +42,7 @@ pub(super) async fn show(view: View<'_>, path: &[&str]) -> Shown {
     }
 }
 
-/// Applies the form at a path below `/queues`. Returns its name, and the address that shows the result.
+/// Handles a form submitted to a path below `/queues`. Returns the form's name, and the URL that shows the result.
 pub(super) async fn change(
     client: &Client,
     path: &[&str],
@@ -70,7 +70,8 @@ pub(super) async fn change(
     })
 }
 
-/// Returns whether a request may take long: a redrive or a drop of many dead letters, or its dry run.
+/// Checks whether a request may take long. That is the case for bulk redrives and drops of dead letters, and for their
+/// dry runs.
 pub(super) fn is_long(path: &[String], parameters: &Parameters) -> bool {
     let [tab, _, page, rest @ ..] = path else { return false };
     tab == "queues" && page == "dlq" && (rest.len() == 1 || redrive::is_dry_run(parameters))

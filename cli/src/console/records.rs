@@ -48,7 +48,7 @@ const COLUMNS: [Column; 7] = [
     text("Record"),
 ];
 
-/// The formats of keys and values: the parameter's value, and its text in the form.
+/// The choices for displaying keys and values, as pairs of URL parameter value and label.
 const SHAPES: [(&str, &str); 3] = [("", "automatic"), ("text", "text"), ("hex", "hexadecimal")];
 
 /// Returns whether a request may take long.

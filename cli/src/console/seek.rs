@@ -53,7 +53,7 @@ pub(super) async fn section(view: View<'_>, group: &str, members: &[GroupMember]
     }
 }
 
-/// Returns the committed offsets of a group, and those after the reset.
+/// Returns the current committed offsets of a group, and the offsets that a reset would commit.
 async fn preview(admin: &Admin, group: &str, to: &str, topics: &str) -> Result<(Offsets, Offsets), FieldError> {
     let place = to.parse().map_err(|error: OffsetsError| FieldError::new("to", error))?;
     let topics: Vec<String> =

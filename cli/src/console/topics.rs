@@ -33,7 +33,7 @@ const RATED_PARTITIONS_MAX: usize = 1000;
 /// How long the page waits for the rates, so that a partition without a leader does not delay it.
 const RATES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The period over which records are counted.
+/// The window over which the topic list computes records per second.
 const RATE_MS: i64 = 60_000;
 
 const COLUMNS: [Column; 8] = [
@@ -113,7 +113,7 @@ fn config(configs: &[ConfigEntry], key: &str) -> Markup {
     } }
 }
 
-/// Returns the records per second of each topic in the last minute, by their timestamps.
+/// Returns the records per second of each topic in the last minute, based on record timestamps.
 async fn rates(admin: &Admin, topics: &[TopicDescription]) -> BTreeMap<String, f64> {
     let partitions: Vec<(&str, u32)> = topics
         .iter()

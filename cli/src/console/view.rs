@@ -56,7 +56,7 @@ impl From<QueueError> for Failure {
     }
 }
 
-/// The context of a page.
+/// The request data and shared state that are needed to render a page.
 #[derive(Clone, Copy)]
 pub(super) struct View<'a> {
     pub(super) client: &'a Client,
@@ -64,7 +64,7 @@ pub(super) struct View<'a> {
     /// The rejected form on the page.
     pub(super) refusal: Option<&'a Refusal>,
     pub(super) may_change: bool,
-    /// Whether the request is a refresh, which needs only the live sections.
+    /// Whether the request is an automatic refresh, which needs only the sections that update periodically.
     pub(super) is_refresh: bool,
     pub(super) history: &'a History,
 }

@@ -16,12 +16,12 @@ impl Interrupted {
         Self { progress: format!(" before {what}") }
     }
 
-    /// The signal came after a part was done. `progress` names the part, and where to resume.
+    /// The signal came after some of the work was done. `progress` says how much, and how to resume.
     pub(crate) fn after(progress: impl fmt::Display) -> Self {
         Self { progress: format!(" after {progress}") }
     }
 
-    /// The signal ended the command, but not the reassignment by the brokers.
+    /// The signal ended the command, but the brokers continue the reassignment that it started.
     pub(crate) fn while_brokers_continue() -> Self {
         Self {
             progress: "; the brokers finish the moves in progress; for the rest, run the same command again".to_owned(),

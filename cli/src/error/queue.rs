@@ -4,7 +4,7 @@ use tidelog_client::{CallError, ErrorCode, QueueError, TaskId};
 
 use crate::terminal::{Counted, next_step};
 
-/// The gRPC status with which a broker without queues answers their calls.
+/// The gRPC status that a broker returns for queue requests if its version does not support queues.
 pub(crate) const UNIMPLEMENTED: i32 = 12;
 
 /// A queue command could not do its work, although the brokers answered.
@@ -23,7 +23,7 @@ pub(crate) enum QueueCommandError {
     Editor { editor: String },
     #[error("the value is unchanged or empty, so the dead letter is not redriven")]
     NotEdited,
-    /// `status` describes the final state.
+    /// The awaited task ended without success. `status` describes its final state.
     #[error("{status}")]
     TaskFailed { status: String },
     #[error("timed out: {status}; to keep waiting, run: tidelog queue status {id} --wait")]
@@ -34,7 +34,7 @@ pub(crate) enum QueueCommandError {
     NotRun { reason: String },
 }
 
-/// Returns an error of the client with its remedy.
+/// Formats a queue error from the client library, followed by advice on how to fix it.
 pub(super) fn queue_message(error: &QueueError) -> String {
     let step = match (error, error.code()) {
         (QueueError::Unknown { name }, _) => {
@@ -47,17 +47,17 @@ pub(super) fn queue_message(error: &QueueError) -> String {
             return format!("broker {address} has no queues; upgrade all brokers, then run: tidelog cluster upgrade");
         }
         (QueueError::Admin(_), code) => code.and_then(next_step),
-        // The broker names the remedy for a missing queue.
+        // Add no advice: the broker's message for a missing queue already has some.
         (_, Some(ErrorCode::GroupIdNotFound)) => None,
         (_, Some(ErrorCode::OffsetOutOfRange | ErrorCode::UnknownTopicOrPartition)) => {
             Some("to list the tasks of a queue, run: tidelog queue records QUEUE")
         }
-        // The usual remedies of these codes are about topics, groups and brokers.
+        // Add no advice: the standard advice for these codes is about topics, groups and brokers, not queues.
         (_, Some(ErrorCode::InvalidConfig | ErrorCode::UnsupportedVersion | ErrorCode::UnknownTopicId)) => None,
         (_, code) => code.and_then(next_step),
     };
     let message = match error {
-        // Every broker would refuse the call, so its address does not help.
+        // Leave the broker's address out of the message, because any other broker would reject the request too.
         QueueError::Call(CallError::Refused { error: cause, .. }) if !error.is_retriable() => cause.to_string(),
         error => error.to_string(),
     };

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The command by which a group resumes after the deletion of unread records.
+/// Displays the command that lets a group resume after records that it had not read were deleted.
 pub(crate) struct Resume<'a> {
     pub(crate) group: &'a str,
 }

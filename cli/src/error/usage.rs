@@ -25,7 +25,7 @@ pub(crate) enum UsageError {
     PurgeUnconfirmed { data_dir: String },
     #[error("{text:?} is not a partition; write TOPIC/N, such as orders/0")]
     Partition { text: String },
-    /// `--offsets` is an offset or a range with an end, which a new group cannot start at.
+    /// `--group` was combined with a numeric offset or a bounded range in `--offsets`. Groups support neither.
     #[error(
         "with --group, --offsets sets where a new group starts: start, end or @TIME; to reset an existing group, \
          run: tidelog group seek"

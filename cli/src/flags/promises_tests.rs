@@ -11,7 +11,7 @@ use crate::terminal::ExitStatus;
 #[path = "../../../tests/compat/promised.rs"]
 mod promised;
 
-/// Adds the names of a flag or an argument, with its possible values.
+/// Adds every name of a flag or positional argument to `found`, along with its possible values.
 fn of_argument(command: &str, argument: &Arg, found: &mut BTreeSet<String>) {
     let value = if argument.get_action().takes_values() { " VALUE" } else { "" };
     let longs = argument.get_long().into_iter().chain(argument.get_all_aliases().unwrap_or_default());
@@ -31,10 +31,10 @@ fn of_argument(command: &str, argument: &Arg, found: &mut BTreeSet<String>) {
     found.extend(argument.get_env().map(|variable| format!("{command} reads {}", variable.display())));
 }
 
-/// Adds a command and its subcommands, under each of their names.
+/// Adds a command and its subcommands to `found`, including their aliases.
 fn of_command(path: &str, command: &Command, found: &mut BTreeSet<String>) {
     found.insert(path.to_owned());
-    // Global flags are listed once, with the program itself.
+    // List global flags only under the top-level command, not again under every subcommand.
     let is_everywhere = |argument: &&Arg| argument.is_global_set() || argument.get_id() == "help";
     let own = command.get_arguments().filter(|argument| !is_everywhere(argument) || !path.contains(' '));
     own.for_each(|argument| of_argument(path, argument, found));

@@ -1,4 +1,4 @@
-//! Parsers of durations, sizes, paths and other values. A number without a unit has the flag's original unit.
+//! Parsers of durations, sizes, paths and other flag values. Each parser has a default unit for plain numbers.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,8 +24,9 @@ pub(crate) fn milliseconds(text: &str) -> Result<Duration, DurationError> {
     parse_duration(text, Some(Duration::from_millis(1)))
 }
 
-/// Parses a path and expands `~`. Shells expand it only at the start of an argument, not in `--data-dir=~/data` or
-/// `file:~/copy`. A directory named `~` is dangerous: `rm -r ~` removes the home directory instead.
+/// Parses a path and expands a leading `~`, which shells do not expand in `--data-dir=~/data` or `file:~/copy`.
+/// Otherwise the command would create a directory named `~`, and a user cleaning it up with `rm -r ~` would delete
+/// their home directory.
 pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(expanded)
 }
@@ -58,16 +59,16 @@ pub(crate) fn header(text: &str) -> Result<(String, String), String> {
     Ok((name.trim_end().to_owned(), value.trim_start().to_owned()))
 }
 
-/// Parses an expression whose times are local.
+/// Parses a filter expression. Times without a time zone are read as local time.
 pub(crate) fn filter(text: &str) -> Result<Filter, FilterError> {
     Filter::parse(text, &clock())
 }
 
-/// Parses a time to milliseconds since 1970. It may start with `tomorrow`, and with the `@` of offsets.
+/// Parses a time to milliseconds since 1970. Also accepts `tomorrow` as the date, and a leading `@` as in `--offsets`.
 pub(crate) fn time_ms(text: &str) -> Result<i64, TimeError> {
     let (text, tomorrow) = (text.strip_prefix('@').unwrap_or(text), Local::now().date_naive() + Days::new(1));
     let text = match text.strip_prefix("tomorrow") {
-        // A date alone would be midnight UTC.
+        // Add 00:00 to get local midnight, because a date without a time is parsed as midnight UTC.
         Some("") => format!("{tomorrow} 00:00"),
         Some(time) => format!("{tomorrow}{time}"),
         None => text.to_owned(),

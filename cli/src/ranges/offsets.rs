@@ -96,8 +96,8 @@ impl FromStr for OffsetRange {
     }
 }
 
-/// Parses the text after the first `@`. Times contain colons too, so the separator of the range is the first colon with
-/// a valid time before it and a valid end after it.
+/// Parses a range that starts with `@TIME`, given the text after the `@`. Times contain colons too, so the text is
+/// split at the first colon that has a valid time on its left and a valid range end on its right.
 fn times_range(text: &str) -> Result<OffsetRange, OffsetsError> {
     let clock = clock();
     let whole = match parse_time(text, &clock) {
@@ -146,7 +146,8 @@ impl OffsetRange {
 }
 
 impl Place {
-    /// Returns whether this is certainly after `other`. Without the log, only places of the same kind can be compared.
+    /// Checks whether this position is known to be after `other` without consulting the log. Only positions of the same
+    /// kind, such as two offsets or two times, can be compared.
     pub(crate) const fn is_behind(self, other: Self) -> bool {
         match (self, other) {
             (Self::Offset(high), Self::Offset(low)) | (Self::BeforeEnd(low), Self::BeforeEnd(high)) => high > low,

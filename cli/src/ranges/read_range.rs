@@ -19,11 +19,11 @@ pub(crate) struct PartitionRange {
     pub(crate) topic: String,
     pub(crate) partition: u32,
     pub(crate) from: Position,
-    /// Exclusive; `None` to read without an end.
+    /// The end offset (exclusive); `None` to keep reading new records indefinitely.
     pub(crate) end: Option<Offset>,
 }
 
-/// Offsets of a range that the log does not have.
+/// The parts of a requested offset range that are not in the log, because they are deleted or not yet written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeftOut {
     /// The number of deleted offsets at the start of the range, over all partitions.
@@ -50,7 +50,7 @@ impl FromStr for PartitionSpan {
     }
 }
 
-/// Maximum number of partitions in one span. No topic has as many.
+/// The maximum number of partitions in a range such as `0-2`. It is higher than the partition count of any topic.
 const SPAN_MAX: u32 = 1 << 20;
 
 /// Returns all partitions of the spans.
@@ -91,8 +91,8 @@ impl LeftOut {
     }
 }
 
-/// Describes a topic to write to. If the brokers allow it (`auto_create_topics`), creates a missing topic with
-/// `partition_count` partitions or the brokers' default.
+/// Fetches the description of a topic that a command will produce to. If the topic is missing and the brokers have
+/// `auto_create_topics` set, creates it with `partition_count` partitions, or else with the brokers' default count.
 pub(crate) async fn topic_in_use(
     client: &Client,
     topic: &str,

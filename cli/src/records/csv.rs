@@ -11,7 +11,7 @@ use crate::records::input_format::{InputError, InputFormat, InputRecord};
 pub(crate) enum CsvColumns {
     /// The header row has not been read yet. `key` names the column that is also the key of each record.
     Unnamed { key: Option<String> },
-    /// Each column is a part of the record.
+    /// Each column maps to one field of the record, such as the key, the value or a header.
     Fields(Vec<Field>),
     /// Each row becomes a JSON object with one member per column, which is the record's value. The column at index
     /// `key` is also the record's key.
@@ -24,9 +24,10 @@ impl CsvColumns {
         Self::Fields(format.fields().cloned().collect())
     }
 
-    /// Converts a row; `None` for column names and empty rows. An error has the text that caused it.
+    /// Converts a row to a record. Returns `None` for the header row and for empty rows. An error includes the
+    /// offending text.
     pub(crate) fn read(&mut self, mut row: Vec<Vec<u8>>) -> Result<Option<InputRecord>, (InputError, Bytes)> {
-        // Spreadsheets write empty rows, and separators after the last column.
+        // Skip rows whose fields are all blank, which spreadsheets often export.
         if row.iter().all(|field| field.trim_ascii().is_empty()) {
             return Ok(None);
         }

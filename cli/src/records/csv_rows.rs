@@ -12,7 +12,8 @@ pub(crate) struct CsvRows {
     separator: Option<u8>,
     /// The CSV reader, created at the first row. Do not clone `CsvRows` after that: a cloned reader reads nothing.
     reader: Option<Box<Reader>>,
-    /// The fields of the unfinished row without separators, and the end of each field.
+    /// The fields of the unfinished row, concatenated without separators. `ends` holds the position where each field
+    /// ends.
     text: Vec<u8>,
     ends: Vec<usize>,
     text_length: usize,
@@ -34,7 +35,7 @@ pub(crate) enum CsvStep {
 }
 
 impl CsvRows {
-    /// Creates a parser. Without a separator, it is detected in the first row.
+    /// Creates a parser. If `separator` is `None`, the parser detects the separator from the first row.
     pub(crate) fn new(separator: Option<u8>) -> Self {
         Self {
             separator,
@@ -68,7 +69,8 @@ impl CsvRows {
             self.field_count += fields;
             self.last = taken.checked_sub(1).map_or(self.last, |last| input[last]);
             match result {
-                // The next iteration passes an empty input, which the reader treats as the end.
+                // If more input may follow, ask for it. Otherwise loop once more with empty input, which signals the
+                // end of the file to the CSV reader.
                 ReadRecordResult::InputEmpty if !is_last => return (CsvStep::More, taken),
                 ReadRecordResult::InputEmpty => {}
                 ReadRecordResult::OutputFull => self.text.resize(self.text.len() * 2, 0),
@@ -85,7 +87,7 @@ impl CsvRows {
         }
     }
 
-    /// Returns the buffered bytes of an unfinished row.
+    /// Returns the number of bytes buffered for the unfinished row.
     pub(crate) const fn held_bytes(&self) -> usize {
         self.text_length
     }
@@ -114,7 +116,7 @@ fn separator_of(input: &[u8]) -> u8 {
             _ => {}
         }
     }
-    // The first one wins a tie.
+    // On a tie, prefer the separator listed first. `max_by_key` returns the last maximum, hence `rev`.
     counts.iter().rev().max_by_key(|(count, _)| *count).map_or(b',', |(_, separator)| *separator)
 }
 

@@ -15,7 +15,7 @@ const WAITING_MAX: usize = 1 << 18;
 /// takes locks, and results arrive a whole batch at a time.
 const LOOK_EVERY: usize = 256;
 
-/// Sent records in their order, each with its place `P` in the input.
+/// Tracks the results of sent records, in send order. `P` identifies a record's position in the input.
 #[derive(Debug)]
 pub(crate) struct Deliveries<P> {
     waiting: VecDeque<(P, Delivery)>,
@@ -27,13 +27,13 @@ pub(crate) struct Deliveries<P> {
 /// The numbers of records by result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DeliveryCounts {
-    /// Acknowledged, as `--acks` requires.
+    /// The number of records that were acknowledged, as `--acks` requires.
     pub(crate) acked: u64,
-    /// Not stored.
+    /// The number of records that are known not to be stored.
     pub(crate) refused: u64,
-    /// Not acknowledged, but possibly stored.
+    /// The number of records that were not acknowledged, but may be stored.
     pub(crate) unknown: u64,
-    /// Acknowledged, but sent after a record that failed.
+    /// The number of acknowledged records that were sent after the first failed record.
     pub(crate) behind_failure: u64,
 }
 
@@ -43,7 +43,7 @@ impl<P> Deliveries<P> {
         Self { waiting: VecDeque::new(), counts, failure: None }
     }
 
-    /// Adds a sent record. Waits for the oldest ones if there are more than [`WAITING_MAX`].
+    /// Adds a sent record. If more than [`WAITING_MAX`] results are outstanding, waits for the oldest results.
     pub(crate) async fn push(&mut self, place: P, delivery: Delivery) {
         self.waiting.push_back((place, delivery));
         if self.waiting.len().is_multiple_of(LOOK_EVERY) {
@@ -107,7 +107,7 @@ impl<P> Deliveries<P> {
         self.counts
     }
 
-    /// Takes the first failure, with its place.
+    /// Takes the error of the first failed record, together with the record's position in the input.
     pub(crate) const fn take_failure(&mut self) -> Option<(P, ProduceError)> {
         self.failure.take()
     }

@@ -54,7 +54,7 @@ pub(crate) enum FormatError {
     HeaderName,
     #[error("\\{text} is not an escape; allowed are \\n, \\t, \\r, \\0, \\\\ and \\xHH")]
     Escape { text: String },
-    /// Brokers set this field, so input cannot.
+    /// An input format uses a field that exists only in output formats, such as the offset.
     #[error("{field} is only for output; leave it out")]
     NotForInput { field: &'static str },
     #[error("{field} is used twice")]
@@ -126,7 +126,7 @@ fn field(rest: &mut &str) -> Result<Field, FormatError> {
         return Err(FormatError::Field { text: letter.map_or_else(String::new, String::from) });
     };
     *rest = &rest[1..];
-    // Other fields have no encoding: a brace after them is literal text.
+    // Only %k, %v and %h take an argument in braces. After any other field, a brace is literal text.
     let option = if matches!(letter, 'k' | 'v' | 'h') { braces(rest)? } else { None };
     Ok(match letter {
         'k' => Field::Key(encoding(option)?),

@@ -40,7 +40,7 @@ pub(crate) enum Source {
     Values,
 }
 
-/// A record of a source, counted from 1.
+/// The position of a record in the input: its source, and its number in that source, counted from 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Origin {
     pub(crate) source: Source,
@@ -59,14 +59,14 @@ pub(crate) struct ReadRecord {
 pub(crate) enum ReadError {
     #[error("{0}")]
     Io(io::Error),
-    /// A record does not match the format. The bytes are its text, or empty.
+    /// A record does not match the format. The second field holds the offending input, if it is available.
     #[error("{0}{text}", text = excerpt(.1))]
     Format(InputError, Bytes),
     #[error("the record is longer than {} bytes", RECORD_BYTES_MAX)]
     TooLong,
 }
 
-/// Consecutive records. After a failure no further chunk follows.
+/// Consecutive records that the reader thread passes to the producer at once. A chunk with a failure is the last chunk.
 #[derive(Debug)]
 pub(crate) struct Chunk {
     pub(crate) source: Source,
@@ -116,7 +116,7 @@ struct Input {
     source: Source,
     reader: Reader,
     parser: RecordParser,
-    /// Bytes that were read and are not part of a returned record. Records share its memory.
+    /// Input that has been read but not yet parsed. Records are split off this buffer without copying.
     read: BytesMut,
     /// The number of bytes in `read` that were searched and contain no record end.
     searched: usize,

@@ -28,8 +28,8 @@ pub(crate) struct InputRecord {
     pub(crate) partition: Option<u32>,
     pub(crate) timestamp_ms: Option<i64>,
     pub(crate) headers: Vec<(String, Option<Bytes>)>,
-    /// A field of a CSV row starts with a space and a quotation mark. Such a mark is stored as text and does not quote
-    /// the field.
+    /// Whether a CSV field had a space before its opening quotation mark. The quotation mark then counts as ordinary
+    /// text instead of quoting the field.
     pub(crate) has_spaced_quote: bool,
 }
 
@@ -60,7 +60,7 @@ pub(crate) enum InputError {
     SpacedQuote,
     #[error("column {name:?} {problem}")]
     Column { name: String, problem: &'static str },
-    /// `number` counts from 1.
+    /// A column has no name in the CSV header row. `number` counts from 1.
     #[error("the first row has no name for column {number}; remove the lines above the column names")]
     UnnamedColumn { number: usize },
     #[error(
@@ -157,7 +157,7 @@ impl InputRecord {
                 self.timestamp_ms = Some(at.ok_or(refused("timestamp", expected))?);
             }
             Field::Header(name) => self.headers.push((name.clone(), Some(text))),
-            // The parser of formats rejects these fields.
+            // Not reached: an input format with these fields is rejected when it is parsed.
             Field::Topic | Field::Offset => {}
         }
         Ok(())
@@ -174,7 +174,7 @@ pub(crate) fn record_timestamp(text: &str) -> Option<i64> {
     }
 }
 
-/// Decodes a key or value. The error describes valid input.
+/// Decodes a key or value. On failure, returns a description of the expected input.
 fn decoded(text: Bytes, encoding: Encoding) -> Result<Option<Bytes>, &'static str> {
     match encoding {
         Encoding::Raw => Ok(Some(text)),

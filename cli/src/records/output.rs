@@ -24,7 +24,7 @@ pub(crate) struct RecordOutput {
     is_closed: bool,
 }
 
-/// Waits until the reader closes the standard output, also while nothing is written.
+/// Waits until the reading process closes standard output. This is detected even if nothing is being written.
 ///
 /// The waiting thread runs until the process ends.
 pub(crate) async fn closed() {
@@ -45,7 +45,7 @@ pub(crate) async fn closed() {
     };
     drop(thread::Builder::new().name("output-closed".to_owned()).spawn(wait));
     if closed.await.is_err() {
-        // Without the thread, the next write notices the closed output.
+        // The watcher thread could not report a result, so wait forever. The next write still detects a closed output.
         std::future::pending::<()>().await;
     }
 }
@@ -76,7 +76,7 @@ impl RecordOutput {
         self.is_closed
     }
 
-    /// Writes a record to the buffer, and the buffer to the standard output when it is full.
+    /// Appends a record to the buffer, and flushes the buffer to standard output when it is full.
     ///
     /// # Errors
     /// The standard output cannot be written.

@@ -12,11 +12,11 @@ use crate::terminal::put_bytes;
 #[derive(Clone, Debug)]
 pub(crate) enum OutputRecord {
     Format(FormatParts),
-    /// One object in each line.
+    /// One JSON object per line.
     Json,
     /// A line with partition, offset, timestamp and sizes.
     MetaText,
-    /// An object with partition, offset, timestamp and sizes.
+    /// A JSON object with partition, offset, timestamp and sizes.
     MetaJson,
 }
 
@@ -64,7 +64,7 @@ impl OutputRecord {
     }
 }
 
-/// Returns a record with its position as an object.
+/// Returns a record and its position as a JSON object.
 pub(crate) fn record_object(record: &ConsumedRecord) -> Value {
     let mut object = place(record);
     put_content(&mut object, record.key.as_deref(), record.value.as_deref(), &record.headers);

@@ -25,12 +25,12 @@ impl FromStr for RecordFormat {
 /// A parser of records.
 #[derive(Clone, Debug)]
 pub(crate) enum RecordParser {
-    /// By a format string.
+    /// Parses records according to a format string.
     Fields {
         format: InputFormat,
         keeps_cr: bool,
     },
-    /// One object in each line.
+    /// Parses one JSON object per line.
     Json {
         keeps_partition: bool,
     },
@@ -41,7 +41,7 @@ pub(crate) enum RecordParser {
 }
 
 impl RecordParser {
-    /// Returns a parser for lines as values, which end with LF or CR LF.
+    /// Returns a parser that reads each line as a record value. Lines may end with LF or CR LF.
     #[cfg(test)]
     pub(crate) fn value_line() -> Self {
         Self::Fields { format: InputFormat::value_line(), keeps_cr: false }
@@ -63,7 +63,7 @@ impl RecordParser {
         }
     }
 
-    /// Returns whether the format separates fields like a table, but without support for quoted fields.
+    /// Checks whether the format string looks like CSV, as in `%k,%v`. Such a format misreads quoted CSV fields.
     pub(crate) fn may_misread_csv(&self) -> bool {
         matches!(self, Self::Fields { format, .. } if format.table_separator().is_some() && format.has_raw_fields())
     }

@@ -19,7 +19,7 @@ const WHOLE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Decoded text.
 pub(crate) type TextReader = Box<dyn BufRead + Send>;
 
-/// The encoding of an input, by its first bytes.
+/// The encoding or compression of an input, as detected from its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Signature {
     /// UTF-8 with a byte order mark.
@@ -28,7 +28,7 @@ enum Signature {
         is_little_endian: bool,
     },
     Gzip,
-    /// Unsupported: the encoding, and a command that converts it.
+    /// An unsupported encoding. The fields are its name, and a shell command that converts it.
     Refused(&'static str, &'static str),
 }
 
@@ -113,7 +113,8 @@ fn refused(what: &str, how: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
-/// Detects the signature at the start of an input. The returned reader skips a byte order mark, and no other bytes.
+/// Detects the encoding or compression from the first bytes of an input. The returned reader still yields those bytes,
+/// unless they are a byte order mark.
 fn inspected(mut reader: TextReader) -> io::Result<(Option<Signature>, TextReader)> {
     let mut start: Vec<u8> = Vec::new();
     let is_open =

@@ -8,7 +8,7 @@ use tidelog_client::ConsumedRecord;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Totals {
     pub(crate) records: u64,
-    /// The bytes of keys and values.
+    /// The total size of keys and values.
     pub(crate) bytes: u64,
     /// The sum of the CRC-32 of each record's timestamp, key, value and headers. It does not depend on the order or the
     /// partitioning of the records.
@@ -23,7 +23,7 @@ impl Totals {
     }
 }
 
-/// Returns the bytes of key and value.
+/// Returns the combined size of a record's key and value.
 pub(crate) fn bytes_of(record: &ConsumedRecord) -> u64 {
     [&record.key, &record.value].into_iter().flatten().map(|bytes| bytes.len() as u64).sum()
 }
@@ -32,7 +32,8 @@ fn checksum_of(record: &ConsumedRecord) -> u32 {
     let mut hasher = Hasher::new();
     hasher.update(&record.timestamp_ms.to_le_bytes());
     let mut take = |bytes: Option<&[u8]>| {
-        // The length separates the fields, and distinguishes null from empty.
+        // Hash each field's length too, so that the checksum reflects field boundaries and distinguishes null from
+        // empty.
         let length = bytes.map_or(u64::MAX, |bytes| bytes.len() as u64);
         hasher.update(&length.to_le_bytes());
         hasher.update(bytes.unwrap_or_default());

@@ -15,7 +15,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub(crate) struct Brokers {
     pub(crate) cluster: ClusterDescription,
-    /// In the order of `cluster.brokers`; `None` for a broker that does not answer.
+    /// The status of each broker, in the order of `cluster.brokers`; `None` for a broker that does not answer.
     pub(crate) statuses: Vec<Option<BrokerStatus>>,
 }
 

@@ -64,7 +64,7 @@ pub(crate) enum ChosenBy {
 }
 
 impl ChosenBy {
-    /// Returns the name in JSON output.
+    /// Returns the name under which this setting appears in JSON output.
     pub(crate) const fn name(&self) -> &'static str {
         match self {
             Self::BootstrapFlag(_) => "--bootstrap",
@@ -101,8 +101,8 @@ impl ChosenBy {
         }
     }
 
-    /// Returns the addresses of the running local cluster if a context or a variable selected the cluster at
-    /// `addresses` instead.
+    /// Checks whether a context or an environment variable directs commands away from a running `tidelog dev` cluster,
+    /// to `addresses`. If so, returns the addresses of the `tidelog dev` cluster.
     pub(crate) fn overrides_local_cluster(&self, addresses: &str) -> Result<Option<String>, CommandError> {
         match self {
             Self::BootstrapVariable(_) | Self::ContextVariable(_) | Self::ContextInUse(_) => {
@@ -119,7 +119,8 @@ impl Cluster {
         Connection::default().cluster()
     }
 
-    /// Returns the addresses of the running local cluster if a context or a variable selected another cluster instead.
+    /// Checks whether a context or an environment variable directs commands away from a running `tidelog dev` cluster.
+    /// If so, returns the addresses of the `tidelog dev` cluster.
     pub(crate) fn overrides_local_cluster(&self) -> Result<Option<String>, CommandError> {
         self.chosen_by.overrides_local_cluster(&self.addresses)
     }
@@ -140,7 +141,7 @@ impl fmt::Display for Cluster {
 
 /// Returns the addresses of the running local brokers; `None` if none runs.
 fn local_cluster() -> Result<Option<String>, CommandError> {
-    // The local cluster needs a home directory.
+    // Without a home directory, `tidelog dev` has nowhere to store its state, so there is no local cluster.
     if contexts_path().is_err() {
         return Ok(None);
     }
@@ -172,7 +173,7 @@ impl Connection {
         if let Some(set) = set.or_else(|| variable("TIDELOG_CONTEXT").map(ChosenBy::ContextVariable)) {
             return Ok(set);
         }
-        // Contexts need a home directory.
+        // Contexts are stored under the home directory. Without one, there are no contexts.
         let contexts = contexts_path().map_or_else(|_| Ok(Contexts::default()), |path| Contexts::load(&path))?;
         Ok(match contexts.current {
             Some(current) => ChosenBy::ContextInUse(current),

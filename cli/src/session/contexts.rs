@@ -67,7 +67,7 @@ impl Contexts {
     }
 }
 
-/// Returns the path of the file.
+/// Returns the path of `contexts.toml`.
 ///
 /// # Errors
 /// Neither HOME nor XDG_CONFIG_HOME is set to an absolute path.

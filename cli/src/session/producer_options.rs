@@ -16,7 +16,7 @@ pub(crate) struct ProducerOptions {
     /// The compression of batches.
     #[arg(short = 'z', long, value_enum, default_value_t = Codec::None, value_name = "CODEC")]
     compression: Codec,
-    /// When a record counts as stored.
+    /// Acknowledgement to wait for before a record counts as stored.
     #[arg(long, value_enum, default_value_t = AcksName::All, value_name = "ACKS")]
     acks: AcksName,
     /// How long a batch waits for more records while earlier batches are in flight, such as 5ms. A plain number is in
@@ -37,7 +37,7 @@ enum Codec {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum AcksName {
-    /// A majority of the replicas has synced the record.
+    /// Waits until a majority of the replicas has synced the record to disk.
     All,
     /// Waits for a majority like `all`, but a retry may store a record twice.
     Leader,

@@ -1,4 +1,4 @@
-//! Runs commands on a runtime and ends them at signals.
+//! Runs commands on a Tokio runtime, and stops them on SIGINT or SIGTERM.
 
 use std::fmt;
 use std::io::{self, IsTerminal};
@@ -14,14 +14,14 @@ use tokio::sync::{oneshot, watch};
 use crate::error::{CommandError, Interrupted};
 use crate::options::Outcome;
 
-/// How long a command may take to end after a signal before a message says that it is still running.
+/// If a command is still running this long after a signal, a message says that it is shutting down.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// The request to end a command, after the first signal.
+/// A handle through which a command learns that SIGINT or SIGTERM has asked it to shut down.
 #[derive(Clone, Debug)]
 pub(crate) struct Interrupt {
     asked: watch::Receiver<bool>,
-    /// Whether the reason for the delay was printed.
+    /// Whether the command has already printed why its shutdown takes time.
     is_explained: Arc<AtomicBool>,
 }
 

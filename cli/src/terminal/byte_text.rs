@@ -52,7 +52,8 @@ pub(crate) fn printable(text: &str) -> String {
     line
 }
 
-/// Returns a duration in the largest unit of which there are at least two.
+/// Formats a duration in the largest unit that gives a number of at least 2. For example, 90 seconds are shown in
+/// seconds, not in minutes.
 pub(crate) fn rounded_duration(ms: u64) -> String {
     match ms / 1000 {
         seconds @ ..120 => format!("{seconds} s"),

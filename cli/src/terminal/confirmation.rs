@@ -1,4 +1,4 @@
-//! The question before a command deletes something from a cluster other than the local one.
+//! Asks for confirmation before a deletion, if the user may have selected the wrong cluster by accident.
 
 use std::fmt;
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
@@ -8,11 +8,12 @@ use clap::Args;
 use crate::error::CommandError;
 use crate::session::Cluster;
 
-/// The flag that skips the question.
+/// The flag that skips the confirmation prompt.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Confirmation {
-    /// Delete without confirmation. The command asks only at a terminal, when the cluster of `tidelog dev` is running
-    /// but a context or an environment variable selects another one.
+    /// Delete without asking for confirmation. The prompt guards against deleting from the wrong cluster. It appears
+    /// only at a terminal, and only if a `tidelog dev` cluster is running while a context or an environment variable
+    /// selects a different cluster.
     #[arg(short, long)]
     yes: bool,
 }
@@ -30,7 +31,7 @@ impl Confirmation {
         let Some(local) = cluster.overrides_local_cluster()? else { return Ok(()) };
         let question =
             format!("delete {what} from the cluster at {cluster}, not from the local one at {local}? [y/N] ");
-        // If the question cannot be written, there is no answer, which means no.
+        // A failure to print the prompt can be ignored, because nothing is deleted without an explicit yes.
         drop(io::stderr().write_all(question.as_bytes()));
         let mut answer = String::new();
         drop(io::stdin().lock().read_line(&mut answer));

@@ -1,4 +1,4 @@
-//! Remedies for error codes of brokers, as commands of this program.
+//! Advice for each broker error code, usually a `tidelog` command to run next.
 
 use tidelog_client::ErrorCode;
 

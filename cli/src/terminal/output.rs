@@ -67,12 +67,12 @@ impl Output {
             OutputFormat::Text => writeln!(self.writer, "{text}"),
             OutputFormat::Json => writeln!(self.writer, "{}", json()),
         };
-        // At a terminal, each result of a long command is visible at once.
+        // At a terminal, flush every line, so that a long-running command shows its results as they arrive.
         let flushed = if self.is_terminal { written.and_then(|()| self.writer.flush()) } else { written };
         self.note(flushed)
     }
 
-    /// Writes a line in the text format only.
+    /// Writes a line if the output format is text. Does nothing for JSON.
     ///
     /// # Errors
     /// The standard output cannot be written.
@@ -84,7 +84,7 @@ impl Output {
         self.note(written)
     }
 
-    /// Writes the buffer and ends the output.
+    /// Flushes the buffered output and consumes the writer.
     ///
     /// # Errors
     /// The standard output cannot be written.
@@ -92,7 +92,7 @@ impl Output {
         self.flush()
     }
 
-    /// Writes the buffer.
+    /// Flushes the buffered output.
     ///
     /// # Errors
     /// The standard output cannot be written.

@@ -1,4 +1,4 @@
-//! Tables: aligned columns as text, one object in each line as JSON.
+//! Prints tables: with aligned columns in text output, and as one object per row in JSON output.
 
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Rows under headings, each also as a JSON object.
+/// A table. Each row has cells for text output and an object for JSON output.
 #[derive(Debug)]
 pub(crate) struct Table<const COLUMNS: usize> {
     headings: [&'static str; COLUMNS],
@@ -73,7 +73,7 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
         rows.into_iter().try_for_each(|(text, object)| output.line(text, || object))
     }
 
-    /// Returns the line of headings, and each row as a line and as an object.
+    /// Returns the heading line, and each row both as a line of text and as a JSON object.
     pub(crate) fn lines(self) -> (String, Vec<(String, Value)>) {
         let widths = self.widths();
         let line = |cells: &[&str]| {

@@ -36,14 +36,14 @@ fn a_bench_counts_stored_records_and_shows_a_stall_in_its_latencies() {
     assert_eq!(bench.wait(), 0);
 
     let records = number(&report, "/records_per_second");
-    // On a busy machine, records of the warm-up, which lasts a second, may arrive late and count here.
+    // The upper bound is loose: on a busy machine, records from the one-second warm-up may arrive late and be counted.
     assert!((950.0..=1250.0).contains(&records), "{report}");
     assert_eq!(number(&report, "/failed"), 0.0, "{report}");
     // On a busy machine, the last records may not be sent before the end.
     let unsent = number(&report, "/unsent");
     assert!(unsent < 50.0, "{report}");
-    // An eighth of the records was due while the broker was stopped, and half of these waited for 250 ms or more. A
-    // busy machine delays all records, but these the most.
+    // An eighth of the records were due while the broker was paused, and half of those waited at least 250 ms. The
+    // pause must therefore show in the highest latencies, even on a busy machine.
     let slowest = number(&report, "/latency_ms/max");
     assert!(slowest > 400.0, "{report}");
     assert!(number(&report, "/latency_ms/p99") > 300.0, "{report}");
@@ -55,7 +55,7 @@ fn a_bench_counts_stored_records_and_shows_a_stall_in_its_latencies() {
     assert!((stored + unsent - 5000.0).abs() < 1.0, "{stored} records are stored, {unsent} were not sent");
     assert!(seconds > 0.9 * stored && seconds <= stored, "{seconds} of {stored}");
 
-    // The broker's metrics agree.
+    // The broker's own produce and fetch counters must match the number of stored records.
     let (_, metrics) = get(&broker.http_address, "/metrics", "localhost");
     for counter in ["produce", "fetch"] {
         let line = format!("tidelog_{counter}_records_total{{topic=\"measured\"}} {stored}\n");

@@ -12,7 +12,8 @@ use tempfile::TempDir;
 use crate::process::{Lines, Process};
 use crate::shell::Shell;
 
-/// A running broker, with a directory for its data and for files of the test. Commands connect to it.
+/// A running broker. Its temporary directory holds its data and any files that the test creates. Commands run through
+/// this value connect to this broker.
 pub(crate) struct Broker {
     process: Process,
     /// The broker's standard output. It is kept open because the broker may write to it until it exits.
@@ -37,7 +38,7 @@ pub(crate) fn free_addresses<const N: usize>() -> [String; N] {
     listeners.map(|listener| listener.local_addr().unwrap().to_string())
 }
 
-/// Returns the command of a broker with some configs, as `key=value`.
+/// Builds a `tidelog serve` command. `configs` is a space-separated list of `key=value` pairs.
 pub(crate) fn serve(data_dir: &Path, configs: &str) -> Command {
     let line = "serve --listen 127.0.0.1:0 --http 127.0.0.1:0 --output json --data-dir";
     let mut command = Shell::with(&format!("disk_reserve_bytes=0 log=warn {configs}")).command(line);
@@ -50,7 +51,7 @@ impl Broker {
         Self::with("")
     }
 
-    /// Starts a broker with some configs, as `key=value`.
+    /// Starts a broker. `configs` is a space-separated list of `key=value` pairs.
     pub(crate) fn with(configs: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let command = serve(&dir.path().join("data"), configs);
@@ -75,12 +76,12 @@ impl Broker {
         self.dir.path().join("data")
     }
 
-    /// Returns the path of a file of the test.
+    /// Returns the path for a file called `name` in this test's temporary directory.
     pub(crate) fn path(&self, name: &str) -> String {
         self.dir.path().join(name).display().to_string()
     }
 
-    /// Writes a file of the test, and returns its path.
+    /// Writes a file into this test's temporary directory, and returns its path.
     pub(crate) fn file(&self, name: &str, text: impl AsRef<[u8]>) -> String {
         std::fs::write(self.path(name), text).unwrap();
         self.path(name)

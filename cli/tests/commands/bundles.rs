@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::dev_cluster::DevCluster;
 
-/// Unpacks a bundle: the text of each file by its name.
+/// Unpacks a support bundle into a map from file name to content.
 fn unpack(path: &Path) -> BTreeMap<String, String> {
     let mut archive = tar::Archive::new(GzDecoder::new(File::open(path).unwrap()));
     let text = |mut file: tar::Entry<'_, _>| {

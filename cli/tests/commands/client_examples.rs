@@ -7,11 +7,12 @@ use std::process::{Command, Stdio};
 use crate::broker::Broker;
 use crate::process::{Process, poll};
 
-/// Returns the command of an example; `None` if it is not built. Cargo builds examples with all tests of the workspace,
-/// not for a single test program.
+/// Returns a command that runs an example program, or `None` if the example is not built. Cargo builds the examples
+/// when it tests the whole workspace, but not when it runs a single test binary.
 fn example(name: &str, arguments: &[&str]) -> Option<Command> {
     let program = Path::new(env!("CARGO_BIN_EXE_tidelog")).with_file_name("examples").join(name);
-    // An outdated example would ignore the address, and use a broker outside this test.
+    // Check that the binary accepts an address. A stale build would ignore it and connect to a broker outside this
+    // test.
     let usage = Command::new(&program).output().map(|output| String::from_utf8_lossy(&output.stderr).into_owned());
     if !usage.is_ok_and(|usage| usage.contains("[HOST:PORT]")) {
         eprintln!("NOT RUN: {} is not built, or outdated", program.display());
@@ -45,7 +46,7 @@ fn every_example_of_the_client_runs() {
         let Some(mut command) = example(name, &arguments) else { return };
         let mut process = Process::spawn(&mut command);
         let mut lines = process.lines();
-        // The thread returns the output to keep it open, because the example continues to write.
+        // The thread hands `lines` back so that the pipe stays open while the example continues to write to it.
         let reading = std::thread::spawn(move || (lines.find(|line| line.contains("later")), lines));
         poll("the example prints a record", || {
             broker.done("produce orders -p 0 --value later");

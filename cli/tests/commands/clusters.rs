@@ -23,7 +23,7 @@ fn health_reports_a_healthy_cluster_and_an_offline_one() {
     }
 }
 
-/// Clients still reach a broker that the other brokers cannot reach.
+/// The partitioned broker is cut off only from the other brokers, so the health check can still reach it.
 #[test]
 fn health_reports_a_partitioned_broker_and_an_offline_one_receives_no_replicas() {
     let cluster = DevCluster::up(3);
@@ -34,7 +34,7 @@ fn health_reports_a_partitioned_broker_and_an_offline_one_receives_no_replicas()
     cluster.done("dev cut 2 3");
     poll("the cut is seen", || {
         let run = cluster.run("cluster health");
-        // The view of broker 3 is outdated and must not count.
+        // Broker 3 is cut off, so its view of the cluster is stale. The health check must not report that view as fact.
         let is_misled =
             ["no records can be written", "broker 1 is not in sync"].iter().any(|wrong| run.stdout.contains(wrong));
         (run.code == 10 && run.stdout.contains("broker 3 is not in sync") && !is_misled).then_some(())

@@ -68,7 +68,7 @@ fn a_search_finds_the_newest_records_first_and_reports_the_searched_offsets() {
     };
     let rows = |page: &str| page.matches("data-label=\"Value\"").count();
 
-    // These records are older than those on the first page.
+    // The search must also find records that are too old to be on the first page.
     let found = page("/topics/orders?filter=key+%3D%3D+%22customer-7%22");
     assert_eq!(rows(&found), 5, "{found}");
     assert!(text(&found).contains("Searched 1500 of 1500 offsets, newest first"), "{}", text(&found));
@@ -147,7 +147,7 @@ fn the_console_writes_records_and_resets_offsets_if_changes_are_allowed() {
     let (status, answer) = write("key=k&value=");
     assert!(status == 400 && answer.contains("id=\"write-value-error\""), "an empty value must be selected: {answer}");
     assert_eq!((write("partition=1&value=&kind=empty").0, write("partition=1&key=k&kind=null").0), (303, 303));
-    // The key has a line break, which the form cannot contain.
+    // Produce a record whose key has a line break, which the form's key field cannot represent.
     broker.done("produce orders -p 1 -k 'a\nb' --value v");
     for (path, expected) in [
         // The form is prefilled with the record, or refers to it by position if its fields cannot represent it.
@@ -259,12 +259,12 @@ fn the_console_shows_figures_of_all_leaders_and_injects_faults_into_a_local_clus
     let cuts = || nodes().iter().map(|node| node["cut_off_from"].to_string()).collect::<Vec<_>>();
     assert_eq!(change("cut", "node=1&other=2").0, 303);
     assert_eq!(cuts(), ["[2]", "[1]"]);
-    // A paused broker does not receive the command to heal its side of the link.
+    // Healing fails while broker 2 is paused, so its side of the link stays cut.
     assert_eq!((change("pause", "node=2").0, change("heal", "").0), (303, 400));
     assert_eq!(cuts(), ["[]", "[1]"]);
     assert_eq!((change("resume", "node=2").0, change("heal", "").0), (303, 303));
     assert_eq!(cuts(), ["[]", "[]"]);
-    // A cut that fails at one broker is undone at the other.
+    // Cutting a link fails if one of its brokers is paused, and must leave both directions intact.
     assert_eq!((change("pause", "node=2").0, change("cut", "node=1&other=2").0), (303, 400));
     assert_eq!(cuts(), ["[]", "[]"]);
     assert_eq!(change("resume", "node=2").0, 303);

@@ -9,7 +9,7 @@ use crate::sample_log::{files, flip};
 
 const RECORDS: usize = 4000;
 
-/// The number of records that are produced later, one by one.
+/// The number of extra records that are produced one by one after the initial bulk load.
 const LATER: usize = 8;
 
 /// Produces records whose values are their numbers, starting at `from`.
@@ -39,9 +39,9 @@ fn damaged_and_lost_logs_are_repaired_from_other_replicas() {
         check(&cluster, RECORDS);
     }
 
-    // In the active segment, recovery takes damage for a torn write unless the entry is known to be committed. So
-    // produce more records, which prove that the earlier ones are committed. Otherwise the result would depend on which
-    // broker leads and on the time of the last checkpoint.
+    // In the active segment, recovery treats a damaged entry as a torn write unless it knows that the entry was
+    // committed. Later entries carry that proof, so produce some more records. Without them, the result would depend on
+    // which broker leads and on when the last checkpoint was written.
     for number in RECORDS..RECORDS + LATER {
         cluster.done(&format!("produce t --value {number:0>500}"));
     }
@@ -89,7 +89,7 @@ fn a_broker_with_old_or_damaged_metadata_does_not_start_until_it_is_replaced() {
         cluster.wait_until_healthy();
     };
 
-    // An older copy of the broker's data.
+    // Next case: the broker's data directory is replaced by an older copy of itself.
     cluster.done("dev kill 3");
     let copy = cluster.home.path().join("copy");
     copy_dir(&dir, &copy);

@@ -31,7 +31,7 @@ impl Deref for DevCluster {
 impl Drop for DevCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // Prints the brokers' state and logs, which are deleted with the cluster.
+            // Print the brokers' state and logs for debugging now, before they are deleted with the cluster.
             for (place, address) in self.bootstrap().split(',').enumerate() {
                 eprintln!("broker {} reports: {:?}", place + 1, Shell::at(address).run("topic describe load"));
             }
@@ -50,7 +50,7 @@ impl DevCluster {
         Self::up_with(brokers, "")
     }
 
-    /// Starts brokers with some configs, as `key=value`.
+    /// Starts a cluster. `configs` is a space-separated list of `key=value` pairs for every broker.
     pub(crate) fn up_with(brokers: u32, configs: &str) -> Self {
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let home = tempfile::tempdir().unwrap();
@@ -64,7 +64,7 @@ impl DevCluster {
         self.home.path().join(".local/share/tidelog/dev")
     }
 
-    /// Returns the directory of a broker for a partition of the only topic.
+    /// Returns the directory in which `broker` stores `partition`. The cluster must have only one topic.
     pub(crate) fn log_dir(&self, broker: u32, partition: u32) -> PathBuf {
         let dirs = fs::read_dir(self.data_dir().join(format!("broker-{broker}"))).unwrap();
         let mut dirs = dirs.map(|entry| entry.unwrap().path());

@@ -20,7 +20,7 @@ const ENDLESS: [&str; 5] =
 /// Arguments that make a command in `ENDLESS` end by itself.
 const ENDS: [&str; 6] = [":end", ":yesterday", " -n ", "--rounds", "--last", "--duration 2"];
 
-/// Commands that prepare an example of a help text, by the start of the example.
+/// Setup for examples in help texts. Each pair has the prefix of an example, and a command to run before that example.
 const BEFORE: [(&str, &str); 21] = [
     ("tidelog backup", "tidelog consume orders --group billing -o start -n 1"),
     ("tidelog topic create", "tidelog topic delete orders"),
@@ -81,7 +81,7 @@ impl<'a> User<'a> {
         assert!(self.failures.is_empty(), "{}", self.failures.join("\n\n"));
     }
 
-    /// Returns a command with the addresses, paths and process ids of this test.
+    /// Replaces the addresses, paths and process IDs in a documented command with the ones that this test uses.
     fn replaced(&self, line: &str) -> String {
         let mut line = line.to_owned();
         let node = node_id(&line).unwrap_or("0").to_owned();
@@ -116,7 +116,7 @@ impl<'a> User<'a> {
         self.brokers.insert(node_id(line).unwrap_or(line).to_owned(), broker);
     }
 
-    /// Runs a command of a document, and records a failure.
+    /// Runs a documented command. If it fails, records the failure for the final report.
     fn follow(&mut self, command: &str) {
         let line = self.replaced(command);
         eprintln!("$ {line}");
@@ -155,7 +155,7 @@ fn commands(document: &str) -> Vec<String> {
     lines.filter(|line| !["docker ", "cargo "].iter().any(|other| line.starts_with(other))).map(str::to_owned).collect()
 }
 
-/// Adds the examples in the help of a command and its subcommands.
+/// Collects the examples from the help texts of a command and its subcommands into `found`.
 fn examples(command: &str, found: &mut Vec<String>) {
     let help = run(&format!("{command} --help")).stdout;
     let below = help.split("\nCommands:\n").nth(1).map_or("", |rest| rest.split("\n\n").next().unwrap());
@@ -200,7 +200,7 @@ fn every_procedure_of_the_operations_manual_works() {
     let mut user = User::new(home.path(), documented.zip(free_addresses::<7>()).collect());
     let commands = commands("docs/OPERATIONS.md");
     assert!(commands.len() > 30, "{commands:?}");
-    // A consumer group must survive all procedures.
+    // This consumer group must still work after all procedures in the manual have run.
     let consume = "tidelog consume orders --group billing -o start -n 1";
     for command in &commands {
         if command.starts_with("tidelog bench produce") {

@@ -133,7 +133,7 @@ fn files_that_do_not_belong_to_a_log_are_rejected_with_a_hint() {
 fn a_closed_standard_output_is_not_an_error() {
     let sample = SampleLog::new();
     let line = format!("log dump --records {}", sample.files("log")[0].display());
-    // Like `head -1`, and like a reader that reads nothing.
+    // Close the output after one line, as `head -1` does, and also before reading anything.
     for count in [1, 0] {
         let mut dumping = Shell::default().spawn(&line);
         assert_eq!(dumping.lines().take(count).count(), count);

@@ -15,17 +15,17 @@ const PARTITIONS: u32 = 6;
 
 const FAULTS: [&str; 5] = ["kill", "pause", "cut", "transfer", "restart"];
 
-/// How often each fault happens. `just faults` runs more.
+/// How many times each kind of fault is injected, in the order used by `faults`. `just faults` uses higher counts.
 const ROUNDS: &str = "2,1,2,1,1";
 
 /// How long a pause or a cut lasts: longer than any election timeout.
 const FAULT: Duration = Duration::from_millis(3500);
 
-/// The longest time without acks in a rolling restart. It covers elections and the start of a broker, but is too short
-/// to hide a request timeout.
+/// The longest allowed gap between acks during a rolling restart. It leaves time for elections and broker startup, but
+/// a request that runs into its timeout exceeds it.
 const RESTART_GAP_MAX: Duration = Duration::from_secs(12);
 
-/// Lists each fault as often as it happens.
+/// Returns the faults to inject, with each kind repeated once per round.
 fn faults() -> Vec<&'static str> {
     let rounds = env::var("TIDELOG_FAULTS").unwrap_or(ROUNDS.to_owned());
     let rounds: Vec<usize> = rounds.split(',').map(|count| count.parse().unwrap()).collect();
@@ -77,7 +77,7 @@ async fn every_record_is_stored_once_and_in_order_while_brokers_fail() {
     for fault in faults {
         // Discard the gaps in traffic measured so far, so that the next reading covers only this fault.
         let _ = load.take_gaps();
-        // Faults at leaders affect the most clients.
+        // Look up the partition leaders as targets, because a fault at a leader affects the most clients.
         let partitions = cluster.json(&format!("topic describe {LOAD_TOPIC}"), "partition");
         let leaders = partitions.iter().filter_map(|partition| u32::try_from(partition["leader"].as_u64()?).ok());
         let victim = random.choice(leaders.collect::<Vec<_>>()).expect("a partition has a leader");
@@ -98,7 +98,7 @@ async fn every_record_is_stored_once_and_in_order_while_brokers_fail() {
         let (acks, records) = gaps.into_iter().unzip();
         eprintln!("{fault}: without acks {}; without records {}", summary(acks), summary(records));
     }
-    // The last broker that failed may still lag.
+    // Give the broker that was hit by the last fault time to catch up.
     pass(Duration::from_secs(1));
     cluster.done("dev down");
     check_replicas(&cluster);

@@ -26,7 +26,7 @@ fn start() -> (Broker, [Vec<(i64, i64)>; 2]) {
             broker.produce("t -f '%p %T %v'", format!("{partition} {} x\n", now - age * 1_000));
             (before, now_ms())
         };
-        // One by one, so that each has its own batch.
+        // Append the records one by one, so that each has its own batch.
         AGES.into_iter().map(append).collect()
     });
     set(&broker, "g", [4, 7]);

@@ -26,13 +26,14 @@ const MEMBERS_MAX: usize = 10;
 /// Time between two records of a partition.
 const PAUSE: Duration = Duration::from_millis(30);
 
-/// The duration of the random events: long enough for each kind. `just groups` runs for minutes.
+/// How long the test injects random events: long enough for every kind of event to occur. `just groups` runs for
+/// minutes.
 const SECONDS: u64 = 20;
 
-/// The longest time without records in a partition that stays with its member: two heartbeat intervals of 3 s.
+/// The longest allowed pause in consuming a partition whose owner does not change: two heartbeat intervals of 3 s.
 const GAP_MAX: Duration = Duration::from_secs(6);
 
-/// Longer than the session timeout.
+/// A pause that exceeds the session timeout, so that the paused member is removed from the group.
 const LONG_PAUSE: Duration = Duration::from_secs(13);
 
 /// A record that a member has written to its output.
@@ -43,7 +44,7 @@ struct Arrival {
     at: Instant,
 }
 
-/// The records that all members have written, by partition.
+/// The records that the members have consumed and printed, by partition.
 type Arrivals = Arc<Mutex<BTreeMap<u32, Vec<Arrival>>>>;
 
 /// Prints an event with its time, to analyse a failure.
@@ -56,7 +57,7 @@ struct Member {
     number: usize,
     process: Process,
     arrivals: Arrivals,
-    /// Records the output of the process until its end.
+    /// The thread that collects the member's output until its process exits.
     noting: JoinHandle<()>,
     paused_until: Option<Instant>,
 }
@@ -104,7 +105,7 @@ impl Member {
     }
 }
 
-/// The owner of a partition, and the interval in which it changed.
+/// The member that owns a partition, if any, and the interval between two observations in which it became the owner.
 type Owner = (Option<String>, Range<Instant>);
 
 /// Observations of the group.
@@ -112,7 +113,7 @@ type Owner = (Option<String>, Range<Instant>);
 struct Observed {
     /// The committed offsets, by partition.
     committed: BTreeMap<u32, u64>,
-    /// The owners in their order, by partition.
+    /// The successive owners of each partition, oldest first.
     owners: BTreeMap<u32, Vec<Owner>>,
     /// The time of the last observation.
     looked: Option<Instant>,
@@ -136,9 +137,10 @@ impl Observed {
         }
     }
 
-    /// Checks whether a partition stayed with its member between two records.
+    /// Checks whether a partition kept the same owner between the arrivals of two records.
     fn stays(&self, partition: u32, from: &Arrival, to: &Arrival) -> bool {
-        // A killed member may have owned the partition without reading a record.
+        // Check the observed owners too: in between, another member may have owned the partition and been killed before
+        // it read a record.
         let mut changes = self.owners[&partition].iter().map(|(_, between)| between);
         let is_within = |between: &Range<Instant>| from.at < between.end && between.start < to.at;
         from.member == to.member && from.offset + 1 == to.offset && !changes.any(is_within)
@@ -255,7 +257,8 @@ struct Commits {
     tried: u64,
 }
 
-/// Reads and commits every 20 records until `leave`. Checks that each partition starts at a committed offset.
+/// Runs a member that commits after every 20 records, until `leave` is notified. Checks that it starts reading each
+/// assigned partition at a committed offset.
 async fn careful_member(client: Client, commits: Arc<Mutex<BTreeMap<u32, Commits>>>, leave: Arc<Notify>) {
     let consumer = client.consumer().group(CAREFUL).subscribe([LOAD_TOPIC]).start(Position::Start);
     let mut consumer = consumer.auto_commit(AutoCommit::Off, Duration::from_secs(1)).build().await.unwrap();

@@ -154,14 +154,14 @@ fn a_waiting_command_ends_when_its_output_is_closed_and_leaves_its_group() {
     ] {
         let mut waiting = broker.spawn(line);
         let printed = waiting.lines().next();
-        // The output is closed now. The next line would come after an hour.
+        // The pipe is now closed. The command must notice that and exit, although it has nothing to write.
         assert_eq!((printed.as_deref(), waiting.wait()), (Some(first), 0), "{line}");
     }
 
     let full = fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
     let failed = broker.command("consume t --group g -o start").stdout(full).status().unwrap();
     assert_eq!(failed.code(), Some(1));
-    // This fails if the group still has a member.
+    // Check that the consumer has left its group: `group seek` fails if the group still has a member.
     broker.done("group seek g --to start --topics t");
 }
 

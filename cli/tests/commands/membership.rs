@@ -81,7 +81,8 @@ fn brokers_find_each_other_after_all_addresses_change() {
     assert!([new_one, new_two, new_three].iter().all(|address| members.contains(*address)), "{members}");
 }
 
-/// Regression test: the second start ignored `--join`, and the broker accepted records in a cluster of its own.
+/// Regression test: a broker that first ran alone ignored `--join` when restarted, and kept accepting records as a
+/// separate cluster.
 #[test]
 fn a_broker_that_was_started_alone_joins_if_it_has_no_topics() {
     let dir = tempfile::tempdir().unwrap();
@@ -105,7 +106,7 @@ fn a_broker_that_was_started_alone_joins_if_it_has_no_topics() {
     assert!(refused.contains("the data directory holds topics of cluster"), "{log}");
     assert!(refused.contains(&format!("{one}, given by --join, belongs to cluster")), "{log}");
 
-    // The rejected start deleted nothing.
+    // The failed attempt to join must not have deleted the broker's data.
     let third = start(&dir, 3, three, "");
     third.wait_until_it_serves();
     assert!(third.done("topic list").contains("mine"));
@@ -168,8 +169,8 @@ fn a_topic_gets_its_missing_replicas_when_more_brokers_join() {
     assert_eq!(first.done("consume early -o :end"), "kept\n");
 }
 
-/// Regression test: only partitions that the survivor had led could be recovered, because it still considered the lost
-/// brokers as leaders of the others.
+/// Regression test: the surviving broker could recover only the partitions that it had led. For all other partitions,
+/// it still considered a lost broker to be the leader.
 #[test]
 fn every_partition_with_a_remaining_replica_can_be_recovered() {
     let dir = tempfile::tempdir().unwrap();

@@ -22,7 +22,7 @@ async fn load(cluster: &DevCluster) -> Load {
     Load::start(&client, PARTITIONS, Duration::from_millis(2)).await
 }
 
-/// Moves continue after every kill.
+/// A partition move must still complete if a broker is killed during the move.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_partition_moves_at_the_limited_rate_while_brokers_are_killed() {
     let mib = env::var("TIDELOG_MOVED_MIB").map_or(MOVED_MIB, |text| text.parse().unwrap());
@@ -46,7 +46,8 @@ async fn a_large_partition_moves_at_the_limited_rate_while_brokers_are_killed() 
     assert!(taken > least.mul_f64(0.8), "{taken:?} is too fast for {mib} MiB");
     load.progress("a move").await;
 
-    // More moves, while a broker is killed: the source, the target, and one that keeps its replica.
+    // Move the partition three more times, and kill a different participant each time: first the source broker, then
+    // the target broker, then a broker that keeps its replica.
     for (moment, victim, to) in [(0.15, 4, "1,2,3"), (0.35, 4, "4,2,3"), (0.55, 2, "1,2,3")] {
         thread::scope(|scope| {
             let moving = scope.spawn(|| cluster.done(&format!("cluster reassign big/0 {to}")));

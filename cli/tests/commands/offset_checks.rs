@@ -13,7 +13,7 @@ fn start() -> Broker {
     broker
 }
 
-/// Resets offsets from a file, first as a dry run. Both must have the same result.
+/// Runs `group seek --from-file` twice, first with `--dry-run` and then without. Both runs must have the same result.
 fn seek(broker: &Broker, text: &str) -> Run {
     let seek = format!("group seek g --output json --from-file {}", broker.file("offsets", text));
     let (planned, done) = (broker.run(&format!("{seek} --dry-run")), broker.run(&seek));
@@ -57,7 +57,8 @@ fn saved_offsets_do_not_apply_to_a_recreated_topic() {
     let before = broker.done("group describe g --output json");
     broker.done("topic delete u");
     let after = broker.run("group describe g --output json");
-    // The group drops the deleted topic some time later.
+    // The group drops the offsets of a deleted topic asynchronously. While they remain, they must be marked as deleted
+    // and have no topic name.
     let is_named = |it: &Value| it["type"] != "partition" || it["topic"].is_null() == (it["topic_deleted"] == true);
     assert!(after.objects().iter().all(is_named));
     for text in [&before, &after.stdout] {

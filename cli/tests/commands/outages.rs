@@ -41,7 +41,8 @@ fn losing_the_majority_is_a_warning_and_health_names_the_offline_brokers() {
     }
 }
 
-/// Without this warning, a topic meant for the local cluster could be created in production.
+/// `dev up` must warn if commands will connect to another cluster. Otherwise a user could create a topic in production
+/// that was meant for the local cluster.
 #[test]
 fn dev_up_names_the_setting_that_overrides_the_local_cluster() {
     const BY_DEFAULT: &str = "commands connect to it by default";

@@ -13,7 +13,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// A child process that is killed when it is dropped.
 pub(crate) struct Process(pub(crate) Child);
 
-/// The lines of a process as they arrive.
+/// The lines that a process prints, as they arrive.
 pub(crate) type Lines = Box<dyn Iterator<Item = String> + Send>;
 
 impl Process {
@@ -52,7 +52,7 @@ impl Drop for Process {
     }
 }
 
-/// Calls `ask` until it returns a value. `what` describes the condition for the failure.
+/// Calls `ask` until it returns a value. `what` names the awaited condition in the panic message after a timeout.
 #[track_caller]
 pub(crate) fn poll<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;

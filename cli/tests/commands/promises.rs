@@ -12,7 +12,8 @@ use crate::sample_log::files;
 #[path = "../../../tests/compat/promised.rs"]
 mod promised;
 
-/// Every command that writes JSON, in an order in which each has results. `DIR` is a directory.
+/// Every command that writes JSON, ordered so that earlier commands create the data that later ones print. `DIR` is a
+/// placeholder for a directory.
 const COMMANDS: [(&str, &str); 67] = [
     ("topic create", "t -p 2 -c retention_ms=none"),
     ("topic create", "u -p 1 -r 1"),
@@ -38,7 +39,7 @@ const COMMANDS: [(&str, &str); 67] = [
     ("queue records", "q"),
     ("queue consume", "q -n 1 --exec false"),
     ("queue status", "q/0/0"),
-    // Waits for the dead letter.
+    // This command blocks until the dead letter exists, which later commands need.
     ("consume", "q.dlq -o start -n 1"),
     ("queue list", ""),
     ("queue describe", "q"),
@@ -97,7 +98,7 @@ const OFFLINE: [(&str, &str); 8] = [
     ("dev purge", "--yes"),
 ];
 
-/// Adds the path and type of each field of a value.
+/// Adds the path and type of each field in a JSON value to `found`.
 fn fields(place: &str, value: &Value, found: &mut BTreeSet<String>) {
     let kind = match value {
         Value::Object(object) => {

@@ -19,7 +19,7 @@ impl Broker {
         broker
     }
 
-    /// Returns one field of all objects of a type.
+    /// Runs a command, and returns `field` from each JSON object in its output whose `type` is `kind`.
     #[track_caller]
     fn column(&self, line: &str, kind: &str, field: &str) -> Vec<Value> {
         self.json(line, kind).iter().map(|object| object[field].clone()).collect()
@@ -31,7 +31,7 @@ impl Broker {
         self.json(&format!("queue status {id}"), "task").remove(0)
     }
 
-    /// Turns lines of `KEY:VALUE` into dead letters of `emails`. The reason of each contains its value.
+    /// Creates a dead letter in the queue `emails` for each `KEY:VALUE` line. Its failure reason includes VALUE.
     fn add_dead_letters(&self, lines: &str) {
         let listed = || self.json("queue dlq emails", "dead_letter").len();
         let (before, count) = (listed(), lines.lines().count());

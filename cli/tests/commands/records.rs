@@ -46,7 +46,7 @@ fn lines_are_read_in_order_within_each_partition() {
             assert!(round.is_sorted_by_key(|(.., number)| *number), "records of one producer stay in order");
         }
     }
-    // A limited number of records of one partition.
+    // -p selects one partition, and -n limits the number of records.
     assert_eq!(broker.done("consume t -o start -p 2 -n 4 -f '%p/%o '"), "2/0 2/1 2/2 2/3 ");
 }
 

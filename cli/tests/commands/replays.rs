@@ -106,14 +106,14 @@ fn a_replay_does_not_overwrite_a_complete_file() {
 fn an_interrupted_replay_into_a_file_is_resumed() {
     let broker = broker();
     let path = broker.path("out");
-    // Too slow to end by itself: four bytes per record, one byte per second.
+    // At one byte per second and four bytes per record, the replay is still running when the test interrupts it.
     let mut replay = broker.spawn(&format!("{WHOLE} file:{path} --rate 1B"));
     poll("the first record is written", || (fs::metadata(&path).ok()?.len() > 0).then_some(()));
     replay.signal(Signal::INT);
     assert_eq!(replay.wait(), 1);
     let written = fs::read_to_string(&path).unwrap();
     assert!(ALL.starts_with(&written) && written.len() < ALL.len(), "{written}");
-    // Bytes after the last saved state are truncated.
+    // Append garbage to the file. The resumed replay must truncate everything beyond the length that it saved.
     broker.file("out", format!("{written}rubbish"));
     let other = format!("replay t --from 0 --to end --into file:{path}");
     broker.refuses(&other, "out.replay belongs to another replay");
@@ -137,7 +137,7 @@ fn replay_with_crashes(broker: &Broker, into: &str) -> Value {
         let replay = broker.spawn(&format!("{line} --rate 50KB --output json"));
         let begun = poll("the replay starts", || fs::read_to_string(&state).ok());
         poll("the replay saves its state", || (fs::read_to_string(&state).ok()? != begun).then_some(()));
-        // Records that are written now are not in the saved state.
+        // Let the replay write more records after saving its state, so that the next run has to avoid duplicating them.
         pass(Duration::from_millis(700));
         replay.signal(Signal::KILL);
     }

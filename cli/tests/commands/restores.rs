@@ -11,7 +11,7 @@ use crate::sample_log::files;
 fn a_group_resumes_at_the_same_record_of_a_restored_topic() {
     let broker = Broker::start();
     broker.done("topic create t");
-    // In small batches, so that the backup needs several files.
+    // Produce in small batches, so that the backup can be split into several files.
     let lines: String = (0..200).map(|number| format!("record {number}\n")).collect();
     broker.produce("t --batch-bytes 200", lines);
     broker.done("topic delete-records t/0 --before 60");

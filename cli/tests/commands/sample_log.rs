@@ -81,13 +81,13 @@ impl SampleLog {
         dir
     }
 
-    /// Returns the files of the log with an extension, in order.
+    /// Returns the log's files that have the extension `ending`, sorted by name.
     pub(crate) fn files(&self, ending: &str) -> Vec<PathBuf> {
         files(&self.dir, ending)
     }
 }
 
-/// Returns the files of a directory with an extension, in order.
+/// Returns the files in `dir` that have the extension `ending`, sorted by name.
 pub(crate) fn files(dir: &Path, ending: &str) -> Vec<PathBuf> {
     let names = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<_> = names.filter(|path| path.extension().is_some_and(|found| found == ending)).collect();
@@ -95,7 +95,7 @@ pub(crate) fn files(dir: &Path, ending: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Flips a bit of a file, which a broker may have mapped.
+/// Flips one bit of a file. The file is changed in place, because a broker may have it memory-mapped.
 pub(crate) fn flip(path: &Path, position: u64) {
     let file = OpenOptions::new().read(true).write(true).open(path).unwrap();
     let mut byte = [0];

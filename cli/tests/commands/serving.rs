@@ -127,7 +127,7 @@ fn a_second_signal_ends_a_broker_at_once() {
     let _consumer = broker.spawn("consume t -o start");
     broker.signal(Signal::INT);
     let (code, _dir) = broker.end(Signal::TERM);
-    // 0 if the clean shutdown completes before the second signal.
+    // The exit code is 0 if the clean shutdown completes before the second signal arrives, and 1 otherwise.
     assert!(matches!(code, 0 | 1), "{code}");
 }
 
@@ -158,7 +158,7 @@ fn health_names_the_limit_of_open_files_if_partitions_cannot_open() {
     let broker = Broker::start();
     let mut limit = 100;
     broker.limit_open_files(limit);
-    // The command waits for partitions that cannot open.
+    // Run the command in the background, because it blocks on partitions that the broker cannot open.
     let _creating = broker.spawn("topic create many -p 60");
     poll("health names the limit", || {
         // Raise the limit by one for each attempt: the partitions may have used every descriptor, leaving none for the

@@ -28,7 +28,7 @@ impl Run {
         self.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
-    /// Returns the objects of a type.
+    /// Returns the JSON objects in the output whose `type` is `kind`.
     pub(crate) fn objects_of(&self, kind: &str) -> Vec<Value> {
         self.objects().into_iter().filter(|object| object["type"] == kind).collect()
     }
@@ -48,7 +48,7 @@ impl From<Output> for Run {
     }
 }
 
-/// The cluster and the environment variables of commands.
+/// Runs `tidelog` commands with a given bootstrap address and environment variables.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shell {
     bootstrap: Option<String>,
@@ -56,7 +56,7 @@ pub(crate) struct Shell {
 }
 
 impl Shell {
-    /// Sets `TIDELOG_KEY=VALUE` for each `key=value` of a text.
+    /// Sets the environment variable `TIDELOG_KEY=value` for each space-separated `key=value` in `settings`.
     pub(crate) fn with(settings: &str) -> Self {
         let settings = settings.split_whitespace().map(|setting| setting.split_once('=').unwrap());
         let variables = settings.map(|(key, value)| (format!("TIDELOG_{}", key.to_uppercase()), value.to_owned()));
@@ -102,7 +102,7 @@ impl Shell {
         silent(line, self.run(line)).stdout
     }
 
-    /// Runs a command that must succeed, and returns the JSON objects of a type.
+    /// Runs a command that must succeed, and returns the JSON objects in its output whose `type` is `kind`.
     #[track_caller]
     pub(crate) fn json(&self, line: &str, kind: &str) -> Vec<Value> {
         let line = format!("{line} --output json");
@@ -132,7 +132,7 @@ impl Shell {
         })
     }
 
-    /// Produces the records of a standard input, which must succeed without messages.
+    /// Runs `tidelog produce` with `input` on standard input. It must succeed and print nothing to standard error.
     #[track_caller]
     pub(crate) fn produce(&self, arguments: &str, input: impl AsRef<[u8]>) -> String {
         let line = format!("produce {arguments}");

@@ -72,7 +72,7 @@ fn contradictory_and_invalid_arguments_are_usage_errors() {
         ("log dump", "--help"),
         ("log", "--help"),
         ("", "--help"),
-        // Flags of other tools are answered with their equivalents.
+        // For a flag of another tool, the error suggests the Tidelog equivalent.
         ("topic describe --topic orders", "name the topic without a flag"),
         ("group seek g --to-earliest", "use --to start"),
         ("consume t --max-messages 3", "use --count N"),
@@ -82,7 +82,7 @@ fn contradictory_and_invalid_arguments_are_usage_errors() {
         let run = run(line);
         assert_eq!((run.code, run.stdout.as_str()), (2, ""), "{line}: {}", run.stderr);
         assert!(run.stderr.contains(expected), "{line}: {}", run.stderr);
-        // clap's tip `use '-- --property'` would send a file of this name, or create a topic.
+        // clap's tip `use '-- --property'` must not appear: following it would treat the flag as a file or topic name.
         assert!(!run.stderr.contains("as a value"), "{line}: {}", run.stderr);
     }
 }

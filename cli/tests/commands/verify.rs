@@ -18,7 +18,7 @@ fn verify_text(dir: &Path) -> Run {
     run(&format!("log verify {}", dir.display()))
 }
 
-/// Checks the file and the position of the only reported damage, and returns its object.
+/// Checks that `log verify` reports exactly one damage, at `position` in `file`. Returns that finding as JSON.
 #[track_caller]
 fn only_damage(sample: &SampleLog, file: &Path, position: u64) -> Value {
     let run = verify(&sample.dir);
@@ -80,7 +80,7 @@ fn a_truncated_segment_is_found_at_its_end() {
     let cut = |file: &Path, len: u64| OpenOptions::new().write(true).open(file).unwrap().set_len(len).unwrap();
     let sample = SampleLog::new();
     let (first, place) = (&sample.files("log")[0], 64 + sample.first_frames[0]);
-    // Within a frame, then between two frames.
+    // Truncate the segment first in the middle of a frame, then at a frame boundary. Both must be reported as damage.
     cut(first, place + 10);
     only_damage(&sample, first, place);
     cut(first, place);

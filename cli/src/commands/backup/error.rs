@@ -28,10 +28,10 @@ pub(crate) enum BackupError {
     OtherRecords { dir: PathBuf },
     #[error("not all records were stored: {reason}")]
     NotStored { reason: String },
-    /// The incomplete topic was deleted.
+    /// The restore failed, and the partly restored topic was deleted.
     #[error("{cause}; the incomplete topic {topic} was deleted")]
     Unrestored { topic: String, cause: String },
-    /// The incomplete topic still exists.
+    /// The restore failed, and the partly restored topic could not be deleted.
     #[error("{cause}; topic {topic} is incomplete and could not be deleted: run tidelog topic delete {topic}")]
     Left { topic: String, cause: String },
     #[error(

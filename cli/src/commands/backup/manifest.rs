@@ -16,8 +16,8 @@ use crate::session::state_file;
 
 pub(super) const FILE: &str = "backup.json";
 
-/// Version 1 has one file for each partition, version 2 may have several. A backup that fits version 1 is written as
-/// version 1, so that older programs can restore it.
+/// Versions of the backup format. Version 1 has one file per partition; version 2 allows several. A backup is written
+/// as version 1 whenever possible, so that older releases can restore it.
 const VERSION_ONE_FILE: u64 = 1;
 const VERSION: u64 = 2;
 
@@ -63,8 +63,8 @@ pub(super) fn next_file(dir: &Path, partition: u32, first_offset: u64) -> PathBu
 }
 
 impl Manifest {
-    /// Writes the description into the directory of a backup. This completes the backup, so its other files must be
-    /// durable.
+    /// Writes `backup.json` into `dir`. This file marks the backup as complete, so the caller must sync all other files
+    /// first.
     pub(super) fn write(&self, dir: &Path) -> Result<(), CommandError> {
         let partition = |partition: &BackedUpPartition| {
             let BackedUpPartition { start, end, next_files } = partition;

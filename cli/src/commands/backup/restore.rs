@@ -114,7 +114,7 @@ impl Restore {
         Ok(Outcome::Done)
     }
 
-    /// Lists by how much the offsets of each partition moved: the new offsets start at 0.
+    /// Builds a table that shows how far the offsets of each partition moved when its records were renumbered from 0.
     fn partitions_table(&self, partitions: &[Renumbered]) -> Table<4> {
         let mut table = Table::new(&["PARTITION", "RECORDS", "OLD START", "OFFSETS MOVED BY"]);
         for (number, partition) in partitions.iter().enumerate() {
@@ -163,7 +163,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Fills the new topic, then sets the configs of the backup.
+    /// Produces the backed-up records to the new topic, then applies the topic configs saved in the backup.
     async fn fill(
         &self,
         client: &Client,
@@ -215,7 +215,8 @@ struct Restoring<'a> {
 }
 
 impl Restoring<'_> {
-    /// Sends the records of one file that are in `range`. A file may end with a batch that exceeds the range.
+    /// Produces the records of one backup file whose offsets are in `range`. The file holds whole batches, so its last
+    /// batch may include records beyond the range.
     async fn file(
         &mut self,
         path: PathBuf,
@@ -287,7 +288,7 @@ enum ReadError {
     Batch(#[from] BatchError),
 }
 
-/// Reads the next batch; `None` at the end of the file. The batch header bounds its size.
+/// Reads the next batch, whose length is taken from its header. Returns `None` at the end of the file.
 fn next_batch(file: &mut impl io::BufRead) -> Result<Option<RecordBatch>, ReadError> {
     if file.fill_buf()?.is_empty() {
         return Ok(None);

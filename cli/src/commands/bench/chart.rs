@@ -69,7 +69,7 @@ fn panel(svg: &mut String, top: f64, title: &str, series: &[Series]) {
         let (place, label, line) = (x(place), place + 1, top + PANEL_HEIGHT + 18.0);
         put(format!("<text x=\"{place:.1}\" y=\"{line}\" text-anchor=\"middle\">{label} s</text>\n"));
     }
-    // The name of each line is next to its end, moved down where names would overlap.
+    // Label each line at its right end, and move labels down where they would overlap.
     let mut ends: Vec<(f64, &Series)> = series
         .iter()
         .map(|series| (y(series.values.iter().flatten().last().copied().unwrap_or(0.0)), series))
@@ -95,7 +95,8 @@ fn panel(svg: &mut String, top: f64, title: &str, series: &[Series]) {
     }
 }
 
-/// Rounds up to the next of 1, 2, 4, 6, 8, 10, 20 and so on. A quarter of such a number makes a short axis label.
+/// Rounds the top of an axis up to 1, 2, 4, 6, 8, 10, 20 and so on. The axis is labelled in quarters, and these numbers
+/// keep the labels short.
 fn round_up(value: f64) -> f64 {
     if value <= 0.0 {
         return 1.0;

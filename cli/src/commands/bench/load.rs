@@ -10,7 +10,7 @@ use crate::error::CommandError;
 use crate::flags::values;
 use crate::session::connection::Connection;
 
-/// Slightly less than the largest value that a topic can be configured to accept.
+/// The largest record value that a benchmark may send. It is slightly below the highest batch size limit of a topic.
 const VALUE_BYTES_MAX: u32 = 8_000_000;
 
 #[derive(Clone, Debug, Args)]

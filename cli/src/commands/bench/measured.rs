@@ -41,11 +41,12 @@ struct State {
     /// The number of acknowledged records that consumers have not read yet; used only if consumers measure latency. It
     /// can be negative, because a record may be read before its acknowledgement is counted.
     unread: i64,
-    /// The number of running collectors (tasks that wait for acknowledgements). Each may still report stored records.
+    /// The number of running collectors (tasks that wait for acknowledgements). While any runs, `unread` may still
+    /// grow.
     collectors: usize,
 }
 
-/// The results of one second, counted from the start.
+/// The results of one second of the run.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Second {
     pub(super) records: u64,
@@ -62,7 +63,7 @@ pub(super) struct Shares {
     pub(super) max: f64,
 }
 
-/// A completed record.
+/// A record that has been acknowledged or consumed, so its latency can be measured.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Done {
     pub(super) due: Instant,
@@ -138,7 +139,7 @@ impl Measured {
         }
     }
 
-    /// Counts records without a latency.
+    /// Counts consumed records towards the throughput, without recording latencies.
     pub(super) fn read(&self, records: u64, bytes: u64) {
         let number = self.second_of(Instant::now());
         let mut state = self.lock();
@@ -190,7 +191,8 @@ impl Measured {
         self.is_stopped.load(Ordering::Relaxed)
     }
 
-    /// Returns the results of a second, and releases its histogram. Only the counts can change afterwards.
+    /// Returns the results of second `number`, and frees its histogram. Its latency percentiles are then final, but its
+    /// record and byte counts may still grow.
     pub(super) fn close_second(&self, number: u64) -> Second {
         let mut state = self.lock();
         let latencies = state.open.remove(&number).map(|latencies| Shares::of(&latencies));

@@ -83,7 +83,7 @@ async fn read_over(
             if next.is_none() {
                 next = timeout_at(end.into(), consumer.next()).await.ok();
             }
-            // The benchmark or the range is over.
+            // Stop if the benchmark has ended, or if the consumer has reached the end of its offset ranges.
             let Some(Some(record)) = next else { break };
             bytes += value_bytes(&record.map_err(CommandError::Consume)?);
             records += 1;

@@ -23,8 +23,8 @@ impl Schedule {
         Self { start, warm_end: start + warm_up, end: start + warm_up + duration, clients, rate }
     }
 
-    /// Returns when record `number` of a client is due; `None` after the end. Without a rate, the record is due `now`.
-    /// With a rate, clients take turns.
+    /// Returns when record `number` of a client is due, or `None` if that is after the end of the benchmark. With a
+    /// fixed rate, time slots are assigned to the clients round-robin. Without one, the record is due `now`.
     pub(super) fn due(&self, client: u32, number: u64, now: Instant) -> Option<Instant> {
         let due = match self.rate {
             None => now.max(self.start),

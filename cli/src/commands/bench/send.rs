@@ -19,15 +19,15 @@ use super::schedule::Schedule;
 use super::{Clients, Sending};
 use crate::error::CommandError;
 
-/// Size of the random text from which values are cut.
+/// The size of a buffer of random text. Record values are slices of this buffer.
 const TEXT_BYTES: usize = 1024 * 1024;
 
 /// Maximum number of sent records that a client passes at once to a collector, the task that awaits their acks.
 const HANDED_OVER_MAX: usize = 256;
 
-/// Capacity of the channel to a collector (the task that awaits one partition's acks), in groups of sent records. It is
-/// large so that the producer's buffer fills first when a partition stalls: a full channel would block the client for
-/// all partitions.
+/// The capacity of the channel that passes lists of sent records to the task that awaits one partition's acks. A full
+/// channel would stop the client from sending to any partition. The capacity is therefore so large that, if a partition
+/// stalls, the producer's buffer fills up first.
 const HEAPS_MAX: usize = 1 << 19;
 
 /// The longest time until a client notices that the benchmark has stopped.
@@ -51,7 +51,8 @@ struct Sender {
     /// Whether record keys hold the client, a sequence number and the scheduled send time. Readers use them to find
     /// missing and duplicate records, and to measure latencies.
     is_stamped: bool,
-    /// For each partition: the sent records not yet passed to the task that awaits their acks, and the channel to it.
+    /// One entry per partition. A separate task awaits each partition's acks; the entry holds the sent records that
+    /// have not been passed to that task yet, and the channel to the task.
     waiting: Vec<(Vec<Sent>, mpsc::Sender<Vec<Sent>>)>,
 }
 
@@ -119,13 +120,14 @@ impl Sender {
                 // The benchmark was stopped early, so do not wait for the records in flight.
                 return Ok(());
             }
-            // The report counts records that are still due at the end as unsent.
+            // Stop at the end time even if this client is behind schedule. The report counts its remaining records as
+            // unsent.
             if now >= self.schedule.end || !self.send(&producer, number, due).await? {
                 break;
             }
         }
         self.hand_over_all().await;
-        // The collectors wait for the remaining acknowledgements.
+        // The result of closing is not needed: the `collect` tasks report the outcome of each remaining record.
         unless_stopped(&self.measured, producer.close()).await;
         Ok(())
     }
@@ -206,14 +208,15 @@ async fn unless_stopped<T>(measured: &Measured, work: impl Future<Output = T>) -
     }
 }
 
-/// Waits for the acknowledgements of one partition, and measures their latency unless readers do.
+/// Waits for the acknowledgements of one partition, and measures their latency. In an end-to-end benchmark, the
+/// consumers measure latency instead.
 async fn collect(
     mut sent: mpsc::Receiver<Vec<Sent>>,
     measured: Arc<Measured>,
     is_stamped: bool,
 ) -> Result<(), CommandError> {
     let mut done = Vec::with_capacity(HANDED_OVER_MAX);
-    // Records that are acknowledged already are counted together, with the current time as the time of acknowledgement.
+    // Counts the acknowledged records in `done` all at once, using the current time as their time of acknowledgement.
     let note = |done: &mut Vec<Done>| {
         measured.done(Instant::now(), done);
         done.clear();

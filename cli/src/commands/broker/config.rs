@@ -48,8 +48,8 @@ impl ConfigCommand {
     }
 }
 
-/// Returns all configs of a broker: as text under `configs`, and typed under `values`, with the topic defaults under
-/// `topic`.
+/// Returns all configs of a broker as JSON. The field `configs` has them as strings, and the field `values` has them as
+/// typed values. The defaults for topics are in `values.topic`.
 fn checked(settings: &Settings, config: &BrokerConfig) -> Value {
     let (mut texts, mut values) = (Map::new(), Map::new());
     for config in settings.described() {

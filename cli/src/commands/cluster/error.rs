@@ -10,7 +10,7 @@ use crate::terminal::{Counted, listed};
 pub(crate) enum ClusterError {
     #[error("broker {address} runs an older version, which has no cluster versions; upgrade every broker first")]
     OldProgram { address: String },
-    /// Another change replaced the assignment that the command requested.
+    /// A later reassignment overrode the replica assignment that this command requested.
     #[error(
         "another change moved {partition} to brokers {}; the cluster itself keeps up to 3 replicas of each \
          partition of __coordinator",

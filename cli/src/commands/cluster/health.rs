@@ -40,9 +40,9 @@ pub(crate) struct Health {
 pub(crate) struct Findings {
     pub(crate) broker_count: usize,
     pub(crate) partition_count: usize,
-    /// Each problem as text and as an object.
+    /// Each problem, as a line for text output and as an object for JSON output.
     pub(crate) problems: Vec<(String, Value)>,
-    /// A suggestion that is not a problem, as text and as an object.
+    /// Advice that does not make the cluster unhealthy, as a line of text and as a JSON object.
     pub(crate) hint: Option<(String, Value)>,
 }
 
@@ -86,7 +86,7 @@ impl Health {
 }
 
 impl Findings {
-    /// Prints all findings. Returns whether the output is closed.
+    /// Prints all findings. Returns `true` if the reader has closed standard output.
     fn print(&self, options: Options) -> Result<bool, CommandError> {
         let mut output = Output::new(options.output);
         for (text, object) in &self.problems {
@@ -172,7 +172,7 @@ struct Trouble {
     /// The number of partitions that were reported as offline but not checked a second time.
     unsettled: usize,
     without_leader: BTreeSet<Partition>,
-    /// Whether a broker cannot open all of its partitions.
+    /// Whether some broker has run out of file descriptors, and so cannot open all of its partitions.
     lacks_files: bool,
     /// Replicas that are not in sync, by broker.
     missing: BTreeMap<BrokerId, BTreeSet<Partition>>,

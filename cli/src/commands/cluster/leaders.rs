@@ -55,7 +55,7 @@ pub(super) async fn rebalance(admin: &Admin, options: Options) -> Result<Outcome
             let number = partition.partition.get();
             match admin.transfer_leadership(topic.name.as_str(), number, preferred).await {
                 Ok(_) => moved += 1,
-                // The preferred replica is down or not in sync.
+                // The transfer fails if the preferred replica is down or not in sync. The current leader then stays.
                 Err(error) => {
                     kept += 1;
                     let (text, name) = (error.to_string(), topic.name.as_str());

@@ -16,8 +16,8 @@ use crate::options::{Options, Outcome};
 use crate::session::{Connection, POLL_INTERVAL};
 use crate::terminal::{Progress, listed};
 
-/// How long the replicas may differ from the requested assignment before the command assumes that another change
-/// replaced it. The wait allows for a broker whose metadata is briefly out of date.
+/// If the replicas of a partition differ from the requested ones for this long, the command assumes that a later
+/// reassignment has overridden its request. A shorter mismatch may just be stale metadata on one broker.
 const SUPERSEDED_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Args)]
@@ -25,14 +25,14 @@ pub(crate) struct Reassign {
     /// Partition, as topic/number.
     #[arg(value_name = "TOPIC/N")]
     partition: String,
-    /// Brokers that hold the replicas, the preferred leader first.
+    /// IDs of the brokers that should hold the replicas. The first one is the preferred leader.
     #[arg(value_name = "N,...", value_delimiter = ',', required = true, value_parser = values::broker)]
     brokers: Vec<u32>,
     #[command(flatten)]
     connection: Connection,
 }
 
-/// A broker, by its ID.
+/// The arguments of a subcommand that acts on one broker.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Broker {
     /// ID of the broker.

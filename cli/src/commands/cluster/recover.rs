@@ -22,22 +22,22 @@ use crate::terminal::{Output, note};
 /// How long a recovered partition may take to accept records.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Partitions that are recovered in parallel.
+/// The maximum number of partitions that are recovered in parallel.
 const AT_ONCE: usize = 16;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Recover {
-    /// Partition to recover, as topic/number. It continues with its most complete replica.
+    /// Partition to recover, as topic/number. It is recovered from the most complete of its surviving replicas.
     #[arg(value_name = "TOPIC/N", required_unless_present_any = ["data_dir", "all"], conflicts_with = "data_dir")]
     partition: Option<String>,
     /// Recover every partition without a leader, including the internal partitions that store consumer groups.
     #[arg(long, conflicts_with_all = ["partition", "data_dir"])]
     all: bool,
-    /// Recover the cluster's metadata from the stopped broker with this data directory, which becomes the only voter of
-    /// the metadata Raft group. That group needs a leader before any partition can be recovered.
+    /// Recover the cluster's metadata from this data directory, whose broker must be stopped. That broker becomes the
+    /// only voter of the metadata Raft group. The group needs a leader before any partition can be recovered.
     #[arg(long, value_name = "DIR", value_parser = values::path())]
     data_dir: Option<PathBuf>,
-    /// Accept that records are lost, even acknowledged ones, if only the missing brokers had them.
+    /// Confirm that you accept data loss: records that only the missing brokers had are lost, even acknowledged ones.
     #[arg(long, required = true)]
     accept_loss: bool,
     #[command(flatten)]

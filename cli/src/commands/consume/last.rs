@@ -6,7 +6,7 @@ use tidelog_client::{
 
 use crate::error::CommandError;
 
-/// Maximum number of records: they stay in memory until all partitions are read.
+/// The largest value of `--last`. It is limited because the records stay in memory until all partitions are read.
 pub(super) const LAST_MAX: i64 = 100_000;
 
 /// Collects the last records by timestamp.

@@ -12,10 +12,10 @@ use crate::error::CommandError;
 /// If the current directory has less text than this, the demo also reads the crate sources that Cargo has downloaded.
 const ENOUGH_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Larger files are skipped: they are rarely text.
+/// Files above this size are skipped, because they are rarely text.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// A file with a longer line is skipped: the line does not fit a batch of the default size.
+/// The maximum line length. A file with a longer line is skipped, because the line might not fit in a batch.
 const LINE_BYTES_MAX: usize = 512 * 1024;
 
 /// Directories of generated files, which are skipped.
@@ -30,7 +30,7 @@ pub(super) struct Input {
 }
 
 pub(super) struct TextFile {
-    /// The path, which is the key of its records.
+    /// The path of the file, which is used as the record key for each of its lines.
     pub(super) key: String,
     pub(super) text: Bytes,
 }

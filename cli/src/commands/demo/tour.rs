@@ -26,7 +26,7 @@ const TOPIC: &str = "demo";
 const PARTITIONS: u32 = 6;
 const BROKERS: u32 = 3;
 
-/// Members of the consumer group.
+/// The number of members in the demo's consumer group.
 const MEMBERS: u32 = 2;
 
 /// How long to wait for the next record.
@@ -184,7 +184,7 @@ struct Produced {
     killed_leaders: usize,
     /// The longest time between two acknowledgements.
     gap: Duration,
-    /// The timestamps of the records at which each quarter of the input bytes was complete.
+    /// The record timestamp at each point where another quarter of the input bytes had been sent.
     quarters_ms: Vec<i64>,
 }
 
@@ -214,7 +214,7 @@ async fn produce(
             }
             let record = Record::to(TOPIC).key(key.clone()).value(line).timestamp(now);
             let delivery = producer.send(record).await?;
-            // The channel is closed if a record was not stored. The reason is returned below.
+            // Sending fails only if `await_acks` has stopped at a failed record. Its error is returned below.
             drop(sent.send(delivery).await);
             if killed.is_none() && sent_bytes * 2 >= input.bytes {
                 killed = Some(kill_a_leader(cluster, client).await?);
@@ -229,7 +229,7 @@ async fn produce(
     Ok(Produced { ledger, took: started.elapsed(), killed, killed_leaders, gap, quarters_ms })
 }
 
-/// Waits for the acknowledgements of all records in the order of sending, and returns the longest time between two.
+/// Waits for the acknowledgements of all records in send order. Returns the longest gap between two acknowledgements.
 async fn await_acks(mut deliveries: mpsc::Receiver<Delivery>) -> Result<Duration, ProduceError> {
     let (mut last, mut gap) = (None, Duration::ZERO);
     while let Some(delivery) = deliveries.recv().await {

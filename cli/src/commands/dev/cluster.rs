@@ -35,7 +35,7 @@ const FIRST_PORT: u16 = 7420;
 /// The HTTP port of a broker is its gRPC port plus this number.
 const HTTP_PORT_DISTANCE: u16 = 1000;
 
-/// The local cluster. Every change is stored.
+/// The local cluster of `tidelog dev`. Its methods save every change to the cluster's state file.
 #[derive(Debug)]
 pub(crate) struct DevCluster {
     pub(crate) state: DevState,
@@ -111,11 +111,11 @@ impl DevCluster {
         Ok(())
     }
 
-    /// Starts one broker, without link cuts.
+    /// Starts one broker. Any links that were cut from it to other brokers work again.
     fn start(&mut self, place: usize) -> Result<Child, CommandError> {
         let node = &self.state.nodes[place];
-        // Join through any other running broker; only if there is none may this broker create a cluster. So a broker
-        // that has lost its data directory rejoins instead of creating a second cluster.
+        // If another broker is running, join its cluster. This keeps a broker that has lost its data directory from
+        // creating a second cluster.
         let is_there = |other: &&DevNode| other.id != node.id && self.state_of(other) == ProcessState::Running;
         let join = self.state.nodes.iter().find(is_there);
         let (child, process) = process::start(&self.state.data_dir, node, join)?;
@@ -216,7 +216,7 @@ impl DevCluster {
             let outcome = match self.state_of(self.find(id)?) {
                 ProcessState::Running => self.set_cuts(id, &[]).await,
                 ProcessState::Paused if has_cuts => Err(DevError::Paused { id }.into()),
-                // A broker that is down will start without cuts.
+                // A broker that is down needs no request, because link cuts do not survive a restart.
                 ProcessState::Paused | ProcessState::Down => Ok(()),
             };
             match outcome {

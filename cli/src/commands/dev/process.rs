@@ -92,7 +92,7 @@ pub(crate) fn data_dir(data_dir: &Path, id: u32) -> PathBuf {
     data_dir.join(format!("broker-{id}"))
 }
 
-/// Starts a broker. If its directory is new, it joins the cluster of `join`.
+/// Starts a broker process. If its data directory is new, it joins the cluster through the broker at `join`.
 pub(crate) fn start(
     data_dir: &Path,
     node: &DevNode,
@@ -112,7 +112,7 @@ pub(crate) fn start(
     let easy = ["TIDELOG_AUTO_CREATE_TOPICS", "TIDELOG_ALLOW_LINK_CUTS", "TIDELOG_CONSOLE_CHANGES"];
     command.envs(easy.map(|config| (config, "true")));
     command.stdin(Stdio::null()).stderr(log_file.try_clone().map_err(CommandError::at(&log))?).stdout(log_file);
-    // An interrupt at the terminal must not reach the broker.
+    // Use a separate process group, so that Ctrl-C at the terminal does not stop the broker.
     command.process_group(0);
     let child = command.spawn().map_err(CommandError::at(&program))?;
     let gone = || CommandError::Runtime(io::Error::other("the broker ended right after its start"));

@@ -14,10 +14,11 @@ use super::process::ServerProcess;
 use crate::error::CommandError;
 use crate::session::{contexts_path, state_file};
 
-/// The name of the state file in the data directory, and of the file that points to that directory.
+/// The name of two files: the state file in the data directory, and the file beside the user's contexts that holds the
+/// path of the data directory.
 const FILE: &str = "dev.json";
 
-/// Locked during a change of the state in the data directory.
+/// The file in the data directory that a process locks while it updates the state file.
 const LOCK: &str = "dev.lock";
 
 /// The local cluster, as last stored.
@@ -72,7 +73,7 @@ impl DevState {
         self.store()
     }
 
-    /// Stores the state, and makes this cluster the one that was started last.
+    /// Saves the state, and records this cluster as the one that later `tidelog dev` commands act on.
     pub(crate) fn store(&self) -> Result<(), CommandError> {
         state_file::write(&self.data_dir.join(FILE), json!(self).to_string().as_bytes())?;
         let pointer = json!({ "data_dir": self.data_dir.display().to_string() });

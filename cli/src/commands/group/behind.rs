@@ -9,7 +9,7 @@ use crate::error::Resume;
 use crate::ranges::timestamp::now_ms;
 use crate::terminal::Counted;
 
-/// Partitions that are looked up in parallel.
+/// The maximum number of partitions whose lag is looked up in parallel.
 const LOOKUPS_MAX: usize = 16;
 
 /// The smallest change of the lag that counts as a trend, in milliseconds.
@@ -26,7 +26,8 @@ pub(crate) struct Behind {
     earlier_ms: Option<u64>,
 }
 
-/// Looks up a group's lag in each of its partitions, in the group's order; `None` where it has no committed offset.
+/// Looks up the lag for each entry of `group.partitions`, in the same order. The lag is `None` for a partition without
+/// a committed offset.
 pub(crate) async fn look_up_all(admin: &Admin, group: &GroupDescription) -> Vec<Result<Option<Behind>, AdminError>> {
     let lookups: Vec<_> = group.partitions.iter().map(|partition| look_up(admin, partition)).collect();
     stream::iter(lookups).buffered(LOOKUPS_MAX).collect().await

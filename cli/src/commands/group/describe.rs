@@ -45,7 +45,7 @@ fn problem(group: &str, (partition, behind): (&GroupPartition, &Option<Behind>))
     behind.as_ref()?.problem(group, place, partition.committed.as_ref()?.offset)
 }
 
-/// Describes a group as a whole, as text and as an object.
+/// Returns the summary of a group, as text and as a JSON object.
 pub(crate) fn heading(name: &str, group: &GroupDescription) -> (String, Value) {
     let assignor = match group.assignor {
         Assignor::Sticky => "sticky",

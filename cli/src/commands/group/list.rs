@@ -29,7 +29,8 @@ impl List {
         let client = self.connection.connect().await?;
         let groups = if self.kind == Some(Kind::Queue) { Vec::new() } else { client.admin().list_groups().await? };
         let queues = if self.kind == Some(Kind::Consumer) { Vec::new() } else { queues(&client).await? };
-        // Scripts rely on the released columns, so the kind is last, and only shown if there are queues.
+        // Existing scripts may parse this table. To keep them working, the KIND column comes last, and appears only if
+        // there are queues.
         if queues.is_empty() {
             return table(&groups).write(output);
         }
@@ -50,7 +51,8 @@ pub(crate) fn table<'a>(groups: impl IntoIterator<Item = &'a GroupListing>) -> T
     table
 }
 
-/// Returns the result of a call about a group. If the list shows the name as a queue, the error names its command.
+/// Passes on the result of a request about a consumer group. If the group was not found but `name` is a queue, returns
+/// an error that suggests the matching `tidelog queue` command instead.
 pub(super) async fn unless_queue<T>(
     client: &Client,
     name: &str,
@@ -81,14 +83,15 @@ fn group_row(GroupListing { group_id, member_count, offset_count, lag }: &GroupL
         "lag_ms": lag.map(|lag| lag.age_ms),
         "lag_known": lag.is_some(),
     });
-    // The coordinator looks up the lag every few seconds, and does not know it right after its start.
+    // The coordinator computes the lag every few seconds, so a coordinator that has just started reports none.
     let unknown = if *offset_count == 0 { "-" } else { "not known yet" };
     let records = lag.map_or_else(|| unknown.to_owned(), |lag| lag.records.to_string());
     let waits = or_dash(lag.map(|lag| format!("{} s", lag.age_ms / 1000)));
     ([group_id.clone(), member_count.to_string(), offset_count.to_string(), records, waits], object)
 }
 
-/// Returns a queue with the fields of a group. Its type differs, so scripts that select groups do not see it.
+/// Returns the row for a queue, with the same columns as for a consumer group. Its JSON object has a different `type`,
+/// so scripts that select groups by type skip it.
 fn queue_row(queue: &Summary) -> ([String; 5], Value) {
     let (name, partitions, lag) = (&queue.listing.name, queue.sum(|_| 1), queue.sum(unsettled));
     let age_ms = lag.map(|_| queue.oldest_age_ms().unwrap_or_default());

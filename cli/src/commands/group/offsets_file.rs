@@ -1,4 +1,5 @@
-//! Offsets in a file: the objects of `tidelog group describe --output json`, or a table of topic, partition and offset.
+//! Reads group offsets from a file. The file holds either the output of `tidelog group describe --output json`, or a
+//! table with the columns topic, partition and offset.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use super::seek::Offsets;
 use crate::error::CommandError;
 use crate::records::text_input::read_to_string;
 
-/// The separators of a table, in the order of their precedence.
+/// The column separators that a table may use, in order of precedence.
 const SEPARATORS: [char; 3] = [';', '\t', ','];
 
 /// The offsets in a file.
@@ -30,7 +31,7 @@ struct Malformed {
     text: String,
 }
 
-/// Reads a file. Skips objects of other types, and partitions without an offset.
+/// Reads the offsets in a file. Skips JSON objects that do not describe a partition, and partitions without an offset.
 pub(super) fn read(path: &Path) -> Result<SavedOffsets, CommandError> {
     let text = read_to_string(path)?;
     let malformed = |Malformed { line, text }| CommandError::OffsetsFile { path: PathBuf::from(path), line, text };
@@ -41,7 +42,7 @@ fn parse(text: &str) -> Result<SavedOffsets, Malformed> {
     if text.trim_start().starts_with(['{', '[']) { parse_json(text) } else { parse_table(text) }
 }
 
-/// Parses objects, either one after the other or in an array.
+/// Parses a sequence or an array of JSON objects.
 fn parse_json(text: &str) -> Result<SavedOffsets, Malformed> {
     let mut saved = SavedOffsets::default();
     for value in serde_json::Deserializer::from_str(text).into_iter::<Value>() {
@@ -121,14 +122,14 @@ impl Columns {
 }
 
 impl SavedOffsets {
-    /// Adds a line of a table; `None` if it has no valid offset.
+    /// Adds the offset from one table row. Returns `None` if the row is invalid.
     fn add_fields(&mut self, [topic, partition, offset, topic_id]: [&str; 4]) -> Option<()> {
         let number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse::<u64>().ok())?;
         let topic_id = if topic_id.is_empty() { None } else { Some(topic_id.parse().ok()?) };
         self.add(topic, number(partition)?, number(offset)?, topic_id)
     }
 
-    /// Adds an object; `None` if it describes a partition without a valid offset.
+    /// Adds the offset from one JSON object. Returns `None` if the object describes a partition but is invalid.
     fn add_object(&mut self, object: &Value) -> Option<()> {
         let is_partition = object["type"].as_str().is_none_or(|kind| kind == "partition");
         let offset = &object["offset"];

@@ -47,7 +47,7 @@ pub(crate) struct Seek {
     connection: Connection,
 }
 
-/// Parses a name in a list, which may have spaces after its commas.
+/// Trims one item of a comma-separated list, so that spaces after the commas are allowed.
 #[expect(clippy::unnecessary_wraps, reason = "clap takes parsers that can fail")]
 fn trimmed(text: &str) -> Result<String, Infallible> {
     Ok(text.trim().to_owned())
@@ -168,7 +168,7 @@ pub(crate) async fn places(
         let place = match (place, before.get(&partition)) {
             (Place::AfterStart(count), Some(at)) => Place::Offset(at.get().saturating_add(count)),
             (Place::BeforeEnd(count), Some(at)) => Place::Offset(at.get().saturating_sub(count)),
-            // There is no committed offset to count from.
+            // +N and -N are relative to the committed offset, so skip a partition that has none.
             (Place::AfterStart(_) | Place::BeforeEnd(_), None) => continue,
             (place, _) => place,
         };

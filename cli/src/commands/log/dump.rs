@@ -40,7 +40,7 @@ impl Dump {
     }
 }
 
-/// The output, and the outcome so far.
+/// A dump in progress: where it prints to, and whether it has found damage so far.
 struct Dumping {
     output: Output,
     outcome: Outcome,

@@ -1,4 +1,4 @@
-//! The output of findings.
+//! Prints findings: damage or harmless irregularities that were found in the files of a log.
 
 use serde_json::{Value, json};
 use tidelog_log::inspect::Finding;
@@ -7,7 +7,7 @@ use tidelog_proto::ids::{Offset, RaftIndex};
 use crate::error::CommandError;
 use crate::terminal::Output;
 
-/// Writes a finding, as text or as an object.
+/// Prints a finding, as text or as a JSON object.
 pub(super) fn write_finding(output: &mut Output, finding: &Finding) -> Result<(), CommandError> {
     let severity = finding.reason.severity();
     output.line(format_args!("{:<8}{finding}", severity.to_string()), || object(finding))

@@ -25,7 +25,7 @@ impl FrameLine<'_> {
     pub(super) const HEADING: &'static str = "    position    raft index  term  committed                   offsets  \
                                               appended                  type         bytes  content";
 
-    /// Returns the frame as an object, with the header of its batch.
+    /// Returns the frame as a JSON object, including the header of its batch.
     pub(super) fn object(&self) -> Value {
         let frame = self.frame;
         let stamp = frame.stamp();
@@ -145,7 +145,7 @@ fn batch_object(batch: BatchHeader<'_>) -> Value {
     })
 }
 
-/// Writes the records of a batch, and returns the first error in them.
+/// Prints the records of a batch. If they cannot all be decoded, returns the first decoding error.
 pub(super) fn write_records(output: &mut Output, batch: &RecordBatch) -> Result<Option<BatchError>, CommandError> {
     let records = match batch.records(DecodeLimits::default()) {
         Ok(records) => records,

@@ -21,12 +21,12 @@ const LOCK_FILE: &str = "lock";
 pub(super) struct LogDirs {
     /// Sorted by topic and partition.
     pub(super) logs: Vec<PathBuf>,
-    /// The data directory of the logs, if the path shows it.
+    /// The broker's data directory that contains the logs, if it can be derived from the path.
     pub(super) data_dir: Option<PathBuf>,
 }
 
 impl LogDirs {
-    /// Finds the log in `dir`, or all logs if `dir` belongs to a topic or is a data directory.
+    /// Finds the logs in `dir`, which may be the directory of one log, a topic's directory, or a whole data directory.
     ///
     /// # Errors
     /// There is no log, or a directory could not be listed.
@@ -85,7 +85,7 @@ fn entries(dir: &Path) -> Result<Vec<PathBuf>, CommandError> {
     listed.map_err(CommandError::at(dir))
 }
 
-/// Makes a path absolute, since its directories name the topic and the partition.
+/// Makes a path absolute. The topic ID and the partition are read from directory names, which a relative path may omit.
 pub(super) fn absolute(path: &Path) -> Result<PathBuf, CommandError> {
     fs::canonicalize(path).map_err(CommandError::at(path))
 }

@@ -47,7 +47,7 @@ impl Verify {
 struct Verifying {
     output: Output,
     progress: Progress,
-    /// The first error of the output.
+    /// The first error that occurred while printing results.
     failure: Option<CommandError>,
 }
 
@@ -73,7 +73,7 @@ impl Verifying {
         Ok(verified.damages > 0)
     }
 
-    /// Writes the results that apply to all logs.
+    /// Prints the summary after all logs are verified.
     fn conclude(
         self,
         data_dir: Option<&Path>,

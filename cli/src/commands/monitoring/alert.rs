@@ -31,7 +31,7 @@ impl AlertCommand {
     }
 }
 
-/// Returns whether the `group_id` in the alerts of a rule is the name of a queue.
+/// Checks whether an alert rule is about queues. In alerts of such a rule, `group_id` holds a queue name.
 pub(crate) fn is_queue_rule(rule: &str) -> bool {
     rule.starts_with("queue-")
 }
@@ -46,7 +46,7 @@ pub(crate) async fn table(admin: &Admin) -> Result<Table<4>, AdminError> {
         let mut row = |rule: &str, since: Option<i64>, message: &str, group: Option<&String>| {
             let is_queue = is_queue_rule(rule);
             let object = json!({
-                // A note is not an alert: it says why alerts may be missing.
+                // A row without a start time is a note, which explains why this broker's alerts may be incomplete.
                 "type": if since.is_some() { "alert" } else { "note" },
                 "broker": broker.id.get(),
                 "rule": rule,

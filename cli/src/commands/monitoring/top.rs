@@ -19,7 +19,7 @@ use crate::options::{Options, Outcome};
 use crate::session::{ANSWER_TIMEOUT, Brokers, Connection, Interrupt, running};
 use crate::terminal::{ByteCount, Output, OutputFormat, Table, or_dash};
 
-/// Maximum number of topics and of groups if the output is not a terminal.
+/// The maximum number of rows in the topic table and in the group table when `top` is not in full-screen mode.
 const ROWS_MAX: usize = 20;
 
 #[derive(Clone, Debug, Args)]
@@ -48,7 +48,7 @@ struct Snapshot {
     topics: Vec<TopicDescription>,
     ends: Ends,
     groups: Vec<GroupListing>,
-    /// The reason why the groups are missing.
+    /// The error message if the consumer groups could not be listed.
     unknown_groups: Option<String>,
 }
 
@@ -99,7 +99,7 @@ impl Snapshot {
         let brokers_at = Instant::now();
         let mut topics = Vec::new();
         for topic in admin.list_topics(false).await? {
-            // The topic may be deleted by now.
+            // Ignore errors, because the topic may have been deleted since it was listed.
             topics.extend(admin.describe_topic(topic.name.as_str()).await.ok());
         }
         let latest = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
@@ -115,7 +115,7 @@ impl Snapshot {
 
         let (groups, unknown_groups) = match admin.list_groups().await {
             Ok(groups) => (groups, None),
-            // The request fails if a broker is down, because the list would lack its groups.
+            // Listing groups fails while any broker is down, because the groups that it coordinates would be missing.
             Err(error) => (Vec::new(), Some(error.to_string())),
         };
         Ok(Self { at, brokers, brokers_at, topics, ends, groups, unknown_groups })

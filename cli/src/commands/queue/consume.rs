@@ -24,17 +24,20 @@ use crate::records::output_format::OutputRecord;
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{Output, OutputFormat, note};
 
-/// Records written between two flushes.
+/// The maximum number of records that are printed before standard output is flushed.
 const WRITTEN_TOGETHER: usize = 1_000;
 
 /// Consume records of a queue: write them to standard output, or run a command for each.
 ///
-/// A record is accepted once it is written. With --exec, the command gets the value on standard input, and the
-/// environment variables TIDELOG_QUEUE, TIDELOG_TASK, TIDELOG_TOPIC, TIDELOG_PARTITION, TIDELOG_OFFSET, TIDELOG_KEY and
-/// TIDELOG_ATTEMPT. The lock is renewed while it runs. The last line of its standard error is the reason of a failure.
+/// Without --exec, a record is accepted (acknowledged as processed) once it is written to standard output.
 ///
-/// If a task is cancelled or its lock is lost, its command gets SIGTERM, and SIGKILL 5 seconds later. At SIGINT or
-/// SIGTERM, running commands finish; a second signal kills them.
+/// With --exec, your command gets the record's value on standard input. It also gets the environment variables
+/// TIDELOG_QUEUE, TIDELOG_TASK, TIDELOG_TOPIC, TIDELOG_PARTITION, TIDELOG_OFFSET, TIDELOG_KEY and TIDELOG_ATTEMPT. The
+/// record stays locked for this consumer while your command runs. If your command fails, the last line of its standard
+/// error is stored as the reason.
+///
+/// If a record is cancelled or its lock is lost, your command gets SIGTERM, and SIGKILL 5 seconds later. If tidelog
+/// itself gets SIGINT or SIGTERM, it lets running commands finish; a second signal kills them.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Exit codes of the command:
   0           accept: the record is processed
@@ -50,33 +53,35 @@ Examples:
 pub(crate) struct Consume {
     /// Name of the queue.
     queue: String,
-    /// Run this shell command for each record. With --output json, the outcomes are printed, and the command's output
-    /// goes to standard error.
+    /// Run this shell command for each record. With --output json, tidelog prints the outcome of each run to standard
+    /// output, and redirects the shell command's own output to standard error.
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     exec: Option<String>,
     /// Number of commands that run at the same time.
     #[arg(short, long, default_value_t = 1, value_name = "N", requires = "exec", value_parser = record_count())]
     jobs: usize,
-    /// Store the command's standard output as the result of the task. More than 64 KiB rejects the record.
+    /// Store the standard output of the --exec command as the result of the task. If the output exceeds 64 KiB, the
+    /// record is rejected.
     #[arg(long, requires = "exec")]
     result: bool,
-    /// Maximum number of records per second, such as 50 or 10/min.
+    /// Maximum rate of records, such as 50 (per second) or 10/min.
     #[arg(long, value_name = "N", value_parser = values::record_rate)]
     rate: Option<f64>,
-    /// Number of records that this member holds at once, at least --jobs [default: --jobs with --exec, otherwise up to
-    /// 1000].
+    /// Maximum number of unacknowledged records that this consumer holds. A value below --jobs is raised to --jobs
+    /// [default: the value of --jobs with --exec, otherwise up to 1000].
     #[arg(long, value_name = "N", value_parser = record_count())]
     prefetch: Option<usize>,
     /// Stop after N deliveries.
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
-    /// Stop after this time without work, such as 5s.
+    /// Exit after being idle for this long, such as 5s.
     #[arg(long, value_name = "TIME", value_parser = values::seconds)]
     idle_timeout: Option<Duration>,
-    /// Format of a record, as in tidelog consume. With --exec, the format of the command's input.
+    /// Output format of a record; see `tidelog consume --help` for the syntax. With --exec, the formatted record is
+    /// passed to the shell command on standard input.
     #[arg(short, long)]
     format: Option<FormatParts>,
-    /// Name of this member in `tidelog queue describe` and `tidelog queue records --member`.
+    /// Name that identifies this consumer in `tidelog queue describe` and `tidelog queue records --member`.
     #[arg(long, value_name = "NAME", default_value = "tidelog")]
     client_id: String,
     #[command(flatten)]
@@ -94,7 +99,8 @@ impl Consume {
         let ended = running::run_in_order(move |interrupt| async move {
             self.consume(options.output, &started, interrupt).await.map(|()| Outcome::Done)
         });
-        // After a second signal, commands would otherwise continue without their locks.
+        // A second signal can leave --exec commands running. Kill them, because their record locks are no longer
+        // renewed.
         groups.kill_all();
         ended
     }
@@ -135,11 +141,12 @@ impl Consume {
         ended
     }
 
-    /// Returns the prefetch. The default withholds few records from other members.
+    /// Returns how many records this member may hold at once. The default is kept low, because other members cannot
+    /// receive the records that this one holds.
     fn prefetch(&self) -> usize {
         let default = match (&self.exec, self.rate) {
             (Some(_), _) => self.jobs,
-            // The records of a tenth of a second.
+            // Prefetch as many records as --rate allows in a tenth of a second.
             (None, Some(rate)) => (1..=WRITTEN_TOGETHER).take_while(|count| *count as f64 <= rate / 10.0).count(),
             (None, None) => WRITTEN_TOGETHER,
         };
@@ -153,7 +160,7 @@ async fn write(intake: &mut Intake, mut output: RecordOutput) -> Result<(), Comm
     let mut written = Vec::new();
     loop {
         let ready = intake.next(false).now_or_never();
-        // Before a wait and at the end, everything that was read is written and accepted.
+        // Flush and accept the printed records if no further record is ready, or if enough have accumulated.
         if !matches!(ready, Some(Ok(Some(_)))) || written.len() >= WRITTEN_TOGETHER {
             output.flush()?;
             if output.is_closed() {

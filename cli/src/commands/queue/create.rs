@@ -19,13 +19,14 @@ pub(crate) struct Create {
     /// Topic whose records the queue delivers.
     #[arg(short, long, value_name = "TOPIC")]
     topic: String,
-    /// First record of a new queue: earliest, latest (the next one that is produced) or @TIME, such as @-1h.
+    /// Where a new queue starts in the topic: earliest, latest (only records produced from now on) or @TIME, such as
+    /// @-1h.
     #[arg(long, default_value = "latest", value_parser = start, allow_hyphen_values = true)]
     start: QueueStart,
     /// Start at the committed offsets of a consumer group.
     #[arg(long, value_name = "GROUP", conflicts_with = "start")]
     from_group: Option<String>,
-    /// Topic for records that keep failing, or none to drop them [default: QUEUE.dlq, which is created].
+    /// Topic for records that keep failing, or `none` to drop them [default: QUEUE.dlq, created automatically].
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<String>,
     #[command(flatten)]
@@ -38,7 +39,7 @@ impl Create {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         self.policy.check()?;
         let client = self.connection.connect().await?;
-        // Fails with the usual remedy if the topic does not exist.
+        // Look up the topic first, so that a missing topic causes the same error and advice as in other commands.
         client.admin().describe_topic(&self.topic).await?;
         let start = self.from_group.clone().map_or_else(|| self.start.clone(), QueueStart::Group);
         let mut queue = client.queue(&self.queue).topic(&self.topic).start(start.clone());
@@ -64,7 +65,7 @@ impl Create {
     }
 }
 
-/// Parses the start of a new queue.
+/// Parses the position at which a new queue starts reading its topic.
 pub(crate) fn start(text: &str) -> Result<QueueStart, String> {
     let allowed = || format!("{text:?} is not a start; allowed are earliest, latest and @TIME, such as @-1h");
     match text.parse() {

@@ -41,7 +41,7 @@ impl Describe {
     }
 }
 
-/// Describes the queue as a whole, and the reasons why records wait.
+/// Returns the lines that summarize a queue and explain why its records are waiting.
 fn heading(queue: &Summary) -> Vec<String> {
     let QueueListing { name, topic, dead_letter_topic, .. } = &queue.listing;
     let sum = |count: fn(&QueuePartition) -> u64| queue.sum(count).unwrap_or_default();

@@ -39,10 +39,10 @@ enum Verb {
     #[command(after_help = "Example:
   tidelog queue dlq emails show orders/0@1")]
     Show {
-        /// Dead letter, as listed: TOPIC/PARTITION@OFFSET.
+        /// ID of the dead letter, as the `list` subcommand prints it: TOPIC/PARTITION@OFFSET.
         record: LetterId,
     },
-    /// Change a dead letter and redrive it.
+    /// Change a dead letter and deliver it again.
     ///
     /// Without flags, this opens the value in $VISUAL or $EDITOR. The changed record is produced to the queue's topic:
     /// other queues skip it, but consumer groups read it.
@@ -53,7 +53,8 @@ enum Verb {
     #[command(after_help = "Example:
   tidelog queue dlq emails drop --filter 'header.tidelog-dlq-cause == \"expired\"'")]
     Drop(change::Discard),
-    /// Deliver dead letters again, with all their attempts. Without a selection, this redrives all of them.
+    /// Deliver dead letters again, with their attempt count reset to 0. Without RECORD or --filter, all dead letters
+    /// are selected.
     ///
     /// The queue delivers the original record, so other consumers see no duplicate. If the original is deleted, a copy
     /// is produced to the queue's topic: other queues skip it, but consumer groups read it.
@@ -65,7 +66,7 @@ enum Verb {
 
 #[derive(Clone, Debug, Args)]
 struct List {
-    /// Select dead letters by an expression, as in tidelog consume.
+    /// Select the dead letters that match this expression; see `tidelog consume --help` for the syntax.
     #[arg(long, value_name = "EXPR", value_parser = values::filter)]
     filter: Option<Filter>,
     #[command(flatten)]
@@ -75,12 +76,14 @@ struct List {
 impl Dlq {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let List { filter, listing } = &self.list;
-        // An ignored filter would redrive everything.
+        // Reject listing flags in front of a subcommand. If they were ignored, `--filter ... redrive` would redrive all
+        // dead letters.
         if self.verb.is_some() && (filter.is_some() || listing.count.is_some() || listing.format.is_some()) {
             return Err(UsageError::FlagsBeforeVerb.into());
         }
         let mut queue = self.connection.queue(&self.queue).await?;
-        // QUEUE.dlq means QUEUE. That is also the only way to name a queue that is called like a subcommand.
+        // Accept QUEUE.dlq as another name for QUEUE. Users need this form if their queue has the name of a subcommand,
+        // such as `list`.
         if let (Some(source), None) = (self.queue.strip_suffix(DLQ_SUFFIX), &queue.listing().dead_letter_topic) {
             queue = self.connection.queue(source).await?;
         }

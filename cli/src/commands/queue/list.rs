@@ -10,7 +10,7 @@ use crate::terminal::{Output, Table, note, or_dash, rounded_duration};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct List {
-    /// Also list the queues QUEUE.dlq, which hold the dead letters of the others.
+    /// Also list dead-letter queues, which are named QUEUE.dlq.
     #[arg(long)]
     all: bool,
     #[command(flatten)]
@@ -46,7 +46,7 @@ impl List {
     }
 }
 
-/// Returns a queue with its counts as an object.
+/// Returns the JSON object for a queue, including its record counts.
 pub(super) fn object(queue: &Summary) -> Value {
     json!({
         "type": "queue",

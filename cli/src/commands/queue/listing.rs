@@ -1,4 +1,4 @@
-//! Writes the records of a queue as a table, as JSON or by a format.
+//! Prints the records of a queue as a table, as JSON, or in the format given by `--format`.
 
 use clap::Args;
 use serde_json::Value;
@@ -9,13 +9,14 @@ use crate::records::format_parts::FormatParts;
 use crate::records::output_format::OutputRecord;
 use crate::terminal::{Output, Table, note, printable};
 
-/// The rows of a table without `--count`. Tables are aligned in memory; other formats are streamed.
+/// The maximum number of table rows if `--count` is not set. Only tables need a limit, because they are held in memory
+/// to align the columns. Other formats are streamed.
 const ROWS_DEFAULT: u64 = 100;
 
-/// The most records in one request.
+/// The maximum number of records to fetch in one request.
 const PAGE_RECORDS_MAX: u32 = 1_000;
 
-/// The most characters of a key, a value or a reason in a table.
+/// The maximum number of characters that a table cell shows of a key, a value or a failure reason.
 const CELL_CHARACTERS_MAX: usize = 48;
 
 #[derive(Clone, Debug, Default, Args)]
@@ -23,7 +24,7 @@ pub(super) struct Listing {
     /// List at most N records [default: 100 in a table, otherwise all].
     #[arg(short = 'n', long, value_name = "N")]
     pub(super) count: Option<u64>,
-    /// Format of a record, as in tidelog consume, instead of a table.
+    /// Print each record in this format instead of a table; see `tidelog consume --help` for the syntax.
     #[arg(short, long)]
     pub(super) format: Option<FormatParts>,
 }
@@ -33,7 +34,7 @@ impl Listing {
         if self.format.is_some() && output.is_json() { Err(UsageError::FormatAndJson) } else { Ok(()) }
     }
 
-    /// Writes the selected records. `row` returns the cells and the object of a record.
+    /// Prints the selected records. `row` converts a record to its table cells and its JSON object.
     pub(super) async fn write<const COLUMNS: usize>(
         &self,
         queue: &Queue,
@@ -49,7 +50,7 @@ impl Listing {
         let (mut table, mut bytes, mut has_more) = (Table::new(headings), Vec::new(), false);
         for selection in selections {
             let mut pages = queue.records(selection.clone()).page_size(page_size);
-            // Only the default limit needs to know whether more records follow.
+            // Without --count, read past the default limit to find out whether to warn that the list is cut off.
             while !has_more && (left > 0 || self.count.is_none()) && !output.is_closed() {
                 let Some(mut page) = pages.next().await? else { break };
                 has_more = page.len() as u64 > left;
@@ -79,10 +80,10 @@ impl Listing {
     }
 }
 
-/// Returns the start of some bytes as one line; a dash without bytes.
+/// Formats bytes as a one-line table cell, truncated if too long. Returns a dash if they are missing or empty.
 pub(super) fn cell(bytes: Option<&[u8]>) -> String {
     let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else { return "-".to_owned() };
-    // A character has at most 4 bytes.
+    // Decode only enough bytes to overflow the cell by one character. A UTF-8 character has at most 4 bytes.
     let text = printable(&String::from_utf8_lossy(&bytes[..bytes.len().min(4 * (CELL_CHARACTERS_MAX + 1))]));
     match text.char_indices().nth(CELL_CHARACTERS_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),

@@ -18,39 +18,46 @@ const NONE: &str = "none";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(super) struct Policy {
-    /// Number of failures after which a record becomes a dead letter, or none. A new queue has 5.
+    /// Number of failures after which a record becomes a dead letter, or `none` for no limit. The default for a new
+    /// queue is 5.
     #[arg(long, value_name = "N")]
     attempts: Option<String>,
-    /// Delay after a failure, which doubles from FIRST to MAX. A single time does not grow. Jitter shortens each delay
-    /// by up to half. A new queue has 1s..10m.
+    /// Delay before a failed record is retried. It starts at FIRST and doubles with each failure, up to MAX. Give one
+    /// duration instead of a range for a delay that does not grow. Random jitter shortens each delay by up to half. The
+    /// default for a new queue is 1s..10m.
     #[arg(long, value_name = "FIRST..MAX", value_parser = backoff)]
     backoff: Option<(Duration, Duration)>,
-    /// Time until a record is delivered again, unless its member renews the lock. A new queue has 30s.
+    /// How long a delivered record stays locked for its consumer. Unless the consumer acknowledges the record or renews
+    /// the lock in that time, the record is delivered again. The default for a new queue is 30s.
     #[arg(long, value_name = "TIME", value_parser = values::seconds)]
     lock: Option<Duration>,
-    /// With key, the records of a key are delivered in order, one at a time.
+    /// Delivery order. With `key`, records with the same key are delivered in order, one at a time. With `none`, no
+    /// order is guaranteed.
     #[arg(long, value_parser = ["none", "key"])]
     order: Option<String>,
     /// Deliver records with a higher priority first.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     priority: Option<bool>,
-    /// Age at which an unprocessed record expires, such as 1h, or none.
+    /// Age at which an unprocessed record expires, such as 1h, or `none` for no expiry.
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<String>,
-    /// Maximum number of deliveries per second to all members together, such as 50 or 10/min, or none.
+    /// Maximum delivery rate of the whole queue, such as 50 (per second) or 10/min, or `none` for no limit.
     #[arg(long, value_name = "N", value_parser = rate)]
     rate: Option<String>,
-    /// Deliver only the records that match an expression, as in tidelog consume, or none.
+    /// Deliver only the records that match this expression; see `tidelog consume --help` for the syntax. `none` removes
+    /// the filter.
     #[arg(long, value_name = "EXPR", value_parser = filter)]
     filter: Option<String>,
-    /// Deliver only the records whose key matches a pattern: words with dots between them, * for one word and # for any
-    /// number. Can be repeated: one match is enough.
+    /// Deliver only the records whose key matches this pattern, such as 'orders.*.paid'. A pattern consists of words
+    /// separated by dots, where * matches one word and # matches any number of words. If the flag is repeated, a key
+    /// must match at least one pattern.
     #[arg(long, value_name = "PATTERN")]
     binding: Vec<String>,
-    /// Deliver only the records that match none of the current filters of the topic's other queues.
+    /// Deliver only the records that the topic's other queues filter out, according to the filters that they have now.
     #[arg(long)]
     unroutable: bool,
-    /// Config to set; `tidelog queue describe` lists them. An empty value resets it to the default. Can be repeated.
+    /// Config to set; `tidelog queue describe` lists all configs. An empty value resets the config to its default. Can
+    /// be repeated.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value)]
     config: Vec<(String, String)>,
 }
@@ -160,14 +167,14 @@ pub(crate) fn filter_of(queue: &QueueListing) -> Option<&str> {
     Some(config(queue, "filter")).filter(|filter| !["", NONE].contains(filter))
 }
 
-/// Returns a value for people: milliseconds are followed by the duration.
+/// Formats a config value for display. A number of milliseconds is followed by the same duration in readable units.
 pub(crate) fn config_text(key: &str, value: &str) -> String {
     value.parse().ok().filter(|_| key.ends_with("_ms")).map_or_else(|| value.to_owned(), annotated_ms)
 }
 
 fn backoff(text: &str) -> Result<(Duration, Duration), String> {
     let (first, max) = text.split_once("..").unwrap_or((text, text));
-    // `1s...5m` would otherwise end at half a minute.
+    // Reject a third dot: `1s...5m` would otherwise be parsed as the range from `1s` to `.5m`.
     if max.starts_with('.') && max != text {
         return Err("a range has two dots, such as 1s..10m".to_owned());
     }

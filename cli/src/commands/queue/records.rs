@@ -19,13 +19,14 @@ use crate::terminal::Output;
 pub(crate) struct Records {
     /// Name of the queue.
     queue: String,
-    /// States to list [default: all unsettled records, and dead ones that block their key].
+    /// List only records in these states [default: all records that the queue has not finished processing, and dead
+    /// records that block later records with the same key].
     #[arg(long, value_name = "STATE,...", value_delimiter = ',', value_parser = state(&RecordState::ALL))]
     state: Vec<RecordState>,
-    /// List the records that a member holds, by its member ID or client ID.
+    /// List only the records held by the consumer with this member ID or client ID.
     #[arg(long, value_name = "ID")]
     member: Option<String>,
-    /// Offsets to list, as in tidelog consume: N, N:M, -N, @TIME or @TIME:TIME.
+    /// Offsets to list: N, N:M, -N, @TIME or @TIME:TIME. See `tidelog consume --help` for their meaning.
     #[arg(short, long, value_name = "RANGE", default_value = "start", allow_hyphen_values = true)]
     offsets: OffsetRange,
     #[command(flatten)]
@@ -42,7 +43,7 @@ pub(super) struct Scope {
     /// Partitions, such as 0,1 or 0-2 [default: all].
     #[arg(short, long, value_name = "N,...", value_delimiter = ',')]
     partitions: Vec<PartitionSpan>,
-    /// Select records by an expression, as in tidelog consume.
+    /// Select the records that match this expression; see `tidelog consume --help` for the syntax.
     #[arg(long, value_name = "EXPR", value_parser = values::filter)]
     filter: Option<Filter>,
 }
@@ -91,7 +92,7 @@ impl Scope {
     }
 }
 
-/// Parses the name of one of some states.
+/// Returns a parser that accepts the name of any record state in `allowed`.
 pub(super) fn state(allowed: &[RecordState]) -> impl TypedValueParser<Value = RecordState> + use<> {
     let names = PossibleValuesParser::new(allowed.iter().map(|state| state.name()));
     names.try_map(|name| RecordState::from_name(&name).ok_or("there is no such state"))

@@ -1,4 +1,4 @@
-//! `tidelog queue replay`, and the pace of changes to many records.
+//! `tidelog queue replay`, and the rate and count limits for commands that change many records.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::terminal::{Counted, Output};
 const SETTLED: [RecordState; 5] =
     [RecordState::Done, RecordState::Dead, RecordState::Cancelled, RecordState::Dropped, RecordState::Forgotten];
 
-/// The unsettled states whose wait a replay ends.
+/// The states in which a record waits for a later delivery time. Replaying such a record makes it available at once.
 const WAITING: [RecordState; 2] = [RecordState::Delayed, RecordState::Backoff];
 
 #[derive(Clone, Debug, Args)]
@@ -29,10 +29,11 @@ pub(crate) struct Replay {
     /// First record: start, an offset N, +N (after the start), -N (before the end) or @TIME.
     #[arg(long, value_name = "OFFSET", allow_hyphen_values = true)]
     from: Place,
-    /// End of the range, exclusive, in the same forms.
+    /// End of the range (exclusive): end, or any position that --from accepts.
     #[arg(long, value_name = "OFFSET", default_value = "end", allow_hyphen_values = true)]
     to: Place,
-    /// States to select. Records that are delayed or in backoff are delivered at once [default: all settled records].
+    /// Replay only records in these states. Selecting `delayed` or `backoff` delivers those records without further
+    /// waiting [default: done, dead, cancelled, dropped, forgotten].
     #[arg(long, value_name = "STATE,...", value_delimiter = ',',
         value_parser = records::state(&[&SETTLED[..], &WAITING[..]].concat()))]
     state: Vec<RecordState>,
@@ -44,10 +45,10 @@ pub(crate) struct Replay {
     connection: Connection,
 }
 
-/// The flags that limit a change of many records.
+/// The flags that limit how many records a command changes, and how fast.
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct Pacing {
-    /// Maximum number of records per second, such as 50 or 10/min.
+    /// Maximum rate of records, such as 50 (per second) or 10/min.
     #[arg(long, value_name = "N", value_parser = values::record_rate)]
     rate: Option<f64>,
     /// Stop after N records.
@@ -97,7 +98,8 @@ impl Replay {
     }
 }
 
-/// Applies a change to one selection after the other. The rate and the limit hold for all of them together.
+/// Applies a change to each selection of records in turn. The rate limit and the count limit are shared by all
+/// selections.
 pub(crate) async fn change_each<F: Future<Output = Result<ChangeSummary, QueueError>>>(
     selections: &[RecordSelection],
     pace: Pace,

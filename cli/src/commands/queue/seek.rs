@@ -16,8 +16,8 @@ use crate::terminal::{Confirmation, Output, Table};
 pub(crate) struct Seek {
     /// Name of the queue.
     queue: String,
-    /// New position: start, end, an offset N, +N or -N (from the first unsettled offset) or @TIME. An offset outside
-    /// the log is replaced by the nearest valid one.
+    /// New position: start, end, an offset N, +N, -N or @TIME. +N and -N count from the first record that the queue has
+    /// not finished processing. An offset outside the log is replaced by the nearest valid one.
     #[arg(long, value_name = "OFFSET", allow_hyphen_values = true)]
     to: Place,
     /// Partitions, such as 0,1 or 0-2 [default: all].
@@ -40,7 +40,8 @@ pub(crate) struct Move {
     pub(crate) from: u64,
     pub(crate) to: u64,
     pub(crate) unsettled_before: u64,
-    /// Counts offsets, so it includes records that the queue's filter will skip.
+    /// The size of the backlog after the seek. It is computed from offsets, so it includes records that the queue's
+    /// filter will skip.
     pub(crate) unsettled_after: u64,
 }
 
@@ -60,7 +61,7 @@ impl Seek {
             if !self.dry_run
                 && let Err(error) = queue.seek_partition(partition, to).await
             {
-                // The table lists the partitions that have moved.
+                // Before failing, show the user which partitions have already been moved.
                 table.write(output)?;
                 return Err(error.into());
             }
@@ -81,7 +82,7 @@ impl Seek {
     }
 }
 
-/// Resolves a position in each partition of a queue.
+/// Computes the effect that a seek to `to` would have on each partition of a queue.
 pub(crate) async fn plan(admin: &Admin, queue: &Queue, to: Place) -> Result<Vec<Move>, CommandError> {
     let partitions = queue.describe().await?.partitions;
     let key = |partition: &QueuePartition| (queue.topic().to_owned(), partition.partition);

@@ -48,19 +48,21 @@ pub(crate) struct Submit {
 /// The flags that control the delivery of a task.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Delivery {
-    /// Deliver the task after this time, such as 5m.
+    /// Delay the delivery of the task by this long, such as 5m.
     #[arg(long, value_name = "TIME", value_parser = values::seconds)]
     pub(crate) delay: Option<Duration>,
     /// Deliver the task at this time, such as 18:00, 'tomorrow 06:30' or 2027-03-01T06:30:00Z.
     #[arg(long, value_name = "TIME", conflicts_with = "delay", value_parser = values::time_ms)]
     pub(crate) at: Option<i64>,
-    /// Let the task expire this long after it is due, such as 1h.
+    /// Time to live, such as 1h: the task expires this long after it becomes due for delivery.
     #[arg(long, value_name = "TIME", value_parser = values::seconds)]
     pub(crate) ttl: Option<Duration>,
-    /// Priority from 0 to 9, highest first, in a queue that has --priority.
+    /// Priority from 0 to 9. Higher priorities are delivered first, provided that the queue was created or altered with
+    /// --priority.
     #[arg(long, value_name = "N", value_parser = priority)]
     pub(crate) priority: Option<u8>,
-    /// ID for deduplication: within its dedup_window_ms, the queue drops later tasks with the same ID and key.
+    /// ID for deduplication. The queue drops later tasks with the same ID and key, for as long as its config
+    /// dedup_window_ms specifies.
     #[arg(long, value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) message_id: Option<String>,
 }
@@ -98,7 +100,7 @@ impl Submit {
         }
     }
 
-    /// Notes why the task is not delivered as the flags suggest.
+    /// Warns if the task will not be delivered as the user probably expects, for example because the queue is paused.
     async fn note_surprises(&self, queue: &Queue, task: &Task) {
         let (name, listing) = (queue.name(), queue.listing());
         if let Some(at) = self.delivery.at.filter(|at| *at < now_ms()) {

@@ -1,4 +1,4 @@
-//! The counts of a queue over all partitions, for commands and the console.
+//! The record counts of a queue, summed over its partitions, for commands and the console.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use super::policy::config;
 use crate::error::UNIMPLEMENTED;
 
-/// The most queues that are described at once.
+/// The maximum number of queues that are described in parallel.
 const LOOKUPS_MAX: usize = 16;
 
 /// How long a command waits for the counts of all queues, so that an offline partition does not block a list.
@@ -23,20 +23,22 @@ pub(crate) struct Queues<'a> {
     pub(crate) listings: Vec<QueueListing>,
 }
 
-/// A queue with its counts.
+/// A queue with the number of its records in each state.
 #[derive(Debug)]
 pub(crate) struct Summary {
     pub(crate) listing: QueueListing,
-    /// `None` if a partition's leader does not answer.
+    /// The state of the queue's partitions; `None` if the leader of any partition does not answer.
     pub(crate) described: Option<QueueDescription>,
-    /// Dead letters that are neither redriven nor dropped; `None` if the number is unknown, or the queue keeps none.
+    /// The number of dead letters that are neither redriven nor dropped. `None` if the lookup failed, or if the queue
+    /// has no dead-letter topic.
     pub(crate) dead_letters: Option<u64>,
 }
 
 impl<'a> Queues<'a> {
     pub(crate) async fn list(client: &'a Client) -> Result<Self, QueueError> {
         let listings = match client.queues().await {
-            // An older broker does not know the call, and its cluster has no queues.
+            // A broker from before queues were introduced does not implement this request, so there are no queues to
+            // list.
             Err(CallError::Status { grpc_status: UNIMPLEMENTED, .. }) => Vec::new(),
             listed => listed.map_err(QueueError::Call)?,
         };
@@ -84,7 +86,7 @@ impl<'a> Queues<'a> {
 }
 
 impl Summary {
-    /// Adds up a count of all partitions.
+    /// Sums `count` over all partitions of the queue; `None` if they could not be described.
     pub(crate) fn sum(&self, count: fn(&QueuePartition) -> u64) -> Option<u64> {
         Some(self.described.as_ref()?.partitions.iter().map(count).sum())
     }
@@ -102,7 +104,7 @@ impl Summary {
         config(&self.listing, "paused") == "true"
     }
 
-    /// Returns whether the queue delivers records, as one word.
+    /// Returns the queue's delivery state: `active`, `paused`, `full` or `unknown`.
     pub(crate) fn state(&self) -> &'static str {
         match self.sum(|partition| partition.is_full.into()) {
             None => "unknown",
@@ -113,12 +115,12 @@ impl Summary {
     }
 }
 
-/// Counts the records that wait only for a member.
+/// Counts the records that can be delivered as soon as a member asks for them.
 pub(crate) const fn ready(partition: &QueuePartition) -> u64 {
     partition.undelivered + partition.available
 }
 
-/// Counts the records that wait for a time or for an earlier record of their key.
+/// Counts the records that are delayed, waiting for a retry, or blocked by an earlier record with the same key.
 pub(crate) const fn waiting(partition: &QueuePartition) -> u64 {
     partition.delayed + partition.backoff + partition.blocked
 }

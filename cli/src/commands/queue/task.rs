@@ -25,17 +25,18 @@ pub(crate) struct Status {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Cancel {
-    /// IDs of the tasks: QUEUE/PARTITION/OFFSET. The command fails if one has already ended in another way.
+    /// IDs of the tasks: QUEUE/PARTITION/OFFSET. The command fails if a task has already ended, unless it ended by
+    /// being cancelled.
     #[arg(required = true, value_name = "TASK")]
     tasks: Vec<TaskId>,
     #[command(flatten)]
     connection: Connection,
 }
 
-/// The flags that wait for the result of a task.
+/// The flags that make a command wait for the result of a task.
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct Waiting {
-    /// Wait until the task has ended, and print only its result. The command fails unless the task is done.
+    /// Wait until the task has ended, and print only its result. The command fails if the task did not succeed.
     #[arg(long)]
     pub(super) wait: bool,
     /// Stop waiting after this time, such as 30s. The task is not cancelled.
@@ -110,7 +111,8 @@ pub(super) fn task_id(queue: &str, record: &ConsumedRecord) -> TaskId {
     TaskId { queue: queue.to_owned(), partition: record.partition.get(), offset: record.offset.get() }
 }
 
-/// Explains a state: the member, the due time, the blocked records and the last failure.
+/// Returns details of a record's delivery state: which member holds it, when it is due, how many records it blocks, and
+/// why it last failed.
 pub(super) fn details(status: &RecordStatus) -> Vec<String> {
     let held = rounded_duration(status.held_ms.unwrap_or_default());
     let parts = [
@@ -125,7 +127,7 @@ pub(super) fn details(status: &RecordStatus) -> Vec<String> {
     parts.iter().flatten().map(|part| printable(part)).collect()
 }
 
-/// Adds the ID and the status of a task to an object.
+/// Adds the ID and the status of a task to a JSON object.
 pub(super) fn put_status(object: &mut Value, id: &TaskId, status: &RecordStatus) {
     object["task"] = json!(id.to_string());
     object["state"] = json!(status.state.name());
@@ -138,7 +140,7 @@ pub(super) fn put_status(object: &mut Value, id: &TaskId, status: &RecordStatus)
     object["blocks"] = json!(status.blocks);
 }
 
-/// Returns the ID of a task as an object.
+/// Returns the ID of a task as a JSON object.
 pub(super) fn id_object(id: &TaskId) -> Value {
     json!({ "type": "task", "task": id.to_string(), "queue": id.queue, "partition": id.partition, "offset": id.offset })
 }

@@ -11,13 +11,16 @@ use tidelog_client::{
 use super::state::ReplayState;
 use crate::error::{CommandError, ReplayError};
 
-/// Tracks a target topic that has as many partitions as the source. Each partition is written in replay order, so any
-/// records beyond the saved progress are the ones that a resumed replay would write next.
+/// Tracks which records the target topic already has, so that a resumed replay does not write them twice.
+///
+/// An interrupted replay may have written records after it last saved its progress. The resumed replay reads those
+/// records back from the target, and skips the matching source records. This requires equal partition counts, so that
+/// each target partition has its records in the same order as the source partition.
 #[derive(Debug)]
 pub(super) struct Copied {
     admin: Admin,
     topic: String,
-    /// The offset of the next record, by partition.
+    /// For each target partition, the offset that follows the records replayed so far.
     ends: BTreeMap<u32, Offset>,
     /// For each partition, a consumer of the records that the earlier run wrote after it last saved its progress.
     unnoted: BTreeMap<u32, Consumer>,
@@ -26,7 +29,7 @@ pub(super) struct Copied {
 }
 
 impl Copied {
-    /// Looks up the current state of the copy.
+    /// Looks up the end offsets of the target topic, and prepares to read back any records beyond the saved progress.
     pub(super) async fn start(client: &Client, topic: &str, state: &ReplayState) -> Result<Self, CommandError> {
         let (admin, mut unnoted) = (client.admin(), BTreeMap::new());
         for noted in state.partitions.iter().filter(|noted| noted.copied.is_some()) {
@@ -51,8 +54,8 @@ impl Copied {
         Ok(Self { admin, topic: topic.to_owned(), ends, unnoted, written: BTreeSet::new() })
     }
 
-    /// Checks whether the copy has a record already. If not, the caller must write it. Skips records of other
-    /// producers.
+    /// Checks whether an earlier run has already written `record` to the target topic. If not, the caller must write
+    /// it. Records that other producers wrote to the target are ignored.
     pub(super) async fn has(&mut self, record: &ConsumedRecord) -> Result<bool, CommandError> {
         let partition = record.partition.get();
         if let Some(unnoted) = self.unnoted.get_mut(&partition) {
@@ -68,8 +71,8 @@ impl Copied {
         Ok(false)
     }
 
-    /// Updates the end offsets of the copy in the state, once all records are acknowledged. Returns `false` if they are
-    /// not known, since a partition may have no leader.
+    /// Stores the target topic's end offsets in `state`. Call this only when all records are acknowledged. Returns
+    /// `false` if the lookup fails, for example because a partition has no leader.
     pub(super) async fn note(&mut self, state: &mut ReplayState) -> bool {
         let Ok(ends) = list_ends(&self.admin, &self.topic, self.written.iter().copied()).await else {
             return false;

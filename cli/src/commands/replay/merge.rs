@@ -9,14 +9,14 @@ use super::state::ReplayState;
 use crate::error::CommandError;
 use crate::session::Interrupt;
 
-/// Size of the buffers of all partitions together, and the minimum for each.
+/// The total fetch buffer, which is divided among the partitions. Each gets at least `PARTITION_BUFFER_BYTES_MIN`.
 const BUFFER_BYTES: u32 = 16 * 1024 * 1024;
 const PARTITION_BUFFER_BYTES_MIN: u32 = 256 * 1024;
 
 /// Merges partitions by always taking the earliest of their next records. Each partition's records stay in order.
 #[derive(Debug)]
 pub(super) struct Merge {
-    /// The next record of each partition that has one, and the consumer for the rest.
+    /// For each partition with records left: its next record, and the consumer that reads the records after it.
     next: BTreeMap<u32, (ConsumedRecord, Consumer)>,
     /// The timestamp and partition of each record in `next`, earliest first.
     times: BinaryHeap<Reverse<(i64, u32)>>,

@@ -34,7 +34,8 @@ pub(crate) enum PacingError {
 pub(crate) struct Pacer {
     speed: Speed,
     rate: Option<Rate>,
-    /// The longest wait between two records due to their timestamps.
+    /// The value of `--max-wait`. It caps waits caused by gaps between timestamps, but not waits caused by the byte
+    /// rate.
     wait_max: Option<Duration>,
     first_timestamp_ms: Option<i64>,
     /// When the last record was due, and the total time by which `wait_max` has shortened the waits.
@@ -50,8 +51,8 @@ impl Pacer {
         Self { speed, rate, wait_max, first_timestamp_ms: None, last_due, left_out, bytes: 0 }
     }
 
-    /// Counts a record, and returns when it is due after the start of the replay. Records with earlier timestamps than
-    /// the first one are due at once.
+    /// Accounts for the next record, and returns its due time relative to the start of the replay. A timestamp older
+    /// than the first record's timestamp causes no wait.
     pub(crate) fn due(&mut self, timestamp_ms: i64, record_bytes: u64) -> Duration {
         let first_ms = *self.first_timestamp_ms.get_or_insert(timestamp_ms);
         let by_time = match self.speed {

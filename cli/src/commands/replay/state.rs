@@ -13,7 +13,8 @@ use crate::session::state_file;
 /// The progress of a replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ReplayState {
-    /// The source, range and target. A replay with another identity cannot resume from this state.
+    /// A string that describes the replay's source, range and target. Resuming from this state requires the same
+    /// string.
     pub(super) identity: String,
     /// The filter that selects records by timestamp, if the range has times.
     pub(super) filter: Option<String>,
@@ -21,7 +22,7 @@ pub(super) struct ReplayState {
     pub(super) bytes: u64,
     pub(super) totals: Totals,
     pub(super) partitions: Vec<PartitionState>,
-    /// Whether this was read from a file.
+    /// Whether this state was loaded from the state file of an earlier run.
     pub(super) is_resumed: bool,
 }
 

@@ -41,7 +41,8 @@ pub(super) struct TopicTarget {
     name: String,
     producer: Producer,
     deliveries: Deliveries<()>,
-    /// `None` if source and target have different partition counts. Records are then partitioned by key.
+    /// Tracks which records the target already has. `None` if source and target have different partition counts, in
+    /// which case records are partitioned by key.
     copied: Option<Copied>,
 }
 
@@ -191,7 +192,7 @@ impl TopicTarget {
         self.failure()
     }
 
-    /// Updates the end offsets of the copy in the state. Returns `false` if they are not known.
+    /// Stores the target topic's end offsets in `state`. Returns `false` if they cannot be looked up.
     async fn note(&mut self, state: &mut ReplayState) -> bool {
         if let Some(copied) = &mut self.copied {
             return copied.note(state).await;
@@ -206,7 +207,7 @@ impl TopicTarget {
     }
 }
 
-/// Creates the file, or truncates the file of an earlier replay to its stored length.
+/// Creates the output file. When a replay resumes, instead truncates the existing file to the length saved in `state`.
 fn open_file(path: &PathBuf, state: &ReplayState) -> Result<File, CommandError> {
     let io_error = CommandError::at(path);
     if !state.is_resumed {

@@ -25,7 +25,8 @@ pub(super) fn note_short_retention(configs: &[(String, String)]) {
     }
 }
 
-/// Describes a retention time below one hour that has no unit: seconds or days may have been intended.
+/// Returns a warning if `retention_ms` is a plain number that amounts to less than one hour. The user may have meant
+/// seconds or days instead of milliseconds.
 fn short_retention(configs: &[(String, String)]) -> Option<String> {
     configs.iter().filter(|(key, _)| key.replace('.', "_") == "retention_ms").find_map(|(key, value)| {
         let kept = Duration::from_millis(value.parse().ok()?);

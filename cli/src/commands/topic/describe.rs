@@ -28,7 +28,7 @@ impl Describe {
     }
 }
 
-/// Describes a topic as a whole, as text and as an object.
+/// Returns the summary of a topic, as text and as a JSON object.
 pub(crate) fn heading(topic: &TopicDescription) -> (String, Value) {
     let internal = if topic.internal { ", internal" } else { "" };
     let more = more_replicas(topic.replicas_wanted);

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use super::number::rate;
 use super::time::clock;
 
-/// The size of the drawing. The page stretches it.
+/// The size of the SVG coordinate system. The browser scales the chart to fit the page.
 const WIDTH: f64 = 600.0;
 const HEIGHT: f64 = 100.0;
 

@@ -19,7 +19,7 @@ impl FieldError {
         Self { field, message: message.to_string() }
     }
 
-    /// Returns an error that no single field causes.
+    /// Returns an error about the form as a whole rather than about one field.
     pub(crate) fn form(message: impl ToString) -> Self {
         Self::new("", message)
     }
@@ -40,7 +40,8 @@ pub(crate) struct Refusal {
 }
 
 impl Refusal {
-    /// Returns the refusal of a search or a preview, if it has failed.
+    /// Combines the input of a search or preview form with its error, so that both can be shown. Returns `None` if
+    /// there is no error.
     pub(crate) fn of(form: &'static str, fields: &Parameters, error: Option<&FieldError>) -> Option<Self> {
         error.map(|error| Self { form, fields: fields.clone(), error: error.clone() })
     }
@@ -77,7 +78,7 @@ impl<'a> Form<'a> {
         self.refusal.is_some()
     }
 
-    /// Returns the rejected input of a field, or `otherwise`.
+    /// Returns the value to show in a field: what the user entered if the form was rejected, or else `otherwise`.
     pub(crate) fn value<'b>(&'b self, name: &str, otherwise: &'b str) -> &'b str {
         match self.refusal {
             Some(refusal) => refusal.fields.get(name).map(String::as_str).unwrap_or_default(),
@@ -89,7 +90,7 @@ impl<'a> Form<'a> {
         Some(&self.refusal?.error).filter(|error| error.field == name).map(|error| error.message.as_str())
     }
 
-    /// Shows a section that expands to the fields and the button of the form, which is sent to `action`.
+    /// Renders the form as a collapsible section with its fields and submit button. `action` is the URL it submits to.
     pub(crate) fn section(&self, id: &str, summary: &str, action: &str, fields: &Markup, button: &Markup) -> Markup {
         html! {
             section id=(id) {
@@ -101,7 +102,7 @@ impl<'a> Form<'a> {
         }
     }
 
-    /// Shows a section that changes the config with one of these keys.
+    /// Renders a form in which the user picks one of the config `keys` and enters a new value.
     pub(crate) fn config_section<'k>(&self, keys: impl Iterator<Item = &'k str>, action: &str) -> Markup {
         let keys: Vec<(&str, &str)> = keys.map(|key| (key, key)).collect();
         let value =
@@ -113,13 +114,13 @@ impl<'a> Form<'a> {
         self.section("change-configs", "Change a config", action, &fields, &html! { button { "Change" } })
     }
 
-    /// Asks for the name of a topic or a queue, because a deletion cannot be undone.
+    /// Renders a field in which the user must type the name of a topic or queue to confirm its deletion.
     pub(crate) fn confirmation(&self, name: &str) -> Markup {
         let label = format!("Type {name} to confirm");
         self.input(Field { label: &label, name: "confirmation", is_required: true, ..Field::default() })
     }
 
-    /// Shows an error that no single field causes.
+    /// Renders the error message, if it concerns the form as a whole rather than one field.
     pub(crate) fn problem(&self) -> Markup {
         html! { @if let Some(error) = self.error("") { p.problem.whole role="alert" { (error) } } }
     }
@@ -150,7 +151,8 @@ impl<'a> Form<'a> {
         )
     }
 
-    /// Shows a list of the partitions of a topic. `first` is the text of an optional first entry, whose value is empty.
+    /// Renders a drop-down list of a topic's partitions. `first` labels an optional extra entry at the top, whose value
+    /// is empty.
     pub(crate) fn partition(&self, topic: &TopicDescription, value: &str, first: Option<&str>) -> Markup {
         let numbers = topic.partitions.iter().map(|it| (it.partition.to_string(), it.partition.to_string()));
         let first = first.map(|first| (String::new(), first.to_owned()));
@@ -158,7 +160,7 @@ impl<'a> Form<'a> {
         self.select(Field { label: "Partition", name: "partition", value, ..Field::default() }, &options)
     }
 
-    /// Shows a list of options, each a value and its text.
+    /// Renders a drop-down list. Each option is a pair of submitted value and label.
     pub(crate) fn select<T: AsRef<str>>(&self, field: Field<'_>, options: &[(T, T)]) -> Markup {
         let value = self.value(field.name, field.value);
         let invalid = self.error(field.name).map(|_| "true");
@@ -191,13 +193,13 @@ impl<'a> Form<'a> {
     }
 }
 
-/// Checks the field of [`Form::confirmation`]. `kind` is "topic" or "queue".
+/// Checks that the user typed `name` into the field from [`Form::confirmation`]. `kind` is "topic" or "queue".
 pub(crate) fn check_confirmation(kind: &str, name: &str, fields: &Parameters) -> Result<(), FieldError> {
     let message = || format!("type the name of the {kind}, {name}, to confirm the deletion");
     if field(fields, "confirmation") == name { Ok(()) } else { Err(FieldError::new("confirmation", message())) }
 }
 
-/// Shows the search of a list by name.
+/// Renders a search box that filters a list by name.
 pub(crate) fn name_search(value: &str) -> Markup {
     html! {
         form method="get" role="search" {
@@ -210,7 +212,7 @@ pub(crate) fn name_search(value: &str) -> Markup {
     }
 }
 
-/// Shows the command that replaces a form in a read-only console.
+/// Renders the equivalent `tidelog` command, which a read-only console shows instead of a form.
 pub(crate) fn read_only(command: &str) -> Markup {
     html! {
         p.hint {

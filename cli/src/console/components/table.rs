@@ -40,7 +40,7 @@ impl Column {
     }
 }
 
-/// Shows a table that a click on a heading sorts, or `when_empty` if it has no rows.
+/// Renders a table that users can sort by clicking a heading. If there are no rows, renders `when_empty` instead.
 pub(crate) fn table(
     caption: &str,
     columns: &[Column],

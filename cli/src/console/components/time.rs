@@ -27,7 +27,7 @@ fn shown(ms: i64, part: std::ops::Range<usize>) -> Markup {
     html! {
         @match utc.strip_suffix('Z').and_then(|text| text.replace('T', " ").get(part).map(str::to_owned)) {
             Some(text) => { time datetime=(utc) title=(utc) { (text) } },
-            // The time is outside the calendar's range.
+            // The timestamp is too far in the past or future to be formatted as a date, so show it uncut.
             None => { (utc) },
         }
     }

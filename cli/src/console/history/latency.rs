@@ -13,7 +13,8 @@ impl Latencies {
         Self(metrics.lines().filter_map(bucket).collect())
     }
 
-    /// Returns the 50th and 99th percentile in milliseconds of the batches since `before`; `None` without any.
+    /// Returns the p50 and p99 latency, in milliseconds, of the batches produced since the histogram `before` was read.
+    /// Returns `None` if there were no batches.
     pub(super) fn since(&self, before: &Self) -> Option<[f64; 2]> {
         let earlier = |place: usize| before.0.get(place).map_or(0.0, |(_, count)| *count);
         let counts: Vec<(f64, f64)> =
@@ -23,8 +24,8 @@ impl Latencies {
     }
 }
 
-/// Returns the latency in milliseconds that `wanted` batches do not exceed. Assumes that a bucket's batches are evenly
-/// spread.
+/// Estimates the latency, in milliseconds, within which the fastest `wanted` batches completed. Interpolates linearly
+/// within a histogram bucket.
 fn within(counts: &[(f64, f64)], wanted: f64) -> f64 {
     let (mut start, mut below) = (0.0, 0.0);
     for (end, count) in counts {

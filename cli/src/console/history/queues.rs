@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use crate::commands::queue::summary::{Summary, unsettled};
 
-/// The period of the current rates and the trend, with room for a late sample.
+/// The window over which a queue's rates and backlog trend are computed: one minute, plus slack for a late sample.
 const FLOW_MS: i64 = 65_000;
 
 /// The counts of a queue at one time.
@@ -20,27 +20,29 @@ pub(super) struct QueueSample {
 /// The change of a queue between two samples.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Flow {
-    /// Records per second of the topic, including those that the queue skips.
+    /// Records produced to the topic per second, including those that the queue skips.
     pub(crate) produced: f64,
-    /// Records per second.
+    /// Records that members accepted per second.
     pub(crate) accepted: f64,
-    /// The direction of the backlog.
+    /// Whether the backlog is growing, shrinking or steady, as text for the page.
     pub(crate) trend: &'static str,
 }
 
 impl QueueSample {
-    /// Returns `None` if the counts are unknown.
+    /// Takes a sample of a queue. Returns `None` if its record counts could not be looked up.
     pub(super) fn of(queue: &Summary, time_ms: i64) -> Option<Self> {
         let (produced, accepted) = (queue.sum(|it| it.end_offset)?, queue.sum(|it| it.accepted)?);
         Some(Self { time_ms, unsettled: queue.sum(unsettled)?, produced, accepted })
     }
 
-    /// Returns `None` if no time has passed, or if the counters restarted because the queue was created again.
+    /// Computes the rates and the backlog trend since the sample `before`. Returns `None` if no time has passed, or if
+    /// the counters were reset because the queue was recreated.
     pub(super) fn since(&self, before: &Self) -> Option<Flow> {
         let seconds = Some(self.time_ms - before.time_ms).filter(|ms| *ms > 0)? as f64 / 1000.0;
         let produced = self.produced.checked_sub(before.produced)?;
         let accepted = self.accepted.checked_sub(before.accepted)?;
-        // The records in flight vary from sample to sample, so 1 % of the throughput is no trend.
+        // The backlog fluctuates with the records in flight. Treat it as steady if it changed by at most 1% of the
+        // records accepted in the interval.
         let trend = match self.unsettled.abs_diff(before.unsettled) {
             change if change <= accepted / 100 => "steady",
             _ if self.unsettled > before.unsettled => "growing",
@@ -50,7 +52,8 @@ impl QueueSample {
     }
 }
 
-/// Returns the flow in the minute before `now_ms`; `None` without two samples in it.
+/// Returns a queue's rates and backlog trend in the minute before `now_ms`; `None` if that minute has fewer than two
+/// samples.
 pub(super) fn recent_flow(samples: &VecDeque<QueueSample>, now_ms: i64) -> Option<Flow> {
     samples.back()?.since(samples.iter().find(|sample| now_ms - sample.time_ms <= FLOW_MS)?)
 }

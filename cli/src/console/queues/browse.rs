@@ -11,7 +11,7 @@ use crate::console::records::expression;
 use crate::console::request::{Parameters, encoded, field, optional};
 use crate::flags::values;
 
-/// The most records on a page.
+/// The maximum number of records on a page.
 pub(super) const PAGE_RECORDS: u32 = 50;
 
 /// The size of keys and values at which a page is full.
@@ -68,7 +68,7 @@ impl Found {
         if self.is_timed_out { "None were found in time." } else { "There are none." }
     }
 
-    /// Shows the link to the next page of the same search. `command` continues a search that took too long.
+    /// Renders the link to the next page of results. If the search timed out, suggests running `command` in a shell.
     pub(super) fn footer(&self, parameters: &Parameters, command: &str) -> Markup {
         html! {
             @if self.is_timed_out {
@@ -86,13 +86,14 @@ impl Found {
     }
 }
 
-/// Returns the start of a page from the parameter `next`.
+/// Parses the URL parameter `next` into the partition and offset at which the page starts.
 pub(super) fn start(parameters: &Parameters) -> Option<(u32, u64)> {
     let (partition, offset) = field(parameters, "next").split_once(':')?;
     partition.parse().ok().zip(offset.parse().ok())
 }
 
-/// Parses the field `filter`. The result has absolute times, so a later request selects the same records.
+/// Parses the form field `filter`. Relative times are converted to absolute ones, so that the returned expression
+/// selects the same records in a later request.
 pub(super) fn filter(fields: &Parameters) -> Result<Option<String>, FieldError> {
     optional(fields, "filter", |text| values::filter(&expression(text)).map(|filter| filter.as_str().to_owned()))
 }

@@ -32,7 +32,7 @@ pub(super) fn create_form(view: View<'_>, topics: &[TopicListing]) -> Markup {
     form.section("create", "Create a queue", "/queues", &fields, &html! { button { "Create" } })
 }
 
-/// Creates a queue and returns the address of its page.
+/// Creates a queue and returns the URL of its page.
 pub(super) async fn create(client: &Client, fields: &Parameters) -> Result<String, FieldError> {
     let (name, topic) = (field(fields, "name"), field(fields, "topic"));
     if topic.is_empty() {
@@ -58,7 +58,7 @@ pub(super) async fn create(client: &Client, fields: &Parameters) -> Result<Strin
     for (key, value) in configs(fields)? {
         queue = with_config(queue, key, value);
     }
-    // The call would change the configs of an existing queue.
+    // Reject a name that is in use, because creating an existing queue would silently change its configs.
     if Queues::list(client).await?.get(name).is_some() {
         return Err(FieldError::new("name", format!("queue {name} exists")));
     }
@@ -71,7 +71,7 @@ pub(super) fn alter_form(view: View<'_>, queue: &QueueListing) -> Markup {
     Form::new("configs", view.refusal).config_section(keys, &format!("/queues/{}/configs", queue.name))
 }
 
-/// Changes a config and returns the address of the queue's page.
+/// Changes a config and returns the URL of the queue's page.
 pub(super) async fn alter(client: &Client, queue: &str, fields: &Parameters) -> Result<String, FieldError> {
     let altered = with_config(client.queue(queue), field(fields, "key"), field(fields, "value")).open().await;
     altered.map_err(|error| FieldError { field: "value", ..error.into() })?;
@@ -88,7 +88,7 @@ pub(super) fn pause_form(view: View<'_>, queue: &str, is_paused: bool) -> Markup
     }
 }
 
-/// Pauses or resumes a queue, and returns the address of its page.
+/// Pauses or resumes a queue, and returns the URL of its page.
 pub(super) async fn pause(queue: &Queue, is_paused: bool) -> Result<String, FieldError> {
     if is_paused {
         queue.pause().await?;
@@ -105,7 +105,7 @@ pub(super) fn delete_form(view: View<'_>, queue: &str) -> Markup {
     form.section("delete-queue", "Delete the queue", &action, &form.confirmation(queue), &button)
 }
 
-/// Deletes a queue and returns the address of the list.
+/// Deletes a queue and returns the URL of the queue list.
 pub(super) async fn delete(queue: Queue, fields: &Parameters) -> Result<String, FieldError> {
     check_confirmation("queue", queue.name(), fields)?;
     let address = format!("/queues?done=deleted&queue={}", queue.name());

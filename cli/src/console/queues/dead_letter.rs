@@ -1,4 +1,4 @@
-//! The page of one dead letter, and its edit.
+//! The page that shows one dead letter and lets the user edit it.
 
 use maud::{Markup, html};
 use tidelog_client::{DeadLetter, FailedAttempt, Queue};
@@ -14,7 +14,8 @@ use crate::console::records::{Typed, facts, from_fields};
 use crate::console::request::Parameters;
 use crate::console::view::{Failure, Shown, View};
 
-/// The largest value that can be edited. Escapes can triple it, and a form has at most 256 KiB.
+/// The largest record value that can be edited. URL encoding can triple its size, and a submitted form is limited to
+/// 256 KiB.
 const EDITED_BYTES_MAX: usize = 64 * 1024;
 
 const MISSING: &str = "There is no such dead letter. It may have been redriven or dropped.";
@@ -73,7 +74,7 @@ fn forms(view: View<'_>, queue: &Queue, letter: &DeadLetter) -> Markup {
     }
 }
 
-/// Redrives a dead letter as edited, and returns the address of the new task.
+/// Redrives a dead letter with the user's edits, and returns the URL of the new task's page.
 pub(super) async fn edit(
     queue: &Queue,
     (partition, offset): (u32, u64),
@@ -85,7 +86,7 @@ pub(super) async fn edit(
     Ok(format!("{}?done=edited", task::address(&id)))
 }
 
-/// Returns the address of a dead letter's page.
+/// Returns the URL of a dead letter's page.
 pub(super) fn address(queue: &str, letter: &DeadLetter) -> String {
     format!("/queues/{queue}/dlq/{}/{}", letter.record.partition, letter.record.offset)
 }

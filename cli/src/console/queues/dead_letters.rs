@@ -36,7 +36,8 @@ pub(super) async fn show(view: View<'_>, queues: &Queues<'_>, queue: &Queue) -> 
 }
 
 async fn section(view: View<'_>, queue: &str, letters: &DeadLetters) -> Markup {
-    // After a rejected form, the page repeats the search and the dry run that the form came from.
+    // If a form was rejected, take the search and dry-run parameters from its fields, so that the user sees the same
+    // page as before submitting it.
     let parameters = view.refusal.map_or(view.parameters, |refusal| &refusal.fields);
     let view = View { parameters, ..view };
     let (found, dry_run) = tokio::join!(search(parameters, letters), redrive::dry_run(view, queue, letters));

@@ -10,7 +10,7 @@ use crate::console::components::table::{Column, numbers, table, text};
 use crate::console::components::time::span;
 use crate::console::view::{ANSWER_TIMEOUT, Shown, View};
 
-/// The most queues that are listed. Each needs requests of its own.
+/// The maximum number of queues that are listed. It is limited because each queue costs extra requests.
 const QUEUES_MAX: usize = 200;
 
 const COLUMNS: [Column; 13] = [

@@ -42,7 +42,7 @@ pub(super) async fn show(view: View<'_>, queues: &Queues<'_>, queue: &Queue) -> 
         section data-live id="partitions" {
             @if let Some(described) = &summary.described { h2 { "Partitions" } (partitions(&described.partitions)) }
         }
-        // These sections read records, which is too much work for each refresh.
+        // Skip these sections in an automatic refresh, because they read records, which is expensive.
         @if !view.is_refresh {
             (records::sections(view, queue, &summary).await)
             (task::section(view, name))

@@ -1,4 +1,5 @@
-//! The records of a queue with their delivery state: failing keys, the schedule and the search.
+//! The sections of a queue's page that show records: keys whose records fail, upcoming deliveries, and the record
+//! search.
 
 use std::cmp::Reverse;
 
@@ -16,10 +17,10 @@ use crate::console::records::content;
 use crate::console::request::{Parameters, optional};
 use crate::console::view::View;
 
-/// The number of records from which the failing keys and the schedule are chosen.
+/// How many records are sampled to build the tables of failing keys and of upcoming deliveries.
 const SAMPLE_RECORDS: u32 = 500;
 
-/// The rows of the failing keys and of the schedule.
+/// The maximum number of rows in the table of failing keys and in the table of upcoming deliveries.
 const TOP_ROWS: usize = 10;
 
 const COLUMNS: [Column; 6] =
@@ -31,7 +32,8 @@ pub(super) async fn sections(view: View<'_>, queue: &Queue, summary: &Summary) -
     let is_blocked_by_dead = config(queue.listing(), "on_dead_letter") == "block" && has_failures;
     let (backoff, unsettled, mut delayed, found) = tokio::join!(
         sample(queue, vec![RecordState::Backoff], has_failures),
-        // Only this selection has the dead records that block a key, and no other dead ones.
+        // An empty state list includes dead records only if they block their key. Asking for the state `Dead` would
+        // return all dead records.
         sample(queue, Vec::new(), is_blocked_by_dead),
         sample(queue, vec![RecordState::Delayed], has_delays),
         search(view.parameters, queue),
@@ -67,7 +69,8 @@ pub(super) async fn sections(view: View<'_>, queue: &Queue, summary: &Summary) -
     }
 }
 
-/// Explains a state: the member, the due time, the blocked records and the last failure.
+/// Renders details of a record's delivery state: which member holds it, when it is due, how many records it blocks, and
+/// why it last failed.
 pub(super) fn details(status: &RecordStatus) -> Markup {
     html! {
         @if let Some(member) = &status.member_id {
@@ -83,7 +86,8 @@ pub(super) fn details(status: &RecordStatus) -> Markup {
     }
 }
 
-/// Reads the first records in some states; none if that fails, since the search shows the same error.
+/// Reads the first records that are in one of `states`. On an error, returns no records: the search section of the same
+/// page reports the error.
 async fn sample(queue: &Queue, states: Vec<RecordState>, is_needed: bool) -> Found {
     if !is_needed {
         return Found::default();

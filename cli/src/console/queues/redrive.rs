@@ -1,5 +1,8 @@
-//! Redrives or drops dead letters. Many at once need a dry run, whose form carries the end offsets that it saw: dead
-//! letters that arrive later are not changed.
+//! Redrives or drops dead letters.
+//!
+//! A bulk change starts with a dry run, which puts the current end offsets of the dead-letter topic into the
+//! confirmation form. The change stops at those offsets, so it does not affect dead letters that arrived after the dry
+//! run.
 
 use std::time::Duration;
 
@@ -15,13 +18,13 @@ use crate::console::view::View;
 use crate::flags::values;
 use crate::terminal::{Counted, listed};
 
-/// The most dead letters that one form changes, while the browser waits.
+/// The maximum number of dead letters that one request changes. It is limited because the browser waits for the result.
 const CHANGES_MAX: u64 = 10_000;
 
-/// The time limit of a dry run, and the longest redrive that a rate may cause.
+/// The time limit of a dry run. A redrive is also rejected if its rate limit would make it take longer than this.
 const DURATION_MAX: Duration = Duration::from_secs(30);
 
-/// A change of dead letters.
+/// What to do with the selected dead letters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Redrive,
@@ -67,19 +70,19 @@ impl Action {
         Ok(timeout(DURATION_MAX, counted).await.map_err(late)??)
     }
 
-    /// Returns the address that reports the change.
+    /// Returns the URL of a page that reports how many dead letters were changed.
     fn address(self, queue: &Queue, ChangeSummary { selected, changed, copied }: ChangeSummary) -> String {
         let left = selected.saturating_sub(changed);
         format!("/queues/{}/dlq?done={}&count={changed}&copied={copied}&left={left}", queue.name(), self.done())
     }
 }
 
-/// Returns whether a request asks for a dry run. A refresh of its page does not repeat it.
+/// Checks whether a request asks for a dry run. Automatic page refreshes do not count, so the dry run runs only once.
 pub(super) fn is_dry_run(parameters: &Parameters) -> bool {
     parameters.contains_key("dry_run") && !parameters.contains_key("refresh")
 }
 
-/// Shows the effect of the action in the parameter `dry_run`, if there is one, and the form that applies it.
+/// If the URL parameter `dry_run` names an action, renders a preview of its effect and a form to confirm it.
 pub(super) async fn dry_run(view: View<'_>, queue: &str, letters: &DeadLetters) -> Result<Option<Markup>, FieldError> {
     let Some(action) = Action::named(view.parameter("dry_run")) else { return Ok(None) };
     let (filter, ends) = (browse::filter(view.parameters)?, letters.queue().offsets_at(Position::End).await?);
@@ -113,7 +116,7 @@ pub(super) async fn dry_run(view: View<'_>, queue: &str, letters: &DeadLetters) 
     }))
 }
 
-/// Applies the form of a dry run, and returns the address of the list.
+/// Performs the action that the user confirmed after a dry run, and returns the URL of the dead-letter list.
 pub(super) async fn apply(queue: &Queue, action: Action, fields: &Parameters) -> Result<String, FieldError> {
     let end = |text: &str| text.trim().parse().ok().filter(|end| *end <= Offset::MAX.get());
     let ends: Option<Vec<u64>> = field(fields, "ends").split(',').map(end).collect();
@@ -135,7 +138,7 @@ pub(super) async fn apply(queue: &Queue, action: Action, fields: &Parameters) ->
     Ok(action.address(queue, summary))
 }
 
-/// Redrives or drops one dead letter, and returns the address of the list.
+/// Redrives or drops one dead letter, and returns the URL of the dead-letter list.
 pub(super) async fn apply_to_one(
     queue: &Queue,
     action: Action,

@@ -1,4 +1,4 @@
-//! Moves a queue, after a preview.
+//! Moves a queue to other offsets in its topic, after showing the user a preview.
 
 use maud::{Markup, html};
 use tidelog_client::Queue;
@@ -56,7 +56,7 @@ async fn preview(view: View<'_>, queue: &Queue) -> Result<Option<Vec<Move>>, Fie
     plan(&view.client.admin(), queue, to).await.map(Some).map_err(FieldError::form)
 }
 
-/// Moves a queue to the offsets of the preview, and returns the address of its page.
+/// Moves a queue to the offsets that the user confirmed in the preview, and returns the URL of the queue's page.
 pub(super) async fn set(queue: &Queue, fields: &Parameters) -> Result<String, FieldError> {
     let targets: Option<Vec<(u32, u64)>> =
         fields.iter().map(|(partition, offset)| partition.parse().ok().zip(offset.parse().ok())).collect();

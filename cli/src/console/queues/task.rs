@@ -38,7 +38,7 @@ pub(super) fn section(view: View<'_>, queue: &str) -> Markup {
     }
 }
 
-/// Submits a task and returns the address of its page.
+/// Submits a task and returns the URL of its page.
 pub(super) async fn submit(queue: &Queue, fields: &Parameters) -> Result<String, FieldError> {
     let delivery = Delivery {
         delay: optional(fields, "delay", values::seconds)?,
@@ -94,7 +94,7 @@ pub(super) async fn show(view: View<'_>, queue: &Queue, (partition, offset): (u3
     })
 }
 
-/// Cancels a task and returns the address of its page.
+/// Cancels a task and returns the URL of its page.
 pub(super) async fn cancel(queue: &Queue, position: (u32, u64)) -> Result<String, FieldError> {
     let task = task(queue, position)?;
     if !task.cancel().await? {
@@ -103,7 +103,7 @@ pub(super) async fn cancel(queue: &Queue, position: (u32, u64)) -> Result<String
     Ok(format!("{}?done=cancelled", address(task.id())))
 }
 
-/// Returns the address of a task's page.
+/// Returns the URL of a task's page.
 pub(super) fn address(id: &TaskId) -> String {
     format!("/queues/{}/tasks/{}/{}", id.queue, id.partition, id.offset)
 }
@@ -112,7 +112,8 @@ fn task(queue: &Queue, (partition, offset): (u32, u64)) -> Result<Task, QueueErr
     queue.task(&TaskId { queue: queue.name().to_owned(), partition, offset })
 }
 
-/// Parses a time that has its date and zone. Pages show the browser's time zone, which the broker does not know.
+/// Parses a time, which must include a date and a time zone. Without a zone it would be ambiguous, because the broker
+/// does not know the browser's time zone.
 fn zoned_time_ms(text: &str) -> Result<i64, String> {
     let time = parse_time(text, &clock()).map_err(|error| error.to_string())?;
     let wanted = || "add the date and the time zone, as in 2027-03-01 06:30 +01:00".to_owned();

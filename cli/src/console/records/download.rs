@@ -18,10 +18,10 @@ use crate::records::output_format::OutputRecord;
 /// The extensions and names of the file formats.
 pub(super) const FORMATS: [(&str, &str); 2] = [("jsonl", "JSON"), ("csv", "CSV")];
 
-/// The limits of a file, which the broker builds in memory.
+/// The limits of a download. They are needed because the broker builds the whole file in memory.
 const LIMITS: Limits = Limits { records: 10_000, bytes: 16 * 1024 * 1024, time: Duration::from_secs(20) };
 
-/// Returns the file at a path; `None` if the path names no file.
+/// Builds the download for a URL path; `None` if the path is not a download URL.
 pub(crate) async fn download(client: &Client, path: &[String], parameters: &Parameters) -> Option<Page> {
     let parts: Vec<&str> = path.iter().map(String::as_str).collect();
     let (content_type, text) = match parts[..] {
@@ -100,8 +100,8 @@ fn incomplete_csv(looked_at: u64, offsets: u64) -> String {
     cell(&format!("incomplete: searched {looked_at} of {offsets} offsets")) + "\r\n"
 }
 
-/// Returns a text as a quoted cell. Spreadsheets evaluate a text that starts like a formula, even after spaces. A
-/// leading apostrophe prevents that.
+/// Quotes text as a CSV cell. If the text starts like a formula, even after spaces, an apostrophe is prepended so that
+/// spreadsheets do not evaluate it.
 fn cell(text: &str) -> String {
     let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']) || text.starts_with(['\t', '\r', '\n']);
     let digits = text.strip_prefix('-').unwrap_or_default();

@@ -28,7 +28,7 @@ pub(super) struct Found<R> {
     pub(super) looked_at: u64,
     /// The offsets where the next page starts.
     pub(super) rest: Places,
-    /// The offset of the next record that will be written, by partition.
+    /// For each partition, the offset from which the "Follow" button polls for new records.
     pub(super) follow: Places,
     /// Partitions that could not be read, with the error.
     pub(super) missing: Vec<String>,

@@ -42,7 +42,7 @@ pub(super) async fn find<R>(
 ) -> Result<Found<R>, FieldError> {
     let deadline = Instant::now() + limits.time;
     let mut found = Found::new();
-    // The part of each partition to search: from its start to the end of the next window.
+    // The offset range of each partition that remains to be searched. Its end moves down with each window.
     let mut left = Ranges::new();
     for number in partitions {
         let range = async {
@@ -82,7 +82,8 @@ pub(super) async fn find<R>(
                 left.insert(number, (left[&number].0, low));
                 found.rest.insert(number, low);
             } else {
-                // Newer records of this window may be missing, so it does not count as searched.
+                // The window was only partly read, so its newest matches may be missing. Discard its results, and treat
+                // it as not searched.
                 kept.drop_below(number, top);
                 left.remove(&number);
             }
@@ -110,7 +111,7 @@ pub(super) async fn find<R>(
 }
 
 impl<R> Kept<R> {
-    /// Adds a record, and drops the oldest ones above the limits.
+    /// Adds a record, then drops the oldest records while the count or byte limit is exceeded.
     fn keep(&mut self, record: &ConsumedRecord, render: impl Fn(&ConsumedRecord) -> (R, usize)) {
         let (number, offset) = (record.partition.get(), record.offset.get());
         if self.floors.get(&number).is_some_and(|floor| offset < floor.get()) {
@@ -125,7 +126,7 @@ impl<R> Kept<R> {
         self.bytes += record.1;
         self.records.entry(number).or_default().insert(offset, record);
         while self.count > self.limits.records || self.bytes > self.limits.bytes && self.count > 1 {
-            // Only the first record of a partition can be dropped, so that the rest has no gaps.
+            // Only the lowest kept offset of each partition may be dropped, so that the remaining results have no gaps.
             let firsts = self.records.iter().filter_map(|(number, records)| {
                 let (offset, (time_ms, ..)) = records.first_key_value()?;
                 Some((*time_ms, *number, *offset))
@@ -164,7 +165,8 @@ mod tests {
         }
         let left: Vec<(u32, u64)> =
             kept.records.iter().flat_map(|(number, records)| records.keys().map(|offset| (*number, *offset))).collect();
-        // In partition 0, offset 2 is older than offset 1. It is kept anyway, because dropping it would leave a gap.
+        // In partition 0, offset 2 has an older timestamp than offset 1. It is kept anyway, because only the lowest
+        // offset of a partition can be dropped without leaving a gap in the results.
         assert_eq!(left, [(0, 1), (0, 2), (1, 1), (1, 2)]);
         assert_eq!(kept.floors, Places::from([(0, Offset::new(1)), (1, Offset::new(1))]));
         kept.add(1, 3, (70, 99, ()));

@@ -15,7 +15,8 @@ use crate::error::CommandError;
 use crate::ranges::offsets::Place;
 use crate::ranges::read_range::{chosen, offset_at};
 
-/// The buffer of the consumer and the largest decompressed batch. Both are small, because they use the broker's memory.
+/// Size limits for the consumer's buffer and for a decompressed batch. Both are small, because the console runs inside
+/// the broker and shares its memory.
 const BUFFER_BYTES: u32 = 1024 * 1024;
 const BATCH_BYTES_MAX: u32 = 16 * 1024 * 1024;
 

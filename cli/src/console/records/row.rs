@@ -8,16 +8,16 @@ use super::json_text::indented;
 use crate::console::components::number::number;
 use crate::console::components::time::{moment, zone};
 
-/// The characters of a value that are shown before it is expanded.
+/// How many characters of a value are shown while it is collapsed.
 const SHORT_CHARACTERS: usize = 240;
 
-/// The bytes of a value that are shown when it is expanded.
+/// How many bytes of a value are shown when it is expanded.
 const SHOWN_BYTES: usize = 64 * 1024;
 
-/// The number of headers that are shown, and the characters of each.
+/// The maximum number of headers shown for a record, and the maximum number of characters shown per header.
 const HEADERS_SHOWN: (usize, usize) = (20, 200);
 
-/// Returns the cells of a record, with a link to write it again if `may_write`.
+/// Returns the table cells for a record. With `may_write`, they include a link to produce a copy of the record.
 pub(super) fn row(record: &ConsumedRecord, shape: &str, may_write: bool) -> Vec<Markup> {
     let (topic, partition, offset) = (&record.topic, record.partition, record.offset);
     vec![

@@ -65,7 +65,7 @@ impl<'a> Search<'a> {
         if self.is_newest_first() {
             return newest::find(reader, &partitions, &before, limits, render).await;
         }
-        // If `from` is empty, `next` has the offsets of all partitions.
+        // If `from` is empty, `next` has an offset for every partition, so the fallback "end" is only a placeholder.
         let from = if self.from.is_empty() { "end" } else { self.from };
         let from = from.parse().map_err(|error: OffsetsError| FieldError::new("from", error))?;
         onward::find(reader, &partitions, (from, &next), limits, render).await
@@ -100,7 +100,8 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Returns the expression of a search. A plain text matches the keys and values that contain it.
+/// Converts the input of the search box to a filter expression. Plain text becomes a filter for records whose key or
+/// value contains that text.
 pub(crate) fn expression(text: &str) -> String {
     let is_plain = !text.contains(['=', '<', '>', '~', '&', '|', '!', '(', '"', '[']);
     if text.is_empty() || !is_plain || text.parse::<Filter>().is_ok() {
@@ -108,7 +109,7 @@ pub(crate) fn expression(text: &str) -> String {
     }
     let escape = |character: char| match character {
         _ if !character.is_ascii_punctuation() => character.to_string(),
-        // The pattern and the quoted text each need an escape.
+        // A backslash is escaped twice: once for the pattern, and again for the string literal around the pattern.
         '\\' => "\\\\\\\\".to_owned(),
         _ => format!("\\{character}"),
     };

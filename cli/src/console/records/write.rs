@@ -19,11 +19,11 @@ pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for reading a single record.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The kinds of values: the field's value, and its text in the form.
+/// The form's choices for the record value (as typed, empty or null), as pairs of submitted value and label.
 const KINDS: [(&str, &str); 3] =
     [("", "as typed"), ("empty", "empty"), ("null", "null: deletes the key in a compacted topic")];
 
-/// The text of a record in the form.
+/// A record as editable text for the form's fields.
 #[derive(Default)]
 pub(crate) struct Typed {
     key: String,
@@ -63,7 +63,8 @@ pub(super) async fn record(
 }
 
 impl Typed {
-    /// Returns a record as text, with the headers that `is_kept` selects; `None` if the form would change it.
+    /// Converts a record to editable text, keeping the headers that `is_kept` selects. Returns `None` if the record
+    /// would not survive a round trip through the form, as with binary data.
     pub(crate) fn of(record: &ConsumedRecord, is_kept: fn(&str) -> bool) -> Option<Self> {
         let text = |bytes: &[u8]| {
             std::str::from_utf8(bytes).ok().filter(|text| !text.contains(['\r', '\0'])).map(str::to_owned)
@@ -89,7 +90,7 @@ impl Typed {
         Some(Self { key, value: text(record.value.as_deref().unwrap_or_default())?, headers, kind })
     }
 
-    /// Shows the fields of the record. `beside_key` is a further field.
+    /// Renders the form fields for the record. `beside_key` is an extra field to place next to the key.
     pub(crate) fn fields(&self, form: Form<'_>, beside_key: &Markup) -> Markup {
         html! {
             (form.input(text_field("Key", "key", &self.key, "none")))
@@ -140,7 +141,7 @@ pub(crate) async fn form(view: View<'_>, topic: &TopicDescription) -> Markup {
     }
 }
 
-/// Writes the record of a form, and returns the URL that shows it.
+/// Produces the record entered in a form, and returns the URL that shows the record.
 pub(crate) async fn write(client: &Client, topic: &str, fields: &Parameters) -> Result<String, FieldError> {
     let field = |name: &str| fields.get(name).map(String::as_str).unwrap_or_default();
     let mut record = match field("again") {
@@ -167,7 +168,7 @@ pub(crate) async fn write(client: &Client, topic: &str, fields: &Parameters) -> 
     Ok(format!("/topics/{topic}?from={offset}&partition={}&done=written#records", written.partition))
 }
 
-/// Returns the record in the fields of [`Typed::fields`].
+/// Builds a record from the submitted form fields that [`Typed::fields`] rendered.
 pub(crate) fn from_fields(topic: &str, fields: &Parameters) -> Result<Record, FieldError> {
     // Browsers send line breaks as CR LF.
     let field = |name: &str| fields.get(name).map(|text| text.replace("\r\n", "\n")).unwrap_or_default();

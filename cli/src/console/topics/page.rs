@@ -14,7 +14,7 @@ use crate::console::{groups, records};
 /// Maximum number of topics or groups that are described at once.
 pub(super) const LOOKUPS_MAX: usize = 16;
 
-/// Maximum number of groups that are checked for the topic.
+/// The maximum number of consumer groups that the page examines to find the groups that read this topic.
 const GROUPS_MAX: usize = 200;
 
 pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
@@ -120,7 +120,7 @@ async fn groups_of(admin: &Admin, topic: &TopicDescription) -> Markup {
     }
 }
 
-/// Lists the effective configs, those that are set for this topic first.
+/// Lists the effective configs. Configs that are set on the topic itself come first.
 fn configs(topic: &TopicDescription) -> Markup {
     let mut configs: Vec<_> = topic.configs.iter().collect();
     configs.sort_by_key(|config| config.source != ConfigSource::Topic);

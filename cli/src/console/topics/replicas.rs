@@ -1,4 +1,4 @@
-//! The state of replicas, as their brokers report it. The figures of a partition are those of its leader.
+//! The state of replicas, as their brokers report it. For a partition as a whole, pages show what its leader reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,12 +26,13 @@ pub(super) fn records_in(replica: &ReplicaDescription) -> u64 {
     replica.high_watermark.get().saturating_sub(replica.log_start_offset.get())
 }
 
-/// Requests the replicas of some topics from a broker.
+/// Asks one broker for the state of its replicas of `topics`.
 async fn ask(admin: &Admin, broker: BrokerId, topics: Vec<&TopicDescription>) -> Vec<(Key, ReplicaDescription)> {
     let mut replicas = Vec::new();
     for topics in topics.chunks(LOOKUPS_MAX) {
         let asked: Vec<_> = topics.iter().map(|topic| admin.describe_topic_at(topic.name.as_str(), broker)).collect();
-        // An offline broker would cost another timeout for each further chunk.
+        // Give up on this broker at the first timeout. If it is offline, every remaining chunk of topics would time out
+        // too.
         let Ok(answers) = timeout(ANSWER_TIMEOUT, join_all(asked)).await else { break };
         for topic in answers.into_iter().flatten() {
             let held =
@@ -43,12 +44,12 @@ async fn ask(admin: &Admin, broker: BrokerId, topics: Vec<&TopicDescription>) ->
 }
 
 impl Replicas {
-    /// Requests all replicas of a topic.
+    /// Fetches the state of every replica of a topic.
     pub(super) async fn of_holders(admin: &Admin, topic: &TopicDescription) -> Self {
         Self::ask(admin, std::slice::from_ref(topic), |partition| partition.replicas.clone()).await
     }
 
-    /// Requests the leaders' replicas of some topics.
+    /// Fetches the state of the leader replica of each partition of `topics`.
     pub(super) async fn of_leaders(admin: &Admin, topics: &[TopicDescription]) -> Self {
         Self::ask(admin, topics, |partition| partition.leader.into_iter().collect()).await
     }

@@ -13,7 +13,7 @@ use crate::ranges::timestamp::now_ms;
 /// The period that the chart shows.
 const SHOWN_MS: i64 = 10 * 60_000;
 
-/// The fewest and the most points of the chart.
+/// The minimum and maximum number of points in the chart.
 const INTERVALS: (usize, usize) = (5, 30);
 
 /// The approximate limit of offset lookups for a chart.

@@ -20,7 +20,7 @@ const FORMS: [&str; 13] = [
     "/emails/dlq/0/0/edit",
 ];
 
-/// Returns a page that has the expected text, and no markup from records.
+/// Fetches a page. Checks that it contains `expected`, and that HTML inside records is escaped.
 #[track_caller]
 fn page(broker: &Broker, path: &str, expected: &str) -> String {
     let (status, page) = get(&broker.http_address, path, "localhost");
@@ -28,7 +28,7 @@ fn page(broker: &Broker, path: &str, expected: &str) -> String {
     page
 }
 
-/// Sends a form that must succeed, and checks the next page.
+/// Submits a form that must succeed, and checks that the page it redirects to contains `expected`.
 #[track_caller]
 fn send(broker: &Broker, path: &str, fields: &str, expected: &str) {
     let (status, answer) = post(&broker.http_address, path, &broker.http_address, fields);

@@ -36,7 +36,7 @@ fn the_output_of_a_command_is_the_result_of_its_task() {
         broker.spawn("queue consume emails --result -j 2 --exec 'printf $TIDELOG_TASK:$TIDELOG_KEY:; cat'");
     assert_eq!(broker.done("queue submit emails -k u7 -v hello --wait"), "emails/0/0:u7:hello");
     assert_eq!(broker.task("emails/0/0")["result"], "emails/0/0:u7:hello");
-    // The input and the output are larger than a pipe.
+    // The command's input and output both exceed a pipe's buffer, which must not cause a deadlock.
     broker.run_with_input("queue submit emails --wait", vec![b'x'; 300_000]).is_refused("its result exceeds 65536");
     let first = broker.done("queue submit emails -v first --message-id m --wait");
     assert_eq!(broker.done("queue submit emails -v second --message-id m --wait"), first);

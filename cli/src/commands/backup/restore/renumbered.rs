@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The new offsets of a restored partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Renumbered {
-    /// The first old offset; `None` without records.
+    /// The original offset of the first restored record; `None` if the partition has no records.
     pub(super) old_start: Option<u64>,
     /// The number of records, which is the new log end offset.
     pub(super) records: u64,
     /// Old committed offsets that the restore has not reached yet, so their new offsets are still unknown.
     waiting: BTreeSet<u64>,
-    /// New offsets by old committed offset.
+    /// Maps each old committed offset to its new offset.
     committed: BTreeMap<u64, u64>,
 }
 

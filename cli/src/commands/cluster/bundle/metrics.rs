@@ -47,8 +47,9 @@ async fn address(listen: SocketAddr, host: &str) -> Result<String, MetricsError>
     if listen.ip().is_unspecified() {
         return Ok(format!("{host}:{}", listen.port()));
     }
-    // A loopback address is only usable if the broker runs on this machine; otherwise it could reach a different, local
-    // broker. Binding a socket to the broker's `ip` tests this: it succeeds only for a local address.
+    // If the HTTP port listens on loopback, it is reachable only if the broker runs on this machine. Otherwise the
+    // request might reach an unrelated local broker. To find out, bind a socket to the broker's IP address, which
+    // succeeds only for a local address.
     let ip = host.trim_matches(['[', ']']);
     let is_here = ip.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) || UdpSocket::bind((ip, 0)).await.is_ok();
     if listen.ip().is_loopback() && !is_here {

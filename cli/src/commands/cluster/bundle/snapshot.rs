@@ -160,7 +160,7 @@ impl Snapshot {
         self.put("groups", all.into());
     }
 
-    /// Waits for an answer until the deadline. Records a failure under `what`.
+    /// Waits for a response until the deadline. If the request fails, adds it to `unanswered` with the label `what`.
     async fn ask<T, E: Display>(
         &mut self,
         what: impl Display,
@@ -175,7 +175,8 @@ impl Snapshot {
         None
     }
 
-    /// Adds the configs that are not defaults to the text, and returns all configs.
+    /// Appends the non-default configs to the text report. Returns all configs, including defaults, for the JSON
+    /// report.
     fn configs(&mut self, heading: &str, configs: &[ConfigEntry]) -> Value {
         let mut set = configs.iter().filter(|config| config.source != ConfigSource::Default).peekable();
         if set.peek().is_some() {
@@ -186,7 +187,7 @@ impl Snapshot {
         all.into_iter().map(|(_, object)| object).collect()
     }
 
-    /// Adds a table to the text, and returns its rows as objects.
+    /// Appends a table to the text report, and returns its rows for the JSON report.
     fn table<const COLUMNS: usize>(&mut self, table: Table<COLUMNS>) -> Value {
         let (headings, rows) = table.lines();
         self.line(&headings);

@@ -3,11 +3,11 @@
 use super::screen::Size;
 use crate::terminal::{Counted, Table};
 
-/// Lines that are not rows: three headings, two blank lines, and the last line.
+/// The number of screen lines that are unavailable for table rows: three headings, two blank lines, and the footer.
 const FIXED_LINES: usize = 6;
 
-/// Distributes rows among sections that need `needs` rows. Each section gets an equal share. Rows that a section does
-/// not need go to the others.
+/// Divides a screen of `rows` lines among the tables, where table `i` has `needs[i]` rows to show. Each table gets an
+/// equal share, and lines that one table does not need go to the others.
 pub(super) fn shares<const SECTIONS: usize>(rows: usize, needs: [usize; SECTIONS]) -> [usize; SECTIONS] {
     let (mut shares, mut left) = ([0; SECTIONS], rows.saturating_sub(FIXED_LINES));
     while left > 0 {

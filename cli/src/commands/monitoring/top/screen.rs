@@ -65,7 +65,7 @@ impl Screen {
 
     /// Redraws the screen.
     pub(super) fn draw(&self, lines: &[String]) {
-        // Each line clears the rest of its row, which avoids flicker.
+        // Overwrite each row and clear only its remainder. Clearing the whole screen first would flicker.
         write(&format!("\x1b[H{}\x1b[K\x1b[J", lines.join("\x1b[K\r\n")));
     }
 }
@@ -74,7 +74,7 @@ impl Drop for Screen {
     fn drop(&mut self) {
         write(LEAVE);
         if let Some(before) = &self.before {
-            // A closed terminal needs no reset.
+            // Ignore the error: if the terminal is closed, there are no settings to restore.
             let _ = tcsetattr(io::stdin(), OptionalActions::Now, before);
         }
     }

@@ -1,4 +1,5 @@
-//! Runs a command for each record of a queue, and settles the record by the exit code.
+//! Runs a shell command for each record of a queue. Its exit code decides whether the record is accepted, retried,
+//! released or rejected.
 
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
@@ -27,28 +28,30 @@ const RELEASED: i32 = 69;
 /// The exit codes of a shell that cannot execute or find a command.
 const NOT_RUN: [i32; 2] = [126, 127];
 
-/// The most bytes of a key in `TIDELOG_KEY`. The system refuses to start a command with a huge variable.
+/// Keys are truncated to this many bytes in `TIDELOG_KEY`, because the operating system refuses to start a process with
+/// a huge environment variable.
 const KEY_BYTES_MAX: usize = 32 * 1024;
 
 /// The command of `--exec`.
 pub(super) struct Exec<'a> {
     pub(super) queue: &'a str,
     pub(super) command: &'a str,
-    /// The format of the standard input; `None` for the value alone.
+    /// How a record is formatted for the command's standard input. With `None`, the command gets only the value.
     pub(super) input: Option<OutputRecord>,
     pub(super) stores_result: bool,
     pub(super) is_json: bool,
     pub(super) groups: &'a ProcessGroups,
 }
 
-/// The effect of a command on its record.
+/// What happens to a record after the `--exec` command has run for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Accepted,
     Failed,
     Rejected,
     Released,
-    /// The command cannot run. Retries would turn the whole queue into dead letters.
+    /// The shell could not run the command. This is not treated as a failure of the record, because every record would
+    /// fail in the same way and become a dead letter.
     NotRun,
     Cancelled,
     Revoked,
@@ -135,10 +138,10 @@ impl Exec<'_> {
     }
 }
 
-/// Returns the verdict on a command that has ended by itself, and its reason.
+/// Decides from a command's exit status and output what happens to its record. Also returns the reason as text.
 fn judge(exit: &Exit) -> (Verdict, String) {
     let verdict = match exit.status.code() {
-        // A retry would repeat the work with the same outcome.
+        // The output is too large to store as a result. Reject the record, since a retry would produce the same output.
         Some(0) if exit.stdout.len() > RESULT_BYTES_MAX => {
             return (
                 Verdict::Rejected,
@@ -158,7 +161,8 @@ fn judge(exit: &Exit) -> (Verdict, String) {
     (verdict, exit.last_error.iter().fold(end, |end, line| format!("{end}: {line}")))
 }
 
-/// Writes the outcome of a record: as JSON each one, as text only failures. Fails if no further command should run.
+/// Prints the outcome of a record. JSON output reports every outcome, while text output reports only failures. Returns
+/// an error if the consumer must stop running commands.
 fn write(Report { task, attempt, verdict, reason, settled }: Report, output: &mut Output) -> Result<(), CommandError> {
     let outcome = match verdict {
         Verdict::Accepted => "accepted",

@@ -1,4 +1,4 @@
-//! Takes records from a queue, within the limits of the command line.
+//! Receives records from a queue, subject to `--count`, `--rate` and `--idle-timeout`.
 
 use std::time::Duration;
 
@@ -8,10 +8,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::error::CommandError;
 use crate::session::Interrupt;
 
-/// The delay that a rate makes up for. Timers are too coarse for high rates, but an idle time must not cause a burst.
+/// The most lost time that the rate limiter makes up for by delivering faster. It must catch up a little, because
+/// timers fire too late to sustain a high rate. The cap prevents a burst after an idle period.
 const CATCH_UP_MAX: Duration = Duration::from_millis(10);
 
-/// A member of a queue, with the conditions that end it.
+/// A queue consumer, with its rate limit and the conditions under which it stops.
 pub(super) struct Intake {
     consumer: QueueConsumer,
     interrupt: Interrupt,
@@ -20,7 +21,7 @@ pub(super) struct Intake {
     idle_timeout: Option<Duration>,
     /// The time between two records; zero without a rate.
     interval: Duration,
-    /// The earliest time of the next record.
+    /// The earliest time at which the rate limit allows the next record.
     due: Instant,
 }
 
@@ -53,7 +54,8 @@ impl Intake {
                     job = self.consumer.next() => job,
                     () = sleep(idle_timeout.unwrap_or_default()), if idle_timeout.is_some() => None,
                 };
-                // Dropping a prefetched job that was cancelled or revoked releases it.
+                // Skip a job that was cancelled or revoked while it was in the prefetch buffer. Dropping the job
+                // releases its record.
                 if !matches!(&job, Some(Ok(job)) if job.interruption().is_some()) {
                     return job;
                 }
@@ -69,7 +71,7 @@ impl Intake {
         Ok(job.transpose()?)
     }
 
-    /// Sends the remaining outcomes, releases prefetched records and leaves the queue.
+    /// Sends the pending acknowledgements, releases prefetched records and leaves the queue.
     pub(super) async fn close(self) {
         self.consumer.close().await;
     }

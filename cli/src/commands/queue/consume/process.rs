@@ -1,4 +1,5 @@
-//! Runs one command in its own process group, so that a signal reaches all of its processes and Ctrl-C reaches none.
+//! Runs a shell command in its own process group. This lets tidelog signal the command together with its children, and
+//! keeps Ctrl-C at the terminal from reaching them.
 
 use std::io::{self, Write as _};
 use std::process::{ExitStatus, Stdio};
@@ -18,26 +19,27 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the output is read after the command has ended. A background process may keep the pipes open.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The size of a read, and of the end of the standard error that is kept.
+/// The buffer size for reading a pipe. Also the number of trailing bytes that are kept of a command's standard error.
 const READ_BYTES: usize = 4096;
 
 /// The process groups of the running commands. Shared with the thread that handles signals.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ProcessGroups(Arc<Mutex<Vec<Pid>>>);
 
-/// A command that has ended by itself.
+/// The result of a command that exited without being stopped by tidelog.
 #[derive(Debug)]
 pub(super) struct Exit {
     pub(super) status: ExitStatus,
-    /// The standard output if it was piped, cut after one byte more than a result may have.
+    /// The captured standard output, if any. It is truncated to `RESULT_BYTES_MAX + 1` bytes, which is enough to detect
+    /// an oversized result.
     pub(super) stdout: Vec<u8>,
     /// The last line of the standard error that is not blank.
     pub(super) last_error: Option<String>,
 }
 
 impl ProcessGroups {
-    /// Runs a command with an input, and forwards its standard error. Returns `None` if `stop` completed first, after
-    /// the command has ended.
+    /// Runs a command with `input` on its standard input, and forwards its standard error. If `stop` completes first,
+    /// terminates the command, waits for it to exit, and returns `None`.
     pub(super) async fn run(&self, mut command: Command, input: &[u8], stop: impl Future) -> io::Result<Option<Exit>> {
         let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).process_group(0).spawn()?;
         let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
@@ -47,7 +49,7 @@ impl ProcessGroups {
         let (mut result, mut errors) = (Vec::new(), Vec::new());
         let status = {
             let pipes = maybe_done(async {
-                // Writing fails if the command ignores its input, which it may.
+                // Ignore write errors, because a command is allowed to exit without reading its input.
                 let feed = async { stdin?.write_all(input).await.ok() };
                 let keep = |bytes: &[u8]| result.extend(bytes.iter().take(RESULT_BYTES_MAX + 1 - result.len()));
                 let forward = |bytes: &[u8]| {
@@ -68,7 +70,8 @@ impl ProcessGroups {
                 _ = timeout(DRAIN_TIMEOUT, pipes).await;
             } else {
                 signal(group, Signal::TERM);
-                // The shell may end before its children, which hold the pipes.
+                // The shell may exit before its children do. They keep its pipes open, so also wait for the pipes to
+                // close.
                 drop(
                     timeout(STOP_TIMEOUT, async {
                         pipes.await;
@@ -98,7 +101,7 @@ impl ProcessGroups {
 }
 
 fn signal(group: Pid, signal: Signal) {
-    // Fails if all processes of the group have ended.
+    // Ignore the error, which means that all processes of the group have already exited.
     _ = kill_process_group(group, signal);
 }
 

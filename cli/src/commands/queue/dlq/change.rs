@@ -17,10 +17,10 @@ use crate::terminal::{Confirmation, Counted, Output, note};
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Selected {
-    /// Dead letters, as listed: TOPIC/PARTITION@OFFSET.
+    /// IDs of the dead letters, as the `list` subcommand prints them: TOPIC/PARTITION@OFFSET.
     #[arg(value_name = "RECORD", conflicts_with = "filter")]
     records: Vec<LetterId>,
-    /// Select dead letters by an expression, as in tidelog consume.
+    /// Select the dead letters that match this expression; see `tidelog consume --help` for the syntax.
     #[arg(long, value_name = "EXPR", value_parser = values::filter)]
     filter: Option<Filter>,
     #[command(flatten)]
@@ -67,7 +67,8 @@ impl Selected {
         }
     }
 
-    /// Returns the selections, and lists them in a dry run. Fails if a named dead letter does not exist.
+    /// Converts the RECORD arguments or --filter to record selections. In a dry run, also prints the selected dead
+    /// letters. Fails if a RECORD argument names no dead letter.
     async fn select(
         &self,
         queue: &Queue,

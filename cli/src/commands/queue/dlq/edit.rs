@@ -20,7 +20,7 @@ use crate::terminal::{Output, note};
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Edit {
-    /// Dead letter, as listed: TOPIC/PARTITION@OFFSET.
+    /// ID of the dead letter, as the `list` subcommand prints it: TOPIC/PARTITION@OFFSET.
     record: LetterId,
     /// New value.
     #[arg(short, long, value_name = "TEXT", allow_hyphen_values = true)]
@@ -70,7 +70,8 @@ impl Edit {
     }
 }
 
-/// Returns whether the copy of a dead letter keeps a header. Those of its failure and its first delivery are removed.
+/// Checks whether a header is kept when a dead letter is redriven as a copy. Headers that describe the failure or that
+/// controlled the original delivery are not kept.
 pub(crate) fn is_redriven(header: &str) -> bool {
     !header.starts_with(DLQ_PREFIX) && ![DELIVER_AT, EXPIRES_AT, MESSAGE_ID, ONLY_FOR_QUEUE].contains(&header)
 }

@@ -8,17 +8,19 @@ use tidelog_proto::queue::DLQ_SOURCE;
 
 use crate::error::{CommandError, QueueCommandError};
 
-/// The position of a dead letter or of its original record, `TOPIC/PARTITION@OFFSET`, or the ID of its task.
+/// Identifies a dead letter on the command line, either by its task ID or as `TOPIC/PARTITION@OFFSET`. The second form
+/// may point to the original record or to its copy in the dead-letter topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LetterId {
-    /// A valid name of a topic or a queue, so a filter can contain it without escapes.
+    /// The topic or queue name. It has been validated, so it can be put into a filter expression without escaping.
     name: String,
     partition: u32,
     offset: u64,
 }
 
 impl LetterId {
-    /// Selects the dead letter. A record that has died again after a replay has several.
+    /// Returns a selection of the dead letters with this ID. There can be several if the record was replayed and failed
+    /// again.
     pub(super) fn selection(&self, queue: &Queue, letters: &DeadLetters) -> RecordSelection {
         let Self { name, partition, offset } = self;
         if name == letters.queue().topic() {
@@ -29,7 +31,7 @@ impl LetterId {
         RecordSelection { filter: Some(filter), ..RecordSelection::default() }
     }
 
-    /// Reads the oldest dead letter with this name.
+    /// Reads the oldest dead letter with this ID.
     pub(super) async fn find(&self, queue: &Queue, letters: &DeadLetters) -> Result<DeadLetter, CommandError> {
         let missing = || QueueCommandError::NoDeadLetter { queue: queue.name().to_owned(), record: self.to_string() };
         Ok(letters.list(self.selection(queue, letters), 1).await?.pop().ok_or_else(missing)?)

@@ -68,13 +68,14 @@ pub(super) fn one(letter: &DeadLetter, output: &mut Output) -> Result<(), Comman
     table.write(output)
 }
 
-/// Returns text as it is, and other bytes in quotes with escapes.
+/// Formats a key or value for display. Text is shown as it is, and binary data is quoted and escaped.
 fn content(bytes: Option<&[u8]>) -> String {
     let text = bytes.and_then(|bytes| std::str::from_utf8(bytes).ok()).filter(|text| !text.is_empty());
     text.map_or_else(|| Quoted(bytes).to_string(), str::to_owned)
 }
 
-/// Returns the position of the original record, or else that of the dead letter.
+/// Returns the ID that users see for a dead letter: the position of the original record. If that is unknown, returns
+/// the position in the dead-letter topic.
 pub(crate) fn name(letter: &DeadLetter) -> String {
     letter.source.as_ref().map_or_else(|| position(letter), |source| printable(&source.to_string()))
 }
