@@ -102,4 +102,10 @@ impl Broker {
         let limit = Rlimit { current: Some(limit), ..getrlimit(Resource::Nofile) };
         prlimit(Some(Pid::from_child(&self.process.0)), Resource::Nofile, limit).unwrap();
     }
+
+    /// Sets the limit of open files so that the broker can open exactly `count` more.
+    pub(crate) fn leave_descriptors_free(&self, count: usize) {
+        let is_free = |number: &u64| std::fs::read_link(format!("/proc/{}/fd/{number}", self.process.0.id())).is_err();
+        self.limit_open_files((0..).filter(is_free).nth(count).unwrap());
+    }
 }

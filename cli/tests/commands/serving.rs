@@ -169,4 +169,10 @@ fn health_names_the_limit_of_open_files_if_partitions_cannot_open() {
         let names_limit = health.contains("cannot open all of its partitions: its limit is 1");
         (names_limit && health.contains("a broker with a replica has reached its limit of open files")).then_some(())
     });
+    // The broker must also name the limit if the two connections of the health check take its last descriptors.
+    let health = poll("the broker answers", || {
+        broker.leave_descriptors_free(2);
+        Some(broker.run("cluster health").stdout).filter(|health| health.contains("has opened"))
+    });
+    assert!(health.contains("its limit is"), "{health}");
 }

@@ -1,6 +1,6 @@
 //! The file descriptors that the process uses, and their limit.
 
-use std::fs;
+use rustix::process::{Resource, getrlimit};
 
 use crate::metrics::process::open_descriptors;
 
@@ -26,14 +26,9 @@ impl OpenFiles {
     }
 }
 
-/// Reads the limit; `None` if there is none, or if the system does not provide it.
+/// Returns the soft limit; `None` if there is none. Opens no file, so it also works when all descriptors are in use.
 pub(crate) fn limit() -> Option<u64> {
-    limit_of(&fs::read_to_string("/proc/self/limits").ok()?)
-}
-
-/// Parses the soft limit; `None` if there is no limit.
-fn limit_of(limits: &str) -> Option<u64> {
-    limits.lines().find_map(|line| line.strip_prefix("Max open files"))?.split_whitespace().next()?.parse().ok()
+    getrlimit(Resource::Nofile).current
 }
 
 #[cfg(test)]
@@ -42,11 +37,6 @@ mod tests {
 
     #[test]
     fn soft_limit_is_read() {
-        let limits = "Limit                     Soft Limit           Hard Limit           Units     \n\
-                      Max processes             64                   64                   processes \n\
-                      Max open files            300                  1048576              files     \n";
-        assert_eq!(limit_of(limits), Some(300));
-        assert_eq!(limit_of("Max open files            unlimited            unlimited            files\n"), None);
         let read = OpenFiles::read().expect("Linux provides both");
         assert!(read.open > 0 && read.open <= read.limit, "{read:?}");
     }
