@@ -176,7 +176,8 @@ async fn run(arguments: &Arguments, dir: &Path, disks: Vec<Disk>, kinds: &[Fault
     let (brokers, client) = start(arguments, dir, &disks).await?;
     let speedup = if arguments.hurry { 5 } else { 1 };
     let next_id = arguments.brokers + 1;
-    let mut cluster = Cluster { brokers, disks, client: client.clone(), speedup, next_id };
+    let mut cluster =
+        Cluster { brokers, disks, client: client.clone(), speedup, extra_silence: Duration::ZERO, next_id };
 
     let (path, begun) = (dir.join(HISTORY), Instant::now());
     let recorder = Arc::new(Recorder::create(&path, move || begun.elapsed())?);

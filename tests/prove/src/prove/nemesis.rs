@@ -133,6 +133,8 @@ pub(crate) struct Cluster {
     pub(crate) client: Client,
     /// The factor by which faults and the pauses between them are shortened.
     pub(crate) speedup: u32,
+    /// Added to the duration of faults that only an election timeout detects: pauses and cuts.
+    pub(crate) extra_silence: Duration,
     /// The id of the next new broker.
     pub(crate) next_id: u32,
 }
@@ -175,7 +177,8 @@ impl Cluster {
             }
         }
         recorder.fault(&fault.name(), "acted");
-        sleep(lasts).await;
+        let is_silent = matches!(fault, Fault::Pause | Fault::Cut);
+        sleep(if is_silent { lasts + self.extra_silence } else { lasts }).await;
         match fault {
             Fault::Kill | Fault::PowerCut => self.start(victim)?,
             Fault::KillAll | Fault::PowerCutAll => self.start_all()?,

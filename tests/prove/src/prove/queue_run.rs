@@ -16,6 +16,9 @@ pub(crate) const FAULTS: [Fault; 5] = [Fault::Kill, Fault::KillAll, Fault::Pause
 /// Time without faults at the start and at the end.
 const CALM: Duration = Duration::from_secs(2);
 
+/// Lengthens pauses and cuts, so that most of them outlast the election of a new leader.
+const EXTRA_SILENCE: Duration = Duration::from_secs(2);
+
 /// Pause after a planned transfer, in milliseconds.
 const PAUSE_MS: std::ops::Range<u64> = 100..800;
 
@@ -70,6 +73,7 @@ impl QueueRun {
             }
             sleep(Duration::from_millis(fastrand::u64(PAUSE_MS))).await;
         }
+        cluster.extra_silence = EXTRA_SILENCE;
         for fault in faults {
             let leader = any_leader(&queues, cluster).await;
             cluster.inject(*fault, leader, &clients.recorder).await?;
