@@ -154,7 +154,7 @@ impl Drop for Replica {
 pub(crate) enum Release {
     /// The segments below the log start offset.
     BelowLogStart,
-    /// All segments that a persisted snapshot covers.
+    /// Deletes the segments whose entries are applied and covered by a snapshot on disk.
     Applied,
 }
 

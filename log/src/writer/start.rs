@@ -47,7 +47,7 @@ impl LogWriter {
         self.delete_before_start()
     }
 
-    /// Deletes the segments below the log start that the checkpoint records.
+    /// Deletes the segments that lie entirely below the checkpoint's log start.
     pub(crate) fn delete_before_start(&mut self) -> Result<(), WriteError> {
         let kept = self.first_kept();
         if kept == 0 {

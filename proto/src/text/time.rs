@@ -98,7 +98,7 @@ pub enum TimeError {
     Unit {
         /// The invalid text.
         text: String,
-        /// The time in milliseconds, if the number is in microseconds or nanoseconds.
+        /// The number converted to milliseconds, if it looks like microseconds or nanoseconds.
         ms: Option<i64>,
     },
 }

@@ -4,8 +4,8 @@
 /// Runs of consecutive offsets. A run starts with a varint: the distance from the end of the previous run, shifted
 /// left by one bit. If the lowest bit is set, the length of the run follows; otherwise the run has one offset.
 ///
-/// Maps from offsets to values of 48 bits. An entry is two varints: the number of offsets since the previous entry,
-/// and the difference to its value (zigzag).
+/// Maps from offsets to values of 48 bits. An entry is two varints: the number of offsets skipped since the previous
+/// entry (0 if adjacent), and this value minus the previous one (zigzag).
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Change {
     #[prost(uint32, tag = "1")]
@@ -13,7 +13,7 @@ pub struct Change {
     /// the change is ignored unless the state has this version
     #[prost(uint64, tag = "2")]
     pub version: u64,
-    /// records that it passes are settled unless the state lists them
+    /// records below this offset are settled, unless the state lists them as unsettled
     #[prost(uint64, tag = "3")]
     pub frontier: u64,
     /// runs

@@ -84,7 +84,7 @@ impl DataMachine {
                 Ok(()) => return Ok(()),
                 Err(WriteError::DiskFull { dir }) => {
                     if stalled.is_none() {
-                        tracing::error!(dir = %dir.display(), "disk full, log start update paused");
+                        tracing::error!(dir = %dir.display(), "disk full, waiting for space to save the log start");
                         stalled = Some(self.log.stalls.stall());
                     }
                     self.log.stalls.pause().await?;

@@ -27,7 +27,7 @@ const RECORDS_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Upper bound on the encoded bytes that a delivery needs besides its record, for fields such as the lock ID.
 const DELIVERY_BYTES: usize = 48;
 
-/// The memory of one refused settlement, with its error.
+/// Bytes reserved for each refused settlement and its error.
 const REFUSAL_BYTES: usize = 400;
 
 /// Identifies a stream of a member. A member gets a new stream ID each time it connects.

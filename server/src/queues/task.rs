@@ -80,7 +80,7 @@ struct Unanswered {
     /// How many parts of the message still wait for a commit. The answer is sent when this reaches 0.
     remaining: usize,
     result: v1::SettlementResult,
-    /// The memory of the refusals in `result`.
+    /// Reserves memory for the refusals in `result`.
     reserved: Option<OwnedSemaphorePermit>,
 }
 

@@ -70,7 +70,7 @@ pub(crate) struct LogModel {
     pub(crate) durable_end: RaftIndex,
     /// Entries before this index are committed in the cluster, and never truncated. At most `durable_end`.
     pub(crate) committed_end: RaftIndex,
-    /// The log itself knows that entries before this index are committed. This can lag behind `committed_end`, and
+    /// The committed end that was last passed to the log. It can lag behind `committed_end`, and
     /// falls back to `raft_start` when the log is reopened.
     pub(crate) told_committed_end: RaftIndex,
     /// The names of the segments; `None` while an operation that may change them is in progress.

@@ -19,7 +19,7 @@ pub struct RecordSelection {
     pub partition: Option<u32>,
     /// The first position in each partition, inclusive. Default: the start of the log.
     pub from: Option<Position>,
-    /// The last position in each partition, exclusive. Default: the end of the log.
+    /// The position before which the listing stops in each partition. Default: the end of the log.
     pub to: Option<Position>,
     /// The states to select. If empty, selects all unsettled records, plus dead-lettered records that block later
     /// records with the same key.
