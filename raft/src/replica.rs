@@ -152,7 +152,7 @@ impl Drop for Replica {
 /// Which of the oldest segments to delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Release {
-    /// The segments below the log start offset.
+    /// Deletes the segments below the log start offset.
     BelowLogStart,
     /// Deletes the segments whose entries are applied and covered by a snapshot on disk.
     Applied,

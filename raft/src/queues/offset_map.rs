@@ -48,7 +48,12 @@ impl OffsetMap {
     /// Returns an upper bound in bytes for both the encoded size and the memory use.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.len * 10 + self.chunks.len() * 96
+        self.len * 10 + self.chunk_bytes()
+    }
+
+    /// Returns the memory that the chunks need besides their entries.
+    pub(super) fn chunk_bytes(&self) -> usize {
+        self.chunks.len() * 96
     }
 
     /// Returns the value of an offset.

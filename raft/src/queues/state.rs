@@ -180,6 +180,12 @@ impl QueueSummary {
         self.delayed.bytes() + self.blocked.bytes() + self.endings.bytes() + self.results.bytes() + size_of::<Self>()
     }
 
+    /// Returns the part of [`QueueSummary::bytes`] that depends on the memory layout, and so differs between replicas.
+    #[must_use]
+    pub fn chunk_bytes(&self) -> usize {
+        [&self.delayed, &self.blocked, &self.endings, &self.results].into_iter().map(OffsetMap::chunk_bytes).sum()
+    }
+
     /// Returns how a record was settled, if the state lists it.
     #[must_use]
     pub fn ending(&self, offset: Offset) -> Option<Ending> {

@@ -167,7 +167,7 @@ impl Dispatcher {
             compacted: totals.compacted,
             first_unsettled_offset: firsts.into_iter().flatten().fold(self.position, Offset::min).get(),
             end_offset: high_watermark.get(),
-            state_bytes: self.bytes().0 as u64,
+            state_bytes: (self.bytes().0 - summary.chunk_bytes()) as u64,
             is_full: self.room() == 0 && self.available.len() == 0 && (unread > 0 || self.has_overdue),
             next_due_ms: self.next_delayed_ms,
             ..v1::QueuePartition::default()
