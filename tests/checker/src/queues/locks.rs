@@ -26,10 +26,12 @@ pub(super) fn check(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut 
 /// Returns whether a record was delivered again although its member had neither returned it nor held it too long.
 pub(super) fn is_repeated(queue: &Queue<'_>, first: &Delivery<'_>, second: &Delivery<'_>) -> bool {
     let until_ms = queue.locked_until_ms(first);
+    let has_ended = queue.members.get(&first.member).and_then(|it| it.ended).is_some_and(|at| at < second.received);
     match first.settlement.filter(|it| it.begun < second.received) {
         Some(it) if matches!(it.event.verb, Verb::Retry | Verb::Release) => false,
         // An accept or a reject counts only if it had time to reach the leader before the lock ended. A member that
         // leaves or crashes may not have sent its last answers.
+        Some(it) if has_ended && it.confirmed.is_none() => second.received.ms < until_ms,
         Some(it) if it.begun.ms + queue.policy.latency_max_ms < until_ms => true,
         _ => second.received.ms < until_ms,
     }
