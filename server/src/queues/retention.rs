@@ -72,6 +72,8 @@ async fn ask_queues(
         let needs = group.look_at_queues(|queues| queues.get(queue.number).map(|state| Needs::of(state)));
         needs.unwrap_or_else(|| Needs::of(&QueueState::new(queue.start(partition))))
     };
+    // Entries that are applied after the state is read may contain failures and results, so they are held too.
+    let unseen = log.committed_end();
     let asked: Vec<_> = queues.iter().map(|queue| (Arc::clone(queue), needs(queue))).collect();
     let judge_all = move || {
         let run =
@@ -80,7 +82,7 @@ async fn ask_queues(
         (run.wanted, judged.collect::<Vec<_>>())
     };
     let (wanted, judged) = node.path.blocking.run(judge_all).await?;
-    let index = judged.iter().filter_map(|((hold, ..), _)| hold.index).min();
+    let index = judged.iter().filter_map(|((hold, ..), _)| hold.index).chain([unseen]).min();
     if !group.leadership().borrow().is_serving {
         return Some(Hold { offset: Some(Offset::ZERO), index });
     }
