@@ -1,15 +1,20 @@
 //! Describes the delivery state of a queue.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::queues_client::QueuesClient;
+use tokio::time::{Instant, sleep};
 
 use super::definition::Queue;
 use super::error::QueueError;
 use crate::cluster::Target;
 use crate::{BrokerId, CallError};
+
+/// How long a description waits for partitions whose leader is changing.
+const LEADER_WAIT: Duration = Duration::from_millis(500);
 
 /// The delivery state of a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -84,11 +89,23 @@ pub struct QueueMember {
 }
 
 impl Queue {
-    /// Describes the delivery state, as reported by the leader of each partition. Omits partitions without a leader.
+    /// Describes the delivery state, as reported by the leader of each partition. Omits partitions that still have no
+    /// leader after half a second.
     ///
     /// # Errors
     /// If the queue is deleted, or a call fails.
     pub async fn describe(&self) -> Result<QueueDescription, QueueError> {
+        let deadline = Instant::now() + LEADER_WAIT;
+        loop {
+            let described = self.describe_once().await?;
+            if described.partitions.len() >= self.known_topic()?.partitions.len() || Instant::now() >= deadline {
+                return Ok(described);
+            }
+            sleep(LEADER_WAIT / 10).await;
+        }
+    }
+
+    async fn describe_once(&self) -> Result<QueueDescription, QueueError> {
         let (mut partitions, mut members) = (BTreeMap::new(), BTreeMap::<String, QueueMember>::new());
         for answer in self.cluster.retried(|_| self.describe_at_leaders()).await? {
             partitions.extend(answer.partitions.into_iter().map(|it| (it.partition, QueuePartition::from(it))));
@@ -99,7 +116,6 @@ impl Queue {
                 known.held_ms = known.held_ms.max(member.held_ms);
             }
         }
-        self.known_topic()?;
         Ok(QueueDescription {
             partitions: partitions.into_values().collect(),
             members: members.into_values().collect(),
