@@ -118,7 +118,7 @@ async fn the_client_refuses_long_delays_and_large_results() {
 
 #[tokio::test]
 async fn undecodable_records_and_invalid_headers_become_dead_letters() {
-    let (running, _client, queue) = start(&[("priority", "true")]).await;
+    let (running, client, queue) = start(&[("priority", "true")]).await;
     let mut builder = BatchBuilder::new(Compression::Gzip);
     builder.push(&NewRecord { value: Some(&[0; 1000]), ..NewRecord::default() }).unwrap();
     // The CRC is valid, but the records cannot be decompressed.
@@ -131,6 +131,8 @@ async fn undecodable_records_and_invalid_headers_become_dead_letters() {
     let requests = stream::iter([v1::ProduceRequest { batches, ..Default::default() }]);
     BrokerClient::new(channel(&running)).produce(requests).await.unwrap().into_inner().message().await.unwrap();
 
+    // Unlike `Queue::submit`, a producer does not check the headers.
+    let producer = client.producer().build().await.unwrap();
     let mut expected = vec!["undecodable"];
     for (header, value, cause) in [
         ("tidelog-deliver-at", "5000000000000", "retention"),
@@ -138,7 +140,7 @@ async fn undecodable_records_and_invalid_headers_become_dead_letters() {
         ("tidelog-expires-at", "tomorrow", "invalid_header"),
         ("tidelog-priority", "high", "invalid_header"),
     ] {
-        submit(&queue, Record::task("a").header(header, value)).await;
+        producer.send(Record::to("orders").value("a").header(header, value)).await.unwrap().await.unwrap();
         expected.push(cause);
     }
     assert_continues(&queue).await;
