@@ -5,7 +5,7 @@ use std::io;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::spawn_blocking;
 
-/// Runs work that may block on a disk on a separate thread.
+/// Runs `work` on a separate thread, because it may block on disk I/O.
 ///
 /// A single-threaded runtime runs the work in place instead. That keeps simulations reproducible, but every task then
 /// waits for the disk: production brokers need a multi-threaded runtime.

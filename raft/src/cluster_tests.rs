@@ -90,8 +90,8 @@ async fn acknowledged_records_survive_crashes_of_any_leader() {
     }
 }
 
-/// Records that an isolated leader appends are never acknowledged, and are truncated in favour of those that the
-/// majority committed.
+/// An isolated leader never acknowledges the records that it appends. They are later truncated and replaced by the
+/// records that the majority committed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolated_leader_acknowledges_nothing_and_rejoins_as_follower() {
     let (_machines, brokers, groups) = three_replicas().await;
@@ -142,8 +142,8 @@ async fn leader_with_a_stalled_disk_transfers_leadership() {
     drop(taken);
 }
 
-/// A reader that must read from the leader is redirected when its replica stops leading. A reader that accepts a
-/// follower is redirected only when its replica can no longer receive new records.
+/// A leader-only reader is redirected when its replica stops leading. A reader that allows follower reads is redirected
+/// only when its replica can no longer receive new records.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_are_redirected_to_where_new_records_arrive() {
     let (_machines, brokers, groups) = three_replicas().await;
@@ -162,7 +162,7 @@ async fn readers_are_redirected_to_where_new_records_arrive() {
     append_somewhere(&groups[1..], 1, "second").await;
 }
 
-/// Waits for a period without elections that is longer than any election timeout. Retries a few times, because a busy
+/// Waits until no election has happened for longer than any election timeout. Retries a few times, because a busy
 /// machine may miss heartbeats.
 async fn stays_quiet(group: &Group) {
     for _ in 0..5 {
@@ -201,7 +201,7 @@ async fn idle_group_fails_over_quickly_and_keeps_the_new_leader_when_the_old_one
     reaches(&returned, 3).await;
 }
 
-/// The replica that is replaced is the leader, and the group has had no writes for a while.
+/// Replaces the leader's replica while the group is idle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_moves_to_another_broker_without_a_long_loss_of_leadership() {
     let machines = Machines::new(4).await;

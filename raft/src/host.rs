@@ -1,5 +1,4 @@
-//! Host of the replicas of one broker: opens its data directory, journal and storage threads, and the Raft groups in
-//! it.
+//! Hosts the replicas of one broker. Opens the data directory, the journal, the storage threads and the Raft groups.
 
 #[cfg(test)]
 mod clean_up_tests;
@@ -45,11 +44,11 @@ const METADATA_SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 pub struct HostConfig {
     /// Configuration of the storage threads.
     pub storage: StorageConfig,
-    /// Memory for the newest entries of all groups, in bytes, on top of the entries that are not yet written.
+    /// The memory limit for caching the newest entries of all groups, in bytes. Unwritten entries may exceed it.
     pub tail_cache_bytes: u64,
     /// Rate limit for data sent to replicas that are joining a group, in bytes per second; `None` means unlimited.
     pub reassignment_rate_bytes: Option<u64>,
-    /// Cluster that a new data directory joins; `None` creates a new cluster.
+    /// The cluster to join if the data directory is new; `None` creates a new cluster.
     pub cluster_id: Option<ClusterId>,
     /// Addresses of brokers in the cluster to join. Each is used until the address book has an entry for that broker.
     pub known_brokers: BTreeMap<BrokerId, Address>,
@@ -226,8 +225,8 @@ impl Host {
         .boxed()
     }
 
-    /// Makes this broker the only voter of the metadata group, durably. For disaster recovery, when the quorum is
-    /// permanently lost: entries that only the lost voters had are lost. No other replica may be open.
+    /// Durably makes this broker the only voter of the metadata group. Used for disaster recovery, when the quorum is
+    /// gone for good. Entries that existed only on the other voters are lost. No other replica may be open.
     ///
     /// # Errors
     /// Fails if the metadata log cannot be opened or written.

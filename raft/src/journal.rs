@@ -9,7 +9,7 @@
 //! Group commit: while one batch of requests is written and synced, new requests join the next batch, so a thousand
 //! concurrent votes cost one sync. There are no timers and no polling.
 //!
-//! - Completed requests survive any crash. Others may survive, whole and in the order of submission.
+//! - Completed requests survive any crash. Pending requests may survive too, but only whole and in submission order.
 //! - A committed index costs no sync: it is written with the next record, or at [`Journal::tick`].
 //! - A failed write or sync ends the journal: all pending requests fail, nothing is retried, and the process must exit.
 //! - One of two files is live. When it is full, the whole state is written to the other, which becomes live.
@@ -75,8 +75,8 @@ use writer::JournalWriter;
 /// so that the journal can still write on a full disk.
 const FILE_BYTES_MIN: u64 = 1024 * 1024;
 
-/// Maximum number of pending requests, excluding the group commit in progress. It allows one vote for each Raft group
-/// of a large broker, which takes about a megabyte.
+/// Maximum number of pending requests, excluding the group commit in progress. Enough for one vote per Raft group of a
+/// large broker. A full queue takes about a megabyte.
 const REQUESTS_MAX: usize = 16 * 1024;
 
 /// Extension of the temporary name under which the first file is created.
@@ -91,8 +91,8 @@ struct Limits {
 
 const LIMITS: Limits = Limits { file_bytes_min: FILE_BYTES_MIN, requests_max: REQUESTS_MAX };
 
-/// Creates an empty journal in a data directory, durably. To be called once in the life of the directory: if the
-/// journal is missing later, votes are lost.
+/// Durably creates an empty journal in a data directory. Call it only for a new directory: a journal that is missing
+/// later means that votes were lost.
 ///
 /// # Errors
 /// `AlreadyExists` if there is a journal or a part of one. Other errors can be retried.
@@ -165,8 +165,8 @@ impl Journal {
     /// Triggers a write of the pending committed indexes. Call it about every second. The write is synced only if it
     /// causes a switch to the other journal file.
     ///
-    /// The write also stores which records are durable, so that recovery can tell damage to those records from a torn
-    /// write.
+    /// The write also marks earlier records as durable. If one of them is damaged later, recovery does not mistake the
+    /// damage for a torn write.
     pub fn tick(&self) {
         self.shared.tick();
     }
@@ -199,9 +199,9 @@ impl fmt::Debug for Journal {
 
 /// Submits requests to the journal. Clones share the same journal.
 ///
-/// No method blocks. Requests take effect and complete in the order of submission. A completion runs on the journal's
-/// thread once the request is durable or has failed; it must neither block nor panic. It is dropped without running if
-/// the request is rejected or the journal's task ends.
+/// No method blocks. Requests take effect and complete in the order of submission. A request's completion callback runs
+/// on the journal's thread once the request is durable or has failed. The callback must neither block nor panic. It is
+/// dropped without running if the request is rejected or the journal's task ends.
 #[derive(Clone)]
 pub struct JournalHandle {
     shared: Arc<Shared>,

@@ -1,6 +1,6 @@
 //! Connections to the other brokers of the cluster: requests to them, and the service that answers theirs.
 //!
-//! Brokers connect to each other at the port for clients, so a broker needs only one address to join.
+//! Brokers connect to each other on the client port, so a broker needs only one address to join.
 //!
 //! | Module | Contents |
 //! |---|---|
@@ -66,7 +66,7 @@ pub(crate) use crate::peers::throttle::Pace;
 use crate::replica_id::ReplicaId;
 use crate::replicated_log::Leadership;
 
-/// This broker's replica of the metadata group, with the methods that requests of other brokers need.
+/// The interface through which peer requests reach this broker's replica of the metadata group.
 #[tonic::async_trait]
 pub(crate) trait MetadataReplica: Send + Sync {
     /// Watches the metadata as applied on this broker.
@@ -97,7 +97,7 @@ struct Shared {
     metadata: Mutex<Option<Arc<dyn MetadataReplica>>>,
     /// Set to `true` once, to end the streams that other brokers opened here.
     ending: watch::Sender<bool>,
-    /// A round-robin counter that spreads requests over the other brokers, when any of them can answer.
+    /// A round-robin counter for requests that any other broker can answer.
     turn: AtomicUsize,
     liveness: Heartbeats,
     /// The groups that this broker leads.
@@ -121,7 +121,7 @@ impl Peers {
             metadata: Mutex::default(),
             ending: watch::Sender::new(false),
             turn: AtomicUsize::new(0),
-            // Put the boot counter in the high bits, so that the version of the list of led groups keeps increasing
+            // Start the version of `LedGroups` with the boot counter in its high bits, so that it keeps increasing
             // across restarts.
             led: watch::Sender::new(LedGroups { version: me.boot_counter << 32, groups: Vec::new() }),
             failure_detector: OnceLock::new(),
@@ -240,8 +240,8 @@ impl Peers {
         self.0.liveness.heard().clocks()
     }
 
-    /// Removes and returns the followers that have lost acknowledged entries and must be replaced, for partitions that
-    /// this broker leads. Replicas of the metadata group are left out, since only `cluster replace` can replace them.
+    /// Removes and returns the followers that have lost acknowledged entries and must be replaced. Covers the
+    /// partitions that this broker leads, but not the metadata group: only `cluster replace` can replace its replicas.
     #[must_use]
     pub fn take_lost(&self) -> Vec<(LogIdentity, ReplicaId)> {
         self.groups().lost().extract_if(.., |(group, _)| *group != METADATA_LOG).collect()

@@ -10,8 +10,8 @@
 //!                        unsettled      ^ frontier
 //! ```
 //!
-//! A record that the state does not list is settled if it is below the frontier, and new otherwise. So accepted records
-//! need no memory, in whatever order they are accepted.
+//! An unlisted record counts as settled if it is below the frontier, and as new otherwise. Accepted records therefore
+//! need no memory, even if they are accepted out of order.
 //!
 //! | File | Responsibility |
 //! |---|---|

@@ -111,8 +111,8 @@ pub(crate) struct Replica {
     follower: JoinHandle<()>,
 }
 
-/// Initializes the group if this replica is an initial voter. Returns whether to start an election at once. `known` is
-/// the last entry and the membership of the newest persisted snapshot.
+/// Initializes the group if this replica is an initial voter. Returns whether to start an election at once. `known`
+/// holds the newest persisted snapshot's last entry and membership.
 async fn begin(
     store: &mut LogStore,
     replica: ReplicaId,
@@ -177,8 +177,8 @@ impl Replica {
         if let Some(stored) = &stored {
             let applied_end = RaftIndex::new(stored.applied.index() + 1);
             log.note_restart(applied_end, stored.content.next_offset());
-            // Mark the snapshot's entries as committed now, because an idle group would never do so. Only entries
-            // marked as committed are checked for corruption and can be copied to other replicas.
+            // Mark the snapshot's entries as committed now, because an idle group would never do so. Until then, they
+            // are neither checked for corruption nor available for copying to other replicas.
             log.reader.advance_committed(applied_end).map_err(|error| OpenGroupError::Io(io::Error::other(error)))?;
         }
         let (applied, content) = stored.map(|stored| ((stored.applied, stored.membership), stored.content)).unzip();
@@ -436,8 +436,8 @@ async fn newest_state(
     blocking(find).await.map_err(OpenGroupError::Io)?
 }
 
-/// Returns the index of a snapshot that covers the purged entries, normally the snapshot at `purged`. A crash in an
-/// earlier release may have lost that file. The newest snapshot is then used instead.
+/// Returns the index of a snapshot that covers the purged entries, normally the snapshot at `purged`. Falls back to the
+/// newest snapshot if that file is missing, since earlier releases could lose it in a crash.
 async fn standing_state(
     files: StateFiles,
     purged: RaftIndex,
@@ -448,8 +448,8 @@ async fn standing_state(
     Ok(if written.contains(&purged) { purged } else { newest })
 }
 
-/// The bounds of the election timeout, in milliseconds. A replica grants no vote while it has heard from the leader
-/// within the upper bound.
+/// The minimum and maximum election timeout, in milliseconds. After hearing from the leader, a replica grants no vote
+/// until the maximum has passed.
 const ELECTION_TIMEOUT_MS: (u64, u64) = (1000, 1300);
 
 fn group_config() -> Result<Config, OpenGroupError> {

@@ -4,8 +4,8 @@ use std::fmt;
 
 use tidelog_proto::ids::BrokerId;
 
-/// Identifies a replica of a Raft group by its broker and an incarnation number, which tells it apart from earlier
-/// replicas on that broker.
+/// Identifies a replica of a Raft group by its broker and an incarnation number. The number distinguishes the replica
+/// from earlier ones on that broker.
 ///
 /// A replica that lost its disk rejoins as a new member, with a new incarnation. It has forgotten its votes, so under
 /// its old ID it could vote twice in a term. The numeric form is `broker_id << 32 | incarnation`.

@@ -46,7 +46,7 @@ pub trait ReplicatedLog: fmt::Debug + Send + Sync {
     /// If `from_follower` is `false`, they should also move as soon as another broker leads.
     fn read_elsewhere(&self, from_follower: bool) -> BoxFuture<'static, Leadership>;
 
-    /// Enqueues a batch after all earlier ones, and waits for room in the queue.
+    /// Enqueues a batch after all earlier ones. Waits if the queue is full.
     ///
     /// Cancel-safe: dropping the future enqueues nothing. Once the future completes, the batch is replicated whether or
     /// not the [`Pending`] is awaited.
@@ -65,8 +65,8 @@ pub trait ReplicatedLog: fmt::Debug + Send + Sync {
         watcher: Option<BatchObserver>,
     ) -> BoxFuture<'_, Result<Pending, ProduceError>>;
 
-    /// Raises the log start offset to `offset` on every replica, and returns the log start offset, which may be higher
-    /// already.
+    /// Raises the log start offset to `offset` on every replica. Returns the resulting log start offset, which is
+    /// higher than `offset` if the log already started later.
     ///
     /// # Errors
     /// Returns a [`ProduceError`]: [`ProduceError::OffsetOutOfRange`] if `offset` is above the high watermark.
@@ -91,7 +91,7 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// Checks whether the election is over from the view of broker `me`: its replica is ready as the leader, or another
+    /// Checks whether broker `me` sees the election as over: either its own replica is serving as leader, or another
     /// broker leads.
     #[must_use]
     pub fn is_settled(&self, me: BrokerId) -> bool {
@@ -138,8 +138,8 @@ pub struct AppendedBatch {
     pub is_duplicate: bool,
 }
 
-/// Error from an append or from a change of the log start offset. The request had no effect, except for `Stopped`,
-/// where its outcome is unknown.
+/// Error from an append or from a change of the log start offset. After `Stopped`, the request's outcome is unknown.
+/// After any other error, the request had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProduceError {
     /// Another replica leads, no leader is known, or this replica was elected and does not serve yet.

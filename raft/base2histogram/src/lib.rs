@@ -1,6 +1,5 @@
-//! A stub for the `base2histogram` crate. `openraft` uses the real crate for internal metrics, at the cost of sixteen
-//! histograms per group, and shared tables of 26 MiB. Tidelog does not use these metrics, so these histograms record
-//! nothing.
+//! A stub for the `base2histogram` crate, which `openraft` uses for internal metrics. The real crate costs sixteen
+//! histograms per group, plus 26 MiB of shared tables. Tidelog does not use those metrics, so the stub records nothing.
 
 #![forbid(unsafe_code)]
 

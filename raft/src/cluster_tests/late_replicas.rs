@@ -1,5 +1,5 @@
-//! Tests of replicas that lack entries, either because the other replicas have already deleted or compacted those
-//! entries, or because the replica's own disk has lost them.
+//! Tests of replicas that lack entries. Either the other replicas have already deleted or compacted those entries, or
+//! the replica's own disk has lost them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -215,7 +215,7 @@ fn damage(machines: &Machines, broker: u32) {
     std::os::unix::fs::FileExt::write_all_at(&file, &bytes, 0).expect("it is written");
 }
 
-/// Damage on any replica is repaired from the others when it is first read.
+/// Damage on any replica is repaired from the other replicas as soon as a read finds it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_segment_is_repaired_from_other_replicas() {
     let (machines, _brokers, groups) = three_replicas().await;
@@ -223,7 +223,7 @@ async fn damaged_segment_is_repaired_from_other_replicas() {
     for group in &groups {
         reaches(group, 60).await;
     }
-    // Copy the bytes, because frames are slices of the files that this test damages. Compare only batches, because Raft
+    // Copy the bytes, because frames point into the files that this test damages. Compare only batches, because Raft
     // may append internal entries later.
     let bytes = |group: &Group| -> Option<Vec<Vec<u8>>> {
         let reader = group.reader();

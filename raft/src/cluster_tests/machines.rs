@@ -47,7 +47,7 @@ impl Drop for Broker {
     }
 }
 
-/// The directories and addresses of all brokers, whether or not they run.
+/// The directories and addresses of all brokers, running or stopped.
 pub(crate) struct Machines {
     pub(crate) dir: TempDir,
     pub(crate) addresses: BTreeMap<BrokerId, Address>,
@@ -224,7 +224,7 @@ pub(crate) async fn append_somewhere<'a>(
     poll("a replica leads", attempt).await
 }
 
-/// Appends a batch of 300 bytes for each sequence number, about a dozen per segment.
+/// Appends one 300-byte batch per sequence number. About a dozen such batches fill a segment.
 pub(crate) async fn fill<'a>(groups: impl IntoIterator<Item = &'a Group> + Clone, sequences: Range<u32>) {
     for sequence in sequences {
         append_somewhere(groups.clone(), sequence, &format!("{sequence:0>300}")).await;
@@ -254,7 +254,7 @@ pub(crate) async fn move_to<'a>(groups: &'a [Group], wanted: &[ReplicaId], joini
     poll("the members change", attempt).await
 }
 
-/// Commits the offset of a partition at whichever replica leads.
+/// Commits a consumer offset for `partition`, through whichever coordinator replica leads.
 pub(crate) async fn commit_somewhere(groups: &[Group], partition: u32, metadata: &str) {
     let (offset, metadata) = (Offset::new(1), metadata.to_owned());
     let committed = CommittedOffset { offset, leader_epoch: None, metadata, time_ms: 0 };

@@ -1,7 +1,7 @@
 //! Keeps a group alive while its disk is full: appends wait, in order, until there is space again.
 //!
 //! Otherwise openraft would stop the group at the first failed append, and even stored records would become unreadable.
-//! A change of the log start waits in the same way, since it writes a small file.
+//! Changing the log start offset writes a small file, so it waits for space too.
 
 use std::fmt;
 use std::io;
@@ -99,7 +99,7 @@ impl DiskFullGate {
         }
     }
 
-    /// Returns once the group is closing and an operation is still blocked by a full disk. That operation will never
+    /// Returns once the group is closing while an operation is still blocked by a full disk. That operation will never
     /// complete.
     pub(crate) async fn given_up(&self) {
         // The wait cannot fail, because `self` owns the sender of the channel.

@@ -64,7 +64,7 @@ enum Body {
     Framed(Frame, Option<Membership>),
 }
 
-/// The end of the log, where an entry is to be appended.
+/// The state of the log's end, where the next entry is appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     /// The log end offset before the entry.
@@ -129,8 +129,8 @@ impl LogEntry {
 
     /// Encodes the entry as the next frame of the log, with checksums seeded by `seed`.
     ///
-    /// An entry received from a leader keeps its offsets and its append time. Only its commit lag is recomputed, which
-    /// records how far this replica's committed, durable entries trail the frame.
+    /// An entry received from a leader keeps its offsets and its append time. Only its commit lag is recomputed: the
+    /// distance back to the last entry that is committed and durable on this replica.
     ///
     /// # Errors
     /// The term is too large for a leader epoch, the offsets overflow, or the payload is too large.

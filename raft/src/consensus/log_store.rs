@@ -1,4 +1,5 @@
-//! openraft's log store for one group: the partition's log, a cache of its newest entries, and the vote in the journal.
+//! openraft's log store for one group. It combines the partition's log, a cache of the newest entries, and the vote
+//! stored in the journal.
 //!
 //! `append` does not wait for the disk. It encodes the entries, caches them and hands them to the storage thread.
 //! openraft reads and replicates them at once, and counts this replica towards their quorum once the storage thread
@@ -121,7 +122,7 @@ impl LogStore {
         Ok(Self { shared: Arc::new(shared), end, committed })
     }
 
-    /// Completes a purge that a crash interrupted: resets the log to start after the last purged entry in the journal.
+    /// Completes a purge that a crash interrupted. Resets the log to start after the purge mark stored in the journal.
     pub(crate) async fn catch_up_with_purge(&mut self) -> io::Result<()> {
         let purged = *self.shared.purged.lock();
         match purged {
@@ -292,8 +293,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let reader = self.shared.log.reader.clone();
         with_writer(&self.shared.log.handle, move |writer| {
             let start = RaftIndex::new(start);
-            // The log deletes only entries that it knows to be committed. openraft purges only committed entries, so
-            // mark them as committed first.
+            // Mark the purged entries as committed first, because the log deletes only committed entries. That is safe:
+            // openraft never purges an uncommitted entry.
             let committed = reader.advance_committed(start);
             committed.map_err(io::Error::other)?;
             match writer.advance_start(Offset::new(0), start) {

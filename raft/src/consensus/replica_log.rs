@@ -1,4 +1,4 @@
-//! The log of a replica with the state that its log store, state machine and handles share.
+//! A replica's log, plus the state that the log store, the state machine and the replica's handles share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,14 +30,14 @@ pub(crate) struct ReplicaLog {
     /// The cache of the newest entries. The log store fills it, and the state machine trims it.
     pub(crate) tail: Mutex<TailCache>,
     pub(crate) fence: Fence,
-    /// The first index after the newest snapshot, and the record offset at that index. Resetting the log to start after
-    /// the snapshot needs both, and only the snapshot has the offset.
+    /// The first index after the newest snapshot, and the record offset at that index. Both are needed to reset the log
+    /// after the snapshot, and the offset is stored only in the snapshot.
     restart: Mutex<Option<(RaftIndex, Offset)>>,
     pub(crate) repair: SegmentRepair,
     /// Keeps compaction away from segments that were copied from the leader along with a snapshot. The guard is held
     /// until the log is reset to continue after those segments.
     beginning: Mutex<Option<ImportGuard>>,
-    /// Held while a snapshot from a leader is installed, including the import of segments before it.
+    /// Held while a leader's snapshot is installed, and during the segment import that comes first.
     pub(crate) installing: Arc<tokio::sync::Mutex<()>>,
     /// The high watermark of an installed snapshot. It is held back here until the log has dropped the entries that the
     /// snapshot replaces.
@@ -101,8 +101,8 @@ impl ReplicaLog {
         *self.restart.lock() = Some((index, offset));
     }
 
-    /// Returns the record offset for a log that is reset to start at `index`; `None` unless a snapshot ends just before
-    /// it.
+    /// Returns the record offset at which a log continues after a reset to `index`. Returns `None` unless a snapshot
+    /// ends just before `index`.
     pub(crate) fn restart_offset(&self, index: u64) -> Option<Offset> {
         let noted = *self.restart.lock();
         noted.filter(|(noted, _)| noted.get() == index).map(|(_, offset)| offset)
@@ -114,8 +114,8 @@ impl ReplicaLog {
         *self.installed.lock() = Some((high_watermark, partition));
     }
 
-    /// Records that the log now agrees with the installed snapshot: it was reset to start after the snapshot, or
-    /// already had the entries that the snapshot covers.
+    /// Records that the log now agrees with the installed snapshot. Either the log was reset to start after the
+    /// snapshot, or it already had the snapshot's entries.
     pub(crate) fn note_replaced(&self) {
         let installed = self.installed.lock().take();
         if let Some((installed, partition)) = installed {

@@ -45,11 +45,11 @@ pub(crate) struct GroupState {
     chosen_snapshot: ChosenSnapshot,
     /// The task that writes a snapshot. Further snapshots are skipped while it runs.
     writing: Option<JoinHandle<io::Result<()>>>,
-    /// The index at which the next segment starts, after the last applied entry. Cached until that index is reached.
+    /// The first segment boundary after the last applied entry. Cached until that index is reached.
     next_segment: Option<RaftIndex>,
 }
 
-/// Identifies, by its index, the snapshot file that openraft sees. That file covers the entries deleted from the log.
+/// The index of the snapshot file that is exposed to openraft. That snapshot covers the entries deleted from the log.
 pub(crate) type ChosenSnapshot = Arc<Mutex<Option<RaftIndex>>>;
 
 /// A snapshot for another replica: an encoded [`StoredState`].
@@ -95,9 +95,9 @@ impl GroupState {
             let log_id = entry.log_id();
             let index = RaftIndex::new(log_id.index());
             if entry.begins_segment() {
-                // This entry seals a segment, and that segment can be deleted only once a snapshot covers it. An idle
-                // log triggers no later snapshot, so this one must not be skipped. Wait for any snapshot in progress
-                // and then write another, even if the local log has not reached this entry yet.
+                // This entry seals a segment, which cannot be deleted until a snapshot covers it. Do not skip that
+                // snapshot, because an idle log triggers no later one. Wait for any snapshot in progress, then write a
+                // new one, even if the local log has not reached this entry yet.
                 self.wait_until_written().await;
                 self.write_in_background();
                 self.next_segment = None;

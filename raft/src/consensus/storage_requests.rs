@@ -38,7 +38,7 @@ pub(crate) async fn with_writer<E: Into<Box<dyn Error + Send + Sync>> + Send + '
     ask_writer(handle, work).await?.map_err(io::Error::other)
 }
 
-/// Like [`with_writer`], but `work` may return any value, and errors within that value are not converted.
+/// Like [`with_writer`], but returns the result of `work` unchanged, even if it is an error.
 pub(crate) async fn ask_writer<T: Send + 'static>(
     handle: &LogHandle,
     work: impl FnOnce(&mut LogWriter) -> T + Send + 'static,

@@ -47,7 +47,7 @@ pub enum GroupChange {
     },
     /// Commits offsets.
     Commit {
-        /// The member that commits, or `None` for a client outside the group. Such a client may commit only while the
+        /// The committing member, or `None` for a client outside the group. Such a client may commit only while the
         /// group has no members.
         by: Option<Committer>,
         /// Offsets by partition.
@@ -82,7 +82,7 @@ pub struct Transfer {
 pub struct Committer {
     /// Member ID.
     pub member_id: MemberId,
-    /// Latest group epoch that the member had received when it read the records whose offsets it commits.
+    /// The latest group epoch that the member knew when it read the records covered by this commit.
     pub epoch: GroupEpoch,
 }
 
@@ -96,7 +96,7 @@ pub enum GroupOutcome {
     /// Offsets were committed or deleted.
     Committed {
         /// Partitions whose offsets were left unchanged. A commit is refused unless the member has owned the partition
-        /// since the epoch that it sent. A deletion is refused if the partition has an owner.
+        /// since [`Committer::epoch`]. A deletion is refused if the partition has an owner.
         refused: Vec<LogIdentity>,
     },
 }

@@ -76,8 +76,7 @@ impl GroupLimit {
     #[must_use]
     pub const fn max(self) -> usize {
         match self {
-            // Small enough to fit into a snapshot file together with the file's other fields, and enough for about
-            // 400,000 offsets.
+            // Enough for about 400,000 offsets, yet small enough to fit into a snapshot file with its other fields.
             Self::StateBytes => 32 * 1024 * 1024,
             Self::OffsetMetadataBytes => 4096,
             Self::MemberBytes => 64 * 1024,

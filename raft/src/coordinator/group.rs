@@ -11,8 +11,8 @@ use tidelog_proto::ids::{LeaderEpoch, Offset, RaftIndex, TopicId, TopicName};
 
 use crate::metadata::Rack;
 
-/// Version of a group's members and owners: index of the last entry that changed them. Never decreases, even if the
-/// group is deleted and created again.
+/// The version of a group's membership and assignment: the index of the last entry that changed either. It never
+/// decreases, even if the group is deleted and created again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupEpoch(RaftIndex);
 
@@ -48,8 +48,8 @@ pub struct ConsumerGroup {
     /// The owner of each assigned partition. Every owner is a current member of the group.
     pub(super) owners: BTreeMap<LogIdentity, Owner>,
     pub(super) offsets: BTreeMap<LogIdentity, CommittedOffset>,
-    /// Number of partitions of each topic at its first assignment; 0 for topics added after the group's first
-    /// assignment.
+    /// Each topic's partition count when the group was first assigned that topic. The count is 0 for a topic that was
+    /// added to an already assigned group.
     pub(super) partition_counts: BTreeMap<TopicId, u32>,
     /// Index of `owners` by member. Members without partitions are absent.
     owned: BTreeMap<MemberId, BTreeSet<LogIdentity>>,
@@ -62,7 +62,7 @@ pub struct ConsumerGroup {
 /// Subscription and settings of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// ID of a static member. A restarted member with the same ID takes over the partitions.
+    /// The ID of a static member. A member that restarts with the same ID gets its partitions back.
     pub instance_id: Option<InstanceId>,
     /// Name of the application, for display.
     pub client_id: String,
@@ -70,7 +70,7 @@ pub struct Member {
     pub rack: Option<Rack>,
     /// Topics subscribed by name. They may not exist yet.
     pub topics: BTreeSet<TopicName>,
-    /// Regular expression that subscribes to matching topics, in addition to `topics`.
+    /// A regular expression. The member subscribes to all matching topics, in addition to `topics`.
     pub pattern: Option<String>,
     /// Preferred assignment strategy.
     pub assignor: Assignor,
@@ -191,7 +191,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Removes the partition counts of topics without owners or offsets.
+    /// Removes the partition count of each topic that has neither partition owners nor committed offsets.
     pub(super) fn forget_unread_topics(&mut self) {
         let known: BTreeSet<TopicId> =
             self.owners.keys().chain(self.offsets.keys()).map(|partition| partition.topic_id).collect();
@@ -280,8 +280,8 @@ impl ConsumerGroup {
         self.offsets.get(&partition)
     }
 
-    /// Lists the number of partitions of each topic at its first assignment; 0 for topics added after the group's first
-    /// assignment.
+    /// Lists each topic's partition count when the group was first assigned that topic. The count is 0 for a topic that
+    /// was added to an already assigned group.
     pub fn partition_counts(&self) -> impl ExactSizeIterator<Item = (TopicId, u32)> {
         self.partition_counts.iter().map(|(topic_id, count)| (*topic_id, *count))
     }

@@ -1,4 +1,4 @@
-//! Access to the consumer groups of a coordinator's partition.
+//! Access to the consumer groups that a coordinator partition stores.
 
 use std::fmt;
 use std::sync::{Arc, PoisonError};
@@ -37,7 +37,7 @@ pub struct Coordinator {
     commands: mpsc::Sender<Waiting>,
 }
 
-/// A command and the sender for its outcome.
+/// A queued command, and the channel that returns its outcome.
 struct Waiting {
     command: Bytes,
     outcome: oneshot::Sender<Result<GroupOutcome, CoordinateError>>,

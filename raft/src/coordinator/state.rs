@@ -32,7 +32,7 @@ impl CoordinatorState {
         self.groups.get(group_id).cloned()
     }
 
-    /// Prepares a command to be proposed. If an assignment adds topics to a group that was assigned before, sets their
+    /// Prepares a command to be proposed. An assignment may add topics to an already assigned group. This sets their
     /// partition counts to 0, so that the group reads all their partitions from the first record.
     ///
     /// The leader does this before proposing. If the state machine did it, brokers of different releases would apply

@@ -1,7 +1,7 @@
 //! Detects failed leaders and starts elections.
 //!
-//! Idle groups exchange no messages: each broker sends one heartbeat for all groups that it leads. So the election
-//! timeout of a replica runs only while no broker claims to lead its group.
+//! Idle groups exchange no messages: each broker sends one heartbeat for all groups that it leads. A replica's election
+//! timeout therefore runs only while no broker claims to lead the replica's group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,8 +23,7 @@ use crate::replica_id::ReplicaId;
 /// How often the failure detector checks all groups. A heartbeat that reports a change triggers an earlier check.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Staggers elections after a leader fails. The replicas are ranked, and each waits this long per replica ranked before
-/// it.
+/// Staggers elections after a leader fails. The replicas are ranked from 0, and each waits its rank times this delay.
 const TURN: Duration = Duration::from_millis(150);
 
 /// The timeout for pre-votes.
@@ -42,8 +41,7 @@ struct Unled {
 
 /// What the failure detector has decided to do about a group.
 enum Action {
-    /// Send Raft heartbeats to the group's followers, since this leader or its followers may have missed a leader
-    /// change.
+    /// Send Raft heartbeats to the followers, because they or this leader may have missed a leader change.
     Heartbeat(Open),
     /// Ask the replica that claims to lead to confirm its leadership with a Raft heartbeat.
     Ask(LogIdentity, Open, LeaderClaim),
@@ -91,9 +89,8 @@ fn look(peers: &Peers, unled: &mut BTreeMap<LogIdentity, Unled>) -> Vec<Action> 
         };
         if has_leader_role {
             settle(unled, *group, open);
-            // Advertise this leadership in broker heartbeats only while messages from a majority arrive. After a
-            // one-way network failure, followers would otherwise keep a leader that cannot receive their replies, and
-            // so can never commit.
+            // Advertise this leadership in broker heartbeats only while this broker hears from a majority. Otherwise,
+            // after a one-way network failure, followers would keep a leader that gets no replies and cannot commit.
             let is_heard = all_up || is_heard_by_majority(open, &heard);
             open.set_cut_off(!is_heard);
             if open.is_leading() && is_heard {
@@ -132,8 +129,7 @@ fn settle(unled: &mut BTreeMap<LogIdentity, Unled>, group: LogIdentity, open: &O
     }
 }
 
-/// Starts the election timeout of a replica without a leader. Returns an action that may find a leader before the
-/// timeout ends, if there is one.
+/// Starts the election timeout of a leaderless replica. May return an action that can find a leader sooner.
 fn stand(
     unled: &mut Unled,
     group: LogIdentity,
@@ -159,8 +155,8 @@ fn stand(
     Some(Action::TakeOver(group, open.clone()))
 }
 
-/// Returns how many replicas get to start an election before this one after broker `gone` failed; `None` if this one is
-/// not a voter. The order differs by partition, to spread the failed broker's leaderships over the other brokers.
+/// Returns this replica's rank among the candidates after broker `gone` has failed; `None` if it is not a voter. Rank 0
+/// starts an election first. The order differs by partition, to spread the failed broker's leaderships.
 fn turn(group: LogIdentity, open: &Open, gone: BrokerId) -> Option<u32> {
     let others: Vec<ReplicaId> = voters(open).into_iter().filter(|voter| voter.broker() != gone).collect();
     let place = others.iter().position(|voter| *voter == open.replica)?;
@@ -220,8 +216,8 @@ async fn would_vote(peers: &Peers, group: LogIdentity, voter: ReplicaId, ballot:
     matches!(answer, Ok(Some(Reply::Ballot(answer))) if answer.granted)
 }
 
-/// Answers a pre-vote request. Denies it while the group has a live leader according to the broker heartbeats, even if
-/// the group itself has long been idle.
+/// Answers a pre-vote request. Denies it while broker heartbeats show a live leader, even if the group has long been
+/// idle.
 pub(crate) async fn pre_vote(
     peers: &Peers,
     caller: BrokerId,

@@ -15,7 +15,7 @@ const FRESH: Duration = Duration::from_millis(600);
 /// Renews the leader's lease when the last acknowledgement from a quorum is too old.
 pub(crate) struct Lease {
     raft: RaftHandle,
-    /// When a renewal was last attempted. Keeps a leader without reachable followers from retrying before every write.
+    /// When a renewal was last attempted. Prevents a retry before every write while no follower is reachable.
     asked: Option<Instant>,
 }
 
@@ -24,7 +24,7 @@ impl Lease {
         Self { raft, asked: None }
     }
 
-    /// Asks the other replicas to confirm this leader if the lease is old. Returns no error: if the renewal fails, the
+    /// If the lease is old, asks the other replicas to confirm this leader. Returns no error: if the renewal fails, the
     /// next write is rejected.
     pub(crate) async fn renew(&mut self) {
         let acked = self.raft.data_metrics().borrow_watched().last_quorum_acked;

@@ -1,4 +1,4 @@
-//! The leadership of a group as a replica knows it: from openraft, and from the heartbeats of other brokers.
+//! Tracks a replica's view of its group's leader, based on openraft and on the heartbeats of other brokers.
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
@@ -13,8 +13,8 @@ use crate::replicated_log::Leadership;
 /// Publishes the leadership until the group stops, and then reports no leader. Calls `won` when this replica starts to
 /// serve.
 ///
-/// Two inputs do not come from openraft: `begun_term`, the newest term whose first entry is applied, and
-/// [`successor`](crate::peers::Open::successor), a replica whose broker claims to lead in a later term.
+/// Two inputs do not come from openraft. `begun_term` is the newest term whose first entry is applied.
+/// [`successor`](crate::peers::Open::successor) is a replica whose broker claims to lead in a later term.
 pub(crate) async fn follow_leadership(
     raft: RaftHandle,
     replica: ReplicaId,

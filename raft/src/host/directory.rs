@@ -17,8 +17,8 @@ const PAYLOAD_BYTES: usize = 40;
 
 const BOOT_FILE: &str = "boot";
 
-/// Identity of a broker's data directory. It keeps a broker from starting on another broker's directory, and thus from
-/// using that broker's Raft votes.
+/// The identity of a broker's data directory. It prevents a broker from starting on another broker's directory, and
+/// thus from using that broker's Raft votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DirectoryIdentity {
     /// Random ID of the cluster, fixed for its life.

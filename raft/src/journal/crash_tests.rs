@@ -19,7 +19,8 @@ const POWER_SEEDS: u64 = 8;
 /// Enough groups for their records to span several sectors.
 const MANY_GROUPS: u32 = 40;
 
-/// Opens the journal, votes, fills both files in turn, ticks, shuts down; then reopens it and votes again.
+/// Opens the journal, saves votes, fills both files in turn, calls `tick` and shuts down. Then reopens the journal and
+/// saves votes again.
 fn run_script(machine: &SimulatedEnvironment) -> TrackedJournal {
     let life = TrackedJournal::unopened(machine.duplicate());
     let mut life = life.next_life(machine.clone(), SMALL);

@@ -66,8 +66,8 @@ fn sample(name: &'static str, rounds: u64, end: End) -> Sample {
         }
         End::Abrupt => {}
     }
-    // Only a later write (a group commit, tick or shutdown) records that a group commit was durable. Without that
-    // record, damage looks like a torn write, so recovery may return an older state.
+    // A group commit is marked as durable only by a later write (a group commit, tick or shutdown). Without that mark,
+    // damage looks like a torn write, so recovery may return an older state.
     match end {
         End::ShutDown | End::Reopened => possible.truncate(1),
         End::Ticked => possible.truncate(2),

@@ -138,7 +138,7 @@ impl SaveError {
     }
 }
 
-/// Error from submitting a request. Its completion is dropped without running.
+/// Error from submitting a request. The request's completion callback is dropped without running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubmitError {
     /// The queue is full.

@@ -1,4 +1,4 @@
-//! Scan of the live journal file.
+//! Reads the records of the live journal file.
 
 use super::error::JournalFault;
 use super::file_header::{FILE_HEADER_BYTES, FileHeader};
@@ -13,8 +13,8 @@ pub(super) struct Scan {
     pub(super) next_sequence: u64,
 }
 
-/// Reads all records up to the first invalid one. Ignores the rest, which is a torn write or left from an earlier use
-/// of the file.
+/// Reads all records up to the first invalid one. Ignores the remaining bytes, which come from a torn write or from an
+/// earlier use of the file.
 ///
 /// # Errors
 /// Fails if the invalid record is known to have been durable: it belongs to the full copy of the state at the start of

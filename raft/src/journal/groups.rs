@@ -20,8 +20,8 @@ impl Groups {
         self.0.len()
     }
 
-    /// Returns an upper bound for the number of groups that `entries` add. It may be too high, because a new group is
-    /// counted once for each of its vote and purge entries.
+    /// Returns an upper bound on the number of groups that `entries` add. A new group is counted once per vote or purge
+    /// entry, so it may be counted several times.
     pub(super) fn count_new(&self, entries: &[Entry]) -> usize {
         let is_new = |entry: &&Entry| match entry {
             Entry::Vote(group, _) | Entry::Purged(group, _) => !self.0.contains_key(group),

@@ -22,7 +22,7 @@ fn opened(limits: Limits) -> (SimulatedEnvironment, Journal) {
     (machine, journal)
 }
 
-/// Counts writes and syncs since the last call.
+/// Returns the number of writes and syncs since the last call.
 fn writes_and_syncs(machine: &SimulatedEnvironment) -> (usize, usize) {
     let trace = machine.take_trace();
     let count = |verb: &str| {

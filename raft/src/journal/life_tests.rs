@@ -1,5 +1,5 @@
-//! Random runs of a journal, each ended by a shutdown, a killed process or a power loss, some after an injected fault.
-//! The next run must find every completed request, and nothing that was not requested.
+//! Runs a journal with random requests, and sometimes injects a fault. Each run ends in a shutdown, a killed process or
+//! a power loss. The next run must find every completed request, and nothing that was not requested.
 //!
 //! `TIDELOG_SEED=n cargo test -p tidelog-raft life_tests` runs one case and prints its operations if it fails.
 //! `TIDELOG_SEEDS=n` runs that many cases.

@@ -19,8 +19,8 @@ pub(super) const RECORD_HEADER_BYTES: usize = 24;
 /// byte.
 pub(super) const RECORD_ALIGNMENT: usize = 8;
 
-/// Maximum size of a record. Far more than needed today: a larger record of a later release must still be recognized as
-/// valid, not mistaken for a torn tail.
+/// Maximum size of a record. This is far more than needed today, so that a later release's larger records are not
+/// mistaken for a torn tail.
 pub(super) const RECORD_BYTES_MAX: usize = 1280;
 
 /// Maximum sequence number that is accepted. Leaves room to add to it without overflow.

@@ -45,8 +45,7 @@ pub(super) fn open(machine: &SimulatedEnvironment, limits: Limits) -> Result<(Jo
     Journal::open_with(Arc::new(machine.clone()), Path::new(DIR), limits)
 }
 
-/// Checks whether a directory sync failed. Only a restart of the machine repairs that, so until then no process may use
-/// the directory.
+/// Checks whether a directory sync failed. If so, no process may use the directory until the machine restarts.
 pub(super) fn has_lost_names(trace: &[String]) -> bool {
     trace.iter().any(|line| line.contains(" sync directory ") && line.ends_with("Fail"))
 }
@@ -208,7 +207,7 @@ impl TrackedJournal {
         self.asked[..taken].iter().rposition(|asked| matches!(asked, Asked::Removed(removed) if *removed == group))
     }
 
-    /// Checks whether this committed index was submitted for the group since its last removal.
+    /// Checks whether this committed index was submitted since the group was last removed.
     fn is_noted(&self, group: LogIdentity, taken: usize, index: Option<RaftIndex>) -> bool {
         let removal = self.last_removal(group, taken);
         let at_start = self.start.get(&group).and_then(|state| state.committed).filter(|_| removal.is_none());

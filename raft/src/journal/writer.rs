@@ -12,8 +12,8 @@ use super::record::{Entry, GROUP_STATE_BYTES_MAX, Stamp};
 use super::recovery::{JournalFile, Recovered};
 use super::shared::Noted;
 
-/// A file that must grow is sized to this multiple of the state that it holds. The headroom keeps switches to the other
-/// file rare, since each switch copies the whole state.
+/// When a file must grow, its new size is this many times the size of the state. The headroom keeps file switches rare,
+/// since each switch copies the whole state.
 const GROWTH: u64 = 4;
 
 /// Writes both files and holds the state of all groups.
@@ -34,16 +34,16 @@ pub(super) struct JournalWriter {
     next_sequence: u64,
     /// All records below this sequence number are durable.
     durable_end: u64,
-    /// The `durable_end` stored in the last written record. The file has no proof yet that records from this number on
-    /// are durable, so recovery would mistake damage to them for a torn tail.
+    /// The `durable_end` stored in the last written record. Records from this number on are not yet marked as durable,
+    /// so recovery would mistake damage to them for a torn tail.
     witnessed_end: u64,
     /// The first write or sync error. Once it is set, every later write fails with it.
     failed: Option<SaveError>,
 }
 
 impl JournalWriter {
-    /// Creates the writer, and copies the recovered state into the spare file. The copy makes the state durable even if
-    /// parts were only in the page cache, and leaves any torn write behind.
+    /// Creates the writer, and copies the recovered state into the spare file. This discards any torn write, and makes
+    /// the state durable even if parts of it were only in the page cache.
     pub(super) fn start(
         environment: Arc<dyn Environment>,
         file_bytes_min: u64,
@@ -90,8 +90,8 @@ impl JournalWriter {
         self.sync()
     }
 
-    /// Writes pending committed indexes and `durable_end` without a sync. The exception is a full file, because the
-    /// switch to the other file always syncs.
+    /// Writes pending committed indexes and `durable_end`. Syncs only if the live file is full, as part of the switch
+    /// to the other file.
     ///
     /// # Errors
     /// See [`SaveError`].
@@ -191,8 +191,8 @@ impl JournalWriter {
         Ok(())
     }
 
-    /// Preallocates both files to hold the state of `groups` groups, with headroom if they have to grow. A full disk
-    /// therefore rejects only new groups, while known groups can still save their votes.
+    /// Preallocates both files to hold the state of `groups` groups, with headroom if the files have to grow. On a full
+    /// disk, known groups can therefore still save their votes, and only new groups are rejected.
     fn reserve(&mut self, groups: usize) -> Result<(), SaveError> {
         let needed_bytes = FILE_HEADER_BYTES as u64 + groups as u64 * GROUP_STATE_BYTES_MAX;
         if needed_bytes <= self.live.len_bytes.min(self.spare.len_bytes) {

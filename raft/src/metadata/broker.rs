@@ -2,11 +2,11 @@
 
 use crate::metadata::{Address, BootId, ClusterVersion, DirectoryId, Rack};
 
-/// First incarnation that the metadata group assigns to a broker's replicas. Incarnation 0 is the replica of the
-/// metadata group itself, which exists before any command.
+/// The first incarnation number that the metadata group assigns to a broker's replicas. Incarnation 0 is reserved for
+/// the broker's replica of the metadata group, which exists before any command.
 pub const FIRST_INCARNATION: u32 = 1;
 
-/// Record of a removed broker, kept until a broker with the same ID registers with another data directory.
+/// What the metadata keeps about a removed broker, until its ID registers again with another data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemovedBroker {
     /// The removed broker's data directory. No broker may register with it again.
@@ -27,7 +27,7 @@ pub struct Broker {
     /// Boot counter of the directory at its last registration. If a broker reports a lower counter, its directory was
     /// restored from an old copy.
     pub boot_counter: u64,
-    /// ID of the process run that registered last.
+    /// The boot ID of the process that registered last.
     pub boot_id: BootId,
     /// Newest cluster version that the broker supports.
     pub cluster_version_max: ClusterVersion,

@@ -26,8 +26,7 @@ pub enum MetadataCommand {
     RegisterBroker(RegisterBroker),
     /// Creates a topic.
     CreateTopic(CreateTopic),
-    /// Deletes a topic. Its ID is kept until every registered broker has confirmed that it has deleted the topic's
-    /// files.
+    /// Deletes a topic. Its ID is kept until every registered broker has confirmed the deletion of the topic's files.
     DeleteTopic {
         /// Topic ID.
         topic_id: TopicId,
@@ -43,8 +42,8 @@ pub enum MetadataCommand {
     CreatePartitions {
         /// Topic ID.
         topic_id: TopicId,
-        /// Number of the first new partition: the partition count when this was proposed. The command is rejected if
-        /// the count has changed.
+        /// The ID of the first new partition, which equals the partition count at the time of the proposal. The command
+        /// is rejected if the count has changed since.
         first_partition: PartitionId,
         /// The brokers of each new partition. The list must not be empty.
         assignments: Vec<Assignment>,
@@ -76,7 +75,7 @@ pub enum MetadataCommand {
         /// replicas.
         replicas: Vec<ReplicaId>,
     },
-    /// Confirms that the data of a replica that left its group is deleted.
+    /// Confirms that a removed replica's data is deleted.
     ReplicaRemoved {
         /// Topic ID.
         topic_id: TopicId,
@@ -85,13 +84,13 @@ pub enum MetadataCommand {
         /// Replica ID.
         replica: ReplicaId,
     },
-    /// Retires the data directory of a broker, which may then register with a new one. Its replicas are then rebuilt
-    /// from the others.
+    /// Retires a broker's data directory, so that the broker may register with a new one. The broker's replicas are
+    /// then rebuilt from other brokers.
     ReplaceBroker {
         /// Broker ID.
         broker_id: BrokerId,
     },
-    /// Replaces a damaged replica with a new one on the same broker, which is rebuilt from the others.
+    /// Replaces a damaged replica with a new one on the same broker. The new replica is rebuilt from the others.
     ReplaceReplica {
         /// Topic ID.
         topic_id: TopicId,
@@ -100,8 +99,8 @@ pub enum MetadataCommand {
         /// Replica ID.
         replica: ReplicaId,
     },
-    /// Recovers a partition from the replica of one broker when the quorum is permanently lost. Records that only other
-    /// replicas had are lost.
+    /// Recovers a partition from one broker's replica when the quorum is gone for good. Records that existed only on
+    /// other replicas are lost.
     RecoverPartition {
         /// Topic ID.
         topic_id: TopicId,
@@ -110,7 +109,8 @@ pub enum MetadataCommand {
         /// Broker ID.
         broker_id: BrokerId,
     },
-    /// Removes a broker without replicas from the cluster. Its data directory can never register again.
+    /// Removes a broker from the cluster. The broker must hold no replicas. Its data directory can never register
+    /// again.
     RemoveBroker {
         /// Broker ID.
         broker_id: BrokerId,
@@ -131,7 +131,7 @@ pub enum MetadataCommand {
     },
 }
 
-/// Registration of a broker on its start.
+/// The registration that a broker submits at each start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegisterBroker {
     /// Broker ID.
@@ -145,8 +145,8 @@ pub struct RegisterBroker {
     /// How often a broker has started on this data directory, including this start. The broker persists the number
     /// before it registers.
     pub boot_counter: u64,
-    /// Random ID of this process run. It tells a retried registration apart from another process that reports the same
-    /// boot counter.
+    /// A random ID for this run of the process. It distinguishes a retried registration from one by another process
+    /// with the same boot counter.
     pub boot_id: BootId,
     /// Newest cluster version that the broker supports.
     pub cluster_version_max: ClusterVersion,
@@ -171,7 +171,7 @@ pub struct CreateTopic {
     pub replicas_wanted: Option<u32>,
 }
 
-/// A queue to create, or to change if its name exists.
+/// A queue to create, or to update if a queue of this name exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PutQueue {
     /// Name.
@@ -181,8 +181,7 @@ pub struct PutQueue {
     /// The offset at which the queue starts in each partition. Partitions beyond the end of the list start at 0.
     /// Ignored for an existing queue.
     pub starts: Vec<Offset>,
-    /// The topic that receives the records that the queue gives up on; `None` drops them. Ignored for an existing
-    /// queue.
+    /// The topic that receives the queue's dead letters; `None` drops them. Ignored for an existing queue.
     pub dead_letter_topic: Option<TopicId>,
     /// Config changes.
     pub configs: Vec<ConfigChange>,

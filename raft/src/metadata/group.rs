@@ -1,7 +1,7 @@
 //! The metadata group: replicates the metadata of the cluster with Raft.
 //!
-//! This group allocates the replica IDs of all other groups. Its own replicas need IDs before it can run, so their IDs
-//! are derived from the IDs of their data directories.
+//! This group allocates the replica IDs of all other groups. Its own replicas need IDs before it can run, so each
+//! derives its ID from the ID of its data directory.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -94,8 +94,8 @@ impl MetadataGroup {
         self.local.replica.leadership.clone()
     }
 
-    /// Proposes a command to the leader, on any broker, and waits until it is applied on this broker and visible in
-    /// [`MetadataGroup::state`]. If the future is dropped, the command may still be applied.
+    /// Proposes a command, forwarding it if another broker leads. Waits until the command is applied on this broker and
+    /// visible in [`MetadataGroup::state`]. If the future is dropped, the command may still be applied.
     ///
     /// # Errors
     /// Fails if the command is rejected, or if its outcome is unknown; see [`ProposeError`].

@@ -16,7 +16,7 @@ use super::{Assignment, MetadataState, Rack};
 pub struct BrokerLoad {
     /// Broker ID.
     pub broker_id: BrokerId,
-    /// The broker's rack. A broker without a rack is treated as being alone on a rack of its own.
+    /// The broker's rack. A broker without one counts as the only broker on its own rack.
     pub rack: Option<Rack>,
     /// Number of replicas on the broker.
     pub replicas: usize,
@@ -48,8 +48,8 @@ impl MetadataState {
 /// Assigns brokers to new partitions, with the preferred leader first. The result depends only on the arguments.
 ///
 /// The replicas of a partition go to different brokers, on as many racks as possible. The leader goes to the broker
-/// that leads the fewest partitions and, among those, holds the fewest replicas. For each follower, racks with the
-/// fewest replicas of this partition are preferred, and within them the broker with the fewest replicas overall.
+/// that leads the fewest partitions; on a tie, to the one with the fewest replicas. Each follower goes to a rack with
+/// the fewest replicas of this partition, and there to the broker with the fewest replicas overall.
 ///
 /// Remaining ties are resolved round-robin. The search for a leader starts after the previous partition's leader, and
 /// the search for a follower starts after this partition's leader.

@@ -22,7 +22,7 @@ pub struct Queue {
     pub topic_id: TopicId,
     /// The offset at which the queue starts in each partition. Partitions added after the queue's creation start at 0.
     pub starts: Vec<Offset>,
-    /// The topic that receives the records that the queue gives up on; `None` drops them.
+    /// The topic that receives the queue's dead letters; `None` drops them.
     pub dead_letter_topic: Option<TopicId>,
     /// Configs that override the defaults.
     pub configs: QueueConfigs,

@@ -126,7 +126,7 @@ impl MetadataState {
         self.brokers.get(&broker_id)
     }
 
-    /// Checks whether a broker with this directory was removed from the cluster.
+    /// Checks whether this directory belonged to a broker that was removed from the cluster.
     #[must_use]
     pub fn is_removed(&self, directory_id: DirectoryId) -> bool {
         self.removed.values().any(|removed| removed.directory_id == directory_id)
@@ -198,7 +198,7 @@ impl MetadataState {
         self.deleted.iter().map(|(id, topic)| (*id, topic))
     }
 
-    /// Lists the deleted topics whose files this broker must delete and confirm, ordered by ID.
+    /// Lists the deleted topics for which this broker has yet to confirm that it deleted the files, ordered by ID.
     pub fn deletions_pending_on(&self, broker_id: BrokerId) -> impl Iterator<Item = TopicId> {
         let pending = self.deleted.iter().filter(move |(_, topic)| topic.pending.contains(&broker_id));
         pending.map(|(id, _)| *id)
@@ -210,8 +210,8 @@ impl MetadataState {
         self.queues.get(name)
     }
 
-    /// Returns the numeric ID of the most recently created queue. A higher ID belongs to a queue whose creation this
-    /// broker has not applied yet.
+    /// Returns the numeric ID of the most recently created queue. A higher ID means that this broker has not applied
+    /// that queue's creation yet.
     pub fn last_queue(&self) -> QueueNumber {
         QueueNumber::new(self.last_queue)
     }

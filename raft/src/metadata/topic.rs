@@ -66,8 +66,8 @@ impl Topic {
         u32::try_from(self.partitions.len()).unwrap_or(u32::MAX)
     }
 
-    /// Returns the lowest replica count of all partitions, but at least `replication_factor`. Replicas may have been
-    /// added since the topic was created.
+    /// Returns the lowest replica count of any partition, or `replication_factor` if that is higher. The count can
+    /// exceed the factor, because replicas may have been added since the topic was created.
     #[must_use]
     pub fn replicas_each(&self) -> u32 {
         let fewest = self.partitions.iter().map(|partition| partition.replicas.len()).min().unwrap_or(0);
@@ -105,8 +105,8 @@ impl Partition {
         self.replicas.iter().chain(&self.leaving).chain(&self.left)
     }
 
-    /// Checks whether a replica is to be rebuilt under its existing ID, but its broker has not deleted the old files
-    /// yet.
+    /// Checks whether a replica is waiting for its broker to delete its old files, before it is rebuilt under the same
+    /// ID.
     #[must_use]
     pub fn awaits_removal(&self) -> bool {
         self.wanted_joining().any(|replica| self.left.contains(&replica))
@@ -127,7 +127,7 @@ impl Partition {
 /// A deleted topic whose files may still exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletedTopic {
-    /// Brokers that have yet to confirm that they deleted the topic's data. The set starts with all brokers that were
-    /// registered when the topic was deleted, and is never empty.
+    /// The brokers that have not yet confirmed the deletion of the topic's data; never empty. Starts as all brokers
+    /// that were registered when the topic was deleted.
     pub pending: BTreeSet<BrokerId>,
 }

@@ -18,8 +18,8 @@ pub(crate) struct Fence {
     refusals: AtomicU64,
 }
 
-/// The term and the number of rejected proposals when a batch's sequence number was checked. The batch may be appended
-/// only if both are unchanged.
+/// Records the term and the rejection count at the time of a batch's sequence check. The batch may be appended only if
+/// both are unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ticket {
     term: RaftTerm,

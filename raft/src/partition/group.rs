@@ -146,8 +146,7 @@ impl Group {
         .boxed()
     }
 
-    /// Changes the configuration of the log, and the durability at which entries count as flushed. Applies to later
-    /// appends.
+    /// Changes the log's config, and how durable an entry must be to count as flushed. Applies to later appends.
     ///
     /// # Errors
     /// A value is out of bounds, or the log is closed.
@@ -164,13 +163,12 @@ impl Group {
         self.replica.transfer_leadership(move |id| to.is_none_or(|to| id.broker() == to)).boxed()
     }
 
-    /// After another replica has taken over, waits until all earlier proposals of this replica are answered, for 3 s at
-    /// most.
+    /// Waits up to 3 s until all of this replica's proposals are answered, after another replica has taken over.
     pub fn drained(&self) -> BoxFuture<'_, ()> {
         self.replica.drained().boxed()
     }
 
-    /// Checks whether the log has damaged entries that no other replica has. The replica must then be rebuilt.
+    /// Checks whether the log has damaged entries that no other replica can supply. This replica must then be rebuilt.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.replica.log.repair.is(Health::Lost)

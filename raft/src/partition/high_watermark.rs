@@ -1,5 +1,4 @@
-//! The high watermark of a partition, the sequencer and the queues: the state that the replica's handles and its state
-//! machine share.
+//! The state that a partition's handles share with its state machine: the high watermark, the sequencer and the queues.
 
 use parking_lot::{Mutex, MutexGuard};
 use tidelog_proto::ids::Offset;

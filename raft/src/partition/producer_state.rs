@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use tidelog_proto::batch::ProducerStamp;
 use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence};
 
-/// The number of recent batches to keep per producer, which is also the number that a producer may have in flight. A
-/// retry of an older batch gets an error instead of its original offset.
+/// The number of recent batches kept per producer, and also the maximum that a producer may have in flight. A retry of
+/// an older batch gets an error instead of its original offset.
 pub const BATCHES_MAX: usize = 16;
 
 /// A sequence number at most this far behind the expected one counts as a duplicate. Any other mismatch counts as a
@@ -24,8 +24,7 @@ pub struct ProducersConfig {
     /// The maximum number of producers tracked per partition, at about 400 bytes each. At the limit, the least recently
     /// active producer is evicted.
     pub producers_max: usize,
-    /// A producer expires when the partition gets an entry whose append time is this long after the producer's last
-    /// append.
+    /// How long a producer may be inactive before it expires. Measured by the append times of the partition's entries.
     pub producer_id_expiration_ms: u64,
 }
 

@@ -24,8 +24,8 @@ pub(crate) struct Sequencer {
     /// Set when a batch is rejected while others are in flight. New idempotent batches are refused until none is in
     /// flight.
     is_draining: bool,
-    /// The first rejected batch of each producer that has no committed batch. An unknown producer may start at any
-    /// sequence number, so without this record its next batch would be accepted and leave a gap.
+    /// The first rejected batch of each producer without a committed batch. An unknown producer may start at any
+    /// sequence number, so without this map its next batch would be accepted and leave a gap.
     refused: HashMap<ProducerId, (ProducerEpoch, Sequence)>,
 }
 

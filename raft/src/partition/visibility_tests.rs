@@ -64,8 +64,8 @@ async fn snapshot_is_visible_only_after_the_log_restarts() {
     assert_eq!((*high_watermark.borrow(), log.reader.log_start_offset()), (Offset::new(10), Offset::new(10)));
 }
 
-/// Regression: openraft takes a saved vote as proof that all earlier appends are flushed. A follower with a full disk
-/// acknowledged entries that existed only in memory, as soon as it had voted.
+/// Regression: openraft takes a saved vote as proof that all earlier appends are flushed. After voting, a follower with
+/// a full disk therefore acknowledged entries that existed only in memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vote_does_not_acknowledge_unsynced_entries() {
     let machines = Machines::new(2).await;

@@ -1,4 +1,4 @@
-//! The addresses of brokers. Stored in a file, because a starting broker must find the others before it knows the
+//! The addresses of brokers. They are stored in a file, because a starting broker must find its peers before it has the
 //! metadata.
 
 use std::collections::BTreeMap;
@@ -75,8 +75,8 @@ impl AddressBook {
         let mut known = registered.clone();
         known.extend(seeds);
         if has_seeds {
-            // Persist the seeds now: even if the cluster rejects this broker, it must find the others at its next
-            // start.
+            // Persist the seeds now. Even if the cluster rejects this broker, the broker must find its peers at the
+            // next start.
             write(environment.as_ref(), &path, &known)
                 .map_err(|error| SmallFileError::Io { path: path.clone(), error })?;
         }

@@ -16,8 +16,8 @@ use tonic::transport::{Channel, Endpoint, Error};
 
 use crate::metadata::{Address, ClusterId};
 
-/// The maximum size of a message between brokers. A message bundles several requests, and the largest batch must still
-/// fit into one that is almost full.
+/// The maximum size of a message between brokers. A message bundles several requests, and must have room for the
+/// largest batch on top of an almost full bundle.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 80 * 1024 * 1024;
 
 /// The timeout for opening a connection.
@@ -29,8 +29,8 @@ const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(1), Duration::from
 /// The largest HTTP/2 frame. Large frames carry large batches in fewer pieces.
 const FRAME_BYTES_MAX: u32 = 512 * 1024;
 
-/// The maximum size of a response message, except for segment data. It is enough to answer all requests of one request
-/// message.
+/// The maximum size of a response message, except for segment data. The responses to a whole bundle of requests fit
+/// into this size.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 type Connecting = BoxFuture<'static, Result<Channel, Error>>;
@@ -57,7 +57,7 @@ pub struct KnownBroker {
     pub broker_id: BrokerId,
     /// The address that the reporting peer uses for this broker.
     pub address: Address,
-    /// Whether the broker is registered and its data directory is not retired, so that no new broker may use its id.
+    /// Whether the broker is registered with a data directory that is not retired. If so, no new broker may use its id.
     pub is_registered: bool,
 }
 

@@ -27,9 +27,8 @@ pub struct Stranger {
 }
 
 impl Peers {
-    /// Searches for brokers of this cluster at `addresses` and at their last known addresses, and updates the address
-    /// of each one found. Announces `me` as the address of this broker. Returns the brokers of other clusters found at
-    /// `addresses`.
+    /// Probes `addresses` and the last known broker addresses, and updates the address of each peer that it finds.
+    /// Announces `me` as the address of this broker. Returns any brokers of other clusters found at `addresses`.
     pub async fn discover(&self, addresses: &[Address], me: &Address) -> Vec<Stranger> {
         let mut next: BTreeSet<Address> =
             addresses.iter().cloned().chain(self.addresses().all().into_values()).collect();

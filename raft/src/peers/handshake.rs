@@ -80,8 +80,8 @@ impl BrokerStart {
         let Some(known) = metadata.broker(caller) else { return Ok(caller) };
         let boot_id = BootId::new(id(&introduction.boot_id)?);
         match known.check_start(caller, directory_id, introduction.boot_counter, boot_id) {
-            // The caller registered a new data directory in metadata that this broker has not seen yet. Accept the
-            // caller, because it may be the only broker that can deliver that metadata.
+            // The caller has registered a new data directory, but this broker's metadata does not show that yet. Accept
+            // the caller, because it may be the only broker that can deliver the newer metadata.
             Err(MetadataError::OtherDirectory { .. })
                 if introduction.registered_version > metadata.metadata_version().get()
                     && !known.is_replaced

@@ -52,7 +52,7 @@ pub(crate) struct PeerHeartbeats {
 #[derive(Debug, Default)]
 struct Broker {
     last: Option<Instant>,
-    /// The time since which this peer has refused connections; `None` if it is not refusing them.
+    /// When this peer started to refuse connections; `None` if it is not refusing them.
     gone: Option<Instant>,
     version: u64,
     leads: HashMap<LogIdentity, LeaderClaim>,
@@ -170,7 +170,7 @@ impl PeerHeartbeats {
         self.brokers.get(&broker).is_some_and(|broker| broker.is_up() && broker.leads.contains_key(&group))
     }
 
-    /// Returns the leader of a group with the highest term, among the other brokers that are up.
+    /// Returns the leadership claim with the highest term for a group, among the other brokers that are up.
     pub(crate) fn leader(&self, group: LogIdentity) -> Option<LeaderClaim> {
         let up = self.brokers.values().filter(|broker| broker.is_up());
         up.filter_map(|broker| broker.leads.get(&group)).max().copied()

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use tidelog_proto::ids::BrokerId;
 use tokio::sync::watch;
 
-/// The brokers to which fault injection blocks all outgoing requests and responses. Messages from them still arrive.
+/// The brokers that fault injection cuts off. Requests and responses to them are dropped, but their messages still
+/// arrive.
 #[derive(Debug)]
 pub(crate) struct Cuts(watch::Sender<BTreeSet<BrokerId>>);
 

@@ -257,8 +257,8 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin> Appends<
 /// Checks whether it is safe to resend entry `index` to a follower that reports it missing.
 ///
 /// It is unsafe if the follower had acknowledged the entry, because its vote could now elect a leader that lacks a
-/// committed entry. Such a follower is marked for replacement by a new replica. Learners are exempt because they do not
-/// vote. Groups of two voters are exempt because every election needs the other voter, which has the entry.
+/// committed entry. Such a follower is marked for replacement by a new replica. Resending is always safe for a learner,
+/// which does not vote. It is also safe with two voters: every election needs the other voter, which has the entry.
 async fn may_lack(peers: &Peers, group: LogIdentity, follower: ReplicaId, index: u64) -> bool {
     let Some(raft) = peers.groups().raft(group) else { return true };
     let (has_lost, counts) = {
@@ -278,7 +278,7 @@ async fn may_lack(peers: &Peers, group: LogIdentity, follower: ReplicaId, index:
     !(has_lost && counts)
 }
 
-/// Returns the index up to which the follower's log matches the leader's once it accepts this request.
+/// Returns the index up to which the follower's log will match the leader's after this request is accepted.
 fn last_of(append: &AppendEntriesRequest<TypeConfig>) -> u64 {
     append.entries.last().map(RaftEntry::index).or(append.prev_log_id.map(|previous| previous.index())).unwrap_or(0)
 }

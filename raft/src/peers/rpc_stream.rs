@@ -1,4 +1,4 @@
-//! Streams of requests to another broker and their responses. They reconnect when they break.
+//! The streams that carry requests to another broker and bring back its responses. A broken stream reconnects.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,8 +26,8 @@ const REQUESTS_MAX: usize = 64;
 /// A message is sent once it has this many bytes, or earlier if no more requests are waiting.
 const MESSAGE_BYTES: usize = 1024 * 1024;
 
-/// Once this many requests await a response, those whose callers have given up are removed from time to time. Otherwise
-/// they could accumulate while a peer is slow.
+/// The number of unanswered requests at which the stream starts to prune those whose callers have given up. Without
+/// pruning, they could accumulate while a peer is slow.
 const WAITING_MIN: usize = 1024;
 
 /// The timeout for opening the stream.

@@ -40,7 +40,7 @@ impl Peers {
         Ok(parts.map(move |part| read_part(part?, group.seed())).boxed())
     }
 
-    /// Copies the leader's compacted segments before its snapshot is installed, because a snapshot contains no records.
+    /// Copies the leader's compacted segments before installing its snapshot, because a snapshot contains no records.
     /// The local log then continues after the copied segments, with the first entry that the snapshot does not cover.
     pub(super) async fn take_over(
         &self,
@@ -131,7 +131,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     crate::blocking(work).await.map_err(|_| SegmentRepairError::Closed)
 }
 
-/// The repair of a segment failed.
+/// Error from repairing a segment.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SegmentRepairError {
     /// The replica was closed.

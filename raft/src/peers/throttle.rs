@@ -28,7 +28,7 @@ impl Pace {
         }
     }
 
-    /// Counts sent bytes against the limit.
+    /// Charges `bytes` against the rate limit.
     pub(crate) fn note(&self, bytes: usize) {
         let Some(rate) = self.bytes_per_second else { return };
         #[expect(clippy::cast_precision_loss, reason = "a delay needs no more than 53 bits")]

@@ -32,8 +32,8 @@ impl fmt::Display for QueueNumber {
     }
 }
 
-/// A change to one queue in one partition. Lists the new state of each record, so replicas apply it without decisions
-/// of their own.
+/// A change to one queue in one partition. It lists the new state of each record, so replicas need no decisions of
+/// their own to apply it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueChange {
     /// The queue.
@@ -65,8 +65,8 @@ pub struct QueueChange {
     /// Results that consumers attached to accepted records. The values stay in the log entry, and the state keeps only
     /// that entry's index.
     pub results: Vec<TaskResult>,
-    /// Message IDs to remember for deduplication, ordered by offset. They belong to the records that this change
-    /// advances `frontier` over.
+    /// Message IDs to remember for deduplication, ordered by offset. They belong to the records between the old and the
+    /// new `frontier`.
     pub message_ids: Vec<MessageId>,
     /// Which old outcomes, results and message IDs to drop from the state.
     pub forget: Option<Forget>,

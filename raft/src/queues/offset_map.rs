@@ -10,8 +10,8 @@ use tidelog_proto::ids::Offset;
 /// The maximum number of entries in a chunk. It bounds the cost of an update, which may copy and scan a whole chunk.
 const CHUNK_ENTRIES_MAX: usize = 512;
 
-/// An entry is one `u64`, and this many of its low bits hold the value. The high bits hold the offset, relative to the
-/// base offset of the chunk.
+/// The number of low bits that hold the value in each `u64` entry. The high bits hold the offset, relative to the
+/// chunk's base offset.
 const VALUE_BITS: u32 = 48;
 const DISTANCE_MAX: u64 = u64::MAX >> VALUE_BITS;
 

@@ -38,8 +38,8 @@ pub enum RecordPhase {
         /// Whether the record was cancelled after the delivery.
         is_cancelled: bool,
     },
-    /// The record is not due yet. Either it waits for a retry, or it is a delayed record that holds back later records
-    /// with the same key.
+    /// The record is not due yet. It is either waiting for a retry, or delayed and holding back later records with the
+    /// same key.
     Waiting {
         /// The end of the wait.
         due_ms: i64,

@@ -24,7 +24,7 @@ pub struct QueueState {
     pub unsettled: BTreeMap<Offset, UnsettledRecord>,
     /// The message IDs of records that the queue has recently read, ordered by offset. Used to detect duplicates.
     pub message_ids: VecDeque<MessageId>,
-    /// A seek has invalidated all record locks with an ID up to and including this one.
+    /// The highest record lock ID that a seek has invalidated. All lower IDs are invalid too.
     pub fenced_locks: u64,
     /// Keeps lock IDs unique across leaders. Lock IDs come in blocks of 2^32, and a new leader starts at block
     /// `leader epoch + lock_blocks`. A leader that needs more than one block raises this number.
@@ -162,8 +162,8 @@ impl QueueState {
 
     fn forget(&mut self, forget: Forget) {
         let summary = &mut self.summary;
-        // Keep the `endings` from the frontier on. Without its entry, a settled record there would count as new and be
-        // delivered again.
+        // Keep the `endings` at or above the frontier. A settled record in that range would otherwise count as new and
+        // be delivered again.
         let endings_below = forget.endings_below.min(summary.frontier);
         summary.endings.remove(Offset::ZERO..endings_below);
         summary.known_from = summary.known_from.max(endings_below);

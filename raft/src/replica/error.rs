@@ -41,8 +41,7 @@ impl OpenGroupError {
     /// Checks whether data of the replica is damaged or missing.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
-            // `NotFound` means that the log was lost: it is missing, although the journal shows that the replica
-            // existed.
+            // `NotFound` means that the log was lost: the journal knows the replica, but its log is missing.
             Self::Io(error) => error.kind() == io::ErrorKind::NotFound || is_damage(error),
             Self::File(error) => error.is_damage(),
             Self::State(error) => !error.is_of_later_release(),

@@ -26,8 +26,8 @@ const DECIDED_WITHIN: Duration = Duration::from_secs(3);
 /// The maximum time that a leadership transfer waits for all [`TransferDelay`]s to be dropped.
 const PREPARED_WITHIN: Duration = Duration::from_secs(1);
 
-/// A guard that delays a planned leadership transfer for as long as the guard exists. A queue holds it while it commits
-/// its record locks for the next leader.
+/// A guard that delays a planned leadership transfer until the guard is dropped. A queue holds one while committing its
+/// record locks for the next leader.
 #[derive(Debug)]
 pub struct TransferDelay {
     _alive: mpsc::Sender<()>,
@@ -85,8 +85,8 @@ impl Replica {
         timeout(PREPARED_WITHIN, dropped.recv()).await.ok();
     }
 
-    /// After a leadership transfer, waits until all proposals of this replica have an outcome. They do once the new
-    /// leader's first entry is applied here. Gives up after [`DECIDED_WITHIN`], and returns at once if there is no new
+    /// After a leadership transfer, waits until the new leader's first entry is applied here. By then, all of this
+    /// replica's proposals have an outcome. Gives up after [`DECIDED_WITHIN`], and returns at once if there is no new
     /// leader.
     pub(crate) async fn drained(&self) {
         let now = *self.leadership.borrow();

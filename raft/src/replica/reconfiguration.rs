@@ -26,7 +26,7 @@ const LAG_MAX_TIME: Duration = Duration::from_millis(500);
 /// count as caught up despite a large lag.
 const ENDS_KNOWN_FOR: Duration = Duration::from_secs(2);
 
-/// The timeout for committing the no-op that proves that replicas have caught up.
+/// The timeout for committing the no-op in [`Replica::confirm_caught_up`].
 const PROOF_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The current members of a group.
@@ -58,8 +58,8 @@ enum Step {
 }
 
 impl Members {
-    /// Returns the next step towards a group of the members in `wanted`, with `voter_count` voters. Voters are chosen
-    /// in this order: the leader `me`, current voters, and replicas that have caught up.
+    /// Returns the next step towards a group with the members in `wanted` and `voter_count` voters. The leader `me` is
+    /// preferred as a voter, then the current voters, then replicas that have caught up.
     fn next_step(&self, wanted: &[ReplicaId], voter_count: usize, me: ReplicaId) -> Step {
         let all: BTreeSet<ReplicaId> = wanted.iter().copied().collect();
         let missing: BTreeSet<_> =
@@ -107,7 +107,7 @@ impl RecentEnds {
 }
 
 impl Replica {
-    /// Returns the index up to which a replica must have the log to count as caught up.
+    /// Returns the index that a replica's log must reach for the replica to count as caught up.
     fn recent_end(&self) -> u64 {
         let last = self.raft.data_metrics().borrow_watched().last_log.map_or(0, |last| last.index());
         self.recent_ends.lock().note(Instant::now(), last)

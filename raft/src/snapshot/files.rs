@@ -64,10 +64,11 @@ impl StateFiles {
         small_file::write(self.environment.as_ref(), &self.path(index), SmallFileKind::GroupState, state)
     }
 
-    /// Removes all snapshots below `index` (exclusive). Skips files that cannot be removed; the next call retries them.
+    /// Removes all snapshots below `index` (exclusive). Continues past a file that cannot be removed, which the next
+    /// call retries.
     ///
     /// # Errors
-    /// Fails if a file could not be removed.
+    /// Fails at the end if any file could not be removed.
     pub(crate) fn remove_below(&self, index: RaftIndex) -> io::Result<()> {
         let mut outcome = Ok(());
         for old in self.list()?.into_iter().take_while(|old| *old < index) {

@@ -38,15 +38,16 @@ impl LogStore {
         self.append_own(&entry).await
     }
 
-    /// Rejects an empty log if entries were committed before: the replica has lost acknowledged entries.
+    /// Fails if the log is empty although the journal shows committed entries. The replica has then lost acknowledged
+    /// entries.
     pub(crate) fn check_begun(&self) -> io::Result<()> {
         let committed = self.shared.hard_states.get(self.shared.log.identity).committed;
         let is_gone = self.end.next_index == 0 && committed.is_some_and(|committed| committed > RaftIndex::ZERO);
         if is_gone { Err(log_is_gone()) } else { Ok(()) }
     }
 
-    /// Checks whether `me` was ever a member of this group. `known` is the last entry and the membership of the newest
-    /// persisted snapshot.
+    /// Checks whether `me` was ever a member of this group. `known` holds the newest persisted snapshot's last entry
+    /// and membership.
     pub(crate) async fn is_known(&self, me: ReplicaId, known: Option<&(LogId, StoredMembership)>) -> io::Result<bool> {
         let is_known = |members: &Membership| members.get_node(&me).is_some();
         if known.is_some_and(|(_, members)| is_known(members.membership())) {

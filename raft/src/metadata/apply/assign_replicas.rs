@@ -1,4 +1,4 @@
-//! Reassignment of a partition to other brokers, from the request until the old replicas are deleted.
+//! Reassigns a partition to other brokers, and tracks the move until the old replicas are deleted.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::metadata::{Partition, Topic};
 use crate::replica_id::ReplicaId;
 
 impl MetadataState {
-    /// Starts a reassignment. Brokers that already hold the partition keep their replica; others get new ones.
+    /// Starts a reassignment. Each of `brokers` keeps its replica of the partition, or gets a new one if it has none.
     pub(super) fn assign_replicas(&mut self, log: LogIdentity, brokers: &[BrokerId]) -> Applied {
         let old = self.known_partition(log)?.1.clone();
         MetadataLimit::ReplicasPerPartition.check(brokers.len())?;
@@ -28,8 +28,8 @@ impl MetadataState {
         let held_before = old.replicas.len();
         let held = old.replicas.into_iter().chain(old.leaving);
         let (staying, leaving): (Vec<_>, Vec<_>) = held.partition(|replica| replicas.contains(replica));
-        // Keep the replicas that are still in `joining` (not caught up), even if this reassignment removes them. A
-        // later reassignment may bring such a replica back, and must not treat it as caught up.
+        // A replica that has not caught up stays in `joining`, even if this reassignment removes it. A later
+        // reassignment may bring the replica back, and must not treat it as caught up.
         let new = replicas.iter().filter(|replica| !staying.contains(replica)).copied();
         let joining = new.chain(old.joining).collect();
         let (initial_voters, left) = (old.initial_voters, old.left);

@@ -312,8 +312,8 @@ impl Run {
         if known.is_none_or(|known| known == command.directory_id) {
             return;
         }
-        // Skip partitions with two replicas, where a lost replica keeps its ID. Every quorum there includes the
-        // surviving replica, so the lost votes do no harm.
+        // Skip partitions with two replicas, where a lost replica keeps its ID. Every quorum of such a partition
+        // includes the surviving replica, so the lost votes do no harm.
         let is_one_of_two = |held: &&Partition| held.replicas.len() == 2;
         let partitions = self.cluster.state.topics().flat_map(|topic| &topic.partitions);
         for partition in partitions.filter(|held| !is_one_of_two(held)) {

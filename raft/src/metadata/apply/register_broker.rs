@@ -73,8 +73,8 @@ impl Broker {
         RemovedBroker { directory_id: self.directory_id, next_incarnation: self.next_incarnation }
     }
 
-    /// Checks that a starting broker still has the Raft votes that it cast. The broker must use its registered data
-    /// directory. It must also be the process that registered last, or have a higher boot counter.
+    /// Checks that a starting broker still has its Raft votes. The broker must use its registered data directory, and
+    /// must either be the process that registered last or have a higher boot counter.
     ///
     /// If an operator has retired the registered directory, the broker must use a different directory instead.
     ///

@@ -29,10 +29,10 @@ impl MetadataState {
         first.checked_add(held).ok_or(MetadataError::IncarnationsUsedUp { broker_id })
     }
 
-    /// Replaces all replicas of a broker, because their votes were lost with its directory: the new replicas are on the
-    /// same broker, with new IDs.
+    /// Gives all replicas of a broker new IDs, because their votes were lost with the data directory. The new replicas
+    /// stay on the same broker.
     ///
-    /// In a partition with two replicas, the lost replica keeps its ID if the surviving one has caught up. That is
+    /// In a partition with two replicas, the lost replica keeps its ID if the survivor has caught up. Keeping the ID is
     /// safe, because no leader can be elected without the survivor. It is also necessary, because the survivor alone
     /// has no quorum to add a new member.
     pub(super) fn renew_replicas(&mut self, broker_id: BrokerId, first: u32) {

@@ -365,7 +365,7 @@ fn reassigned_partition_keeps_its_old_replica_until_it_is_deleted() {
     assert_eq!((is_there.is_moving, is_there.replica_on(broker_id(1))), (false, None));
     assert_eq!(is_there.left, [replica(1, 1)]);
 
-    // A partition that moves back to a broker before its old files there are deleted gets a new replica ID.
+    // The partition moves back to a broker that has not deleted its old files yet. It gets a new replica ID there.
     cluster.apply(&assign(1, 0, &[1, 2, 3])).unwrap();
     assert_eq!(cluster.partition(1).replicas[0], replica(1, 2));
     cluster.apply(&removed(1, 0, replica(1, 1))).unwrap();
@@ -458,8 +458,7 @@ fn only_one_replica_of_a_partition_is_replaced_at_a_time() {
     assert!(matches!(other, Err(MetadataError::PartitionMoving { .. })), "{other:?}");
     cluster.apply(&moved(1, 0, &now.replicas)).unwrap();
     cluster.apply(&replace_replica(1, 0, old[2])).unwrap();
-    // Only one replica may be rebuilt at a time. Replacing the replica that is already being rebuilt is therefore
-    // allowed.
+    // A replica that is being rebuilt may be replaced again, because that still leaves only one rebuild in progress.
     let joining = cluster.partition(1).joining[0];
     cluster.apply(&replace_replica(1, 0, joining)).unwrap();
     assert_eq!(cluster.partition(1).joining.len(), 1);

@@ -43,8 +43,8 @@ impl MetadataState {
         Ok(balance.moves())
     }
 
-    /// Returns the minimal reassignments after which the replica counts of any two brokers differ by at most one, as
-    /// far as racks permit.
+    /// Returns the fewest reassignments that balance the replicas. Afterwards, the replica counts of any two brokers
+    /// differ by at most one, as far as racks permit.
     #[must_use]
     pub fn spread(&self) -> Vec<Move> {
         let mut balance = Balance::new(self);

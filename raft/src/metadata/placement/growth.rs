@@ -113,8 +113,8 @@ mod tests {
         assert_eq!(cluster.state.topic(topic_id(1)).unwrap().replicas_wanted, None);
     }
 
-    /// `replicas_wanted` must be rejected in the first cluster version, because a broker of the first release cannot
-    /// decode that field and would stop.
+    /// Cluster version 1 must reject `replicas_wanted`, because a broker of the first release cannot decode that field
+    /// and would stop.
     #[test]
     fn waiting_for_replicas_requires_the_second_cluster_version() {
         let mut cluster = Cluster::of(1);

@@ -85,8 +85,8 @@ impl Stored<Vec<u32>> for Assignment {
     }
 }
 
-/// Implements [`Stored`] for an ID that is stored as a list with one element. A longer list is still rejected, because
-/// decoding re-encodes the command and compares the bytes.
+/// Implements [`Stored`] for an ID that is stored as a one-element list. `restored` ignores further elements, but
+/// decoding still rejects them when it re-encodes the command and compares the bytes.
 macro_rules! stored_alone {
     ($name:ident, $number:ident) => {
         impl Stored<Vec<$number>> for $name {

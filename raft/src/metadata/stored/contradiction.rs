@@ -51,7 +51,7 @@ pub enum Contradiction {
         /// Topic ID.
         topic_id: TopicId,
     },
-    /// A topic has no partitions, or a partition has no replicas or two on the same broker.
+    /// A topic has no partitions, a partition has no replicas, or two replicas of a partition share a broker.
     #[error("topic {topic_id} has no partitions, or one with invalid replicas")]
     Partitions {
         /// Topic ID.

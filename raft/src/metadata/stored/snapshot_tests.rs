@@ -162,8 +162,8 @@ fn oversized_snapshot_is_not_decoded() {
     let bytes = SNAPSHOT_BYTES_MAX + 1;
     let error = StoredError::TooLarge { bytes, bytes_max: SNAPSHOT_BYTES_MAX };
     assert_eq!(MetadataState::decode(vec![0; bytes].into()), Err(SnapshotError::Stored(error)));
-    // Build a snapshot with one topic too many, each an empty message. The limit must be checked before any topic is
-    // decoded.
+    // Build a snapshot that exceeds the topic limit by one, using an empty message for each topic. The limit must be
+    // checked before any topic is decoded.
     let topics = seal(b"\x22\x00".repeat(10_001).into());
     let passed = LimitPassed { limit: MetadataLimit::Topics, actual: 10_001 };
     let error = SnapshotError::Contradiction(Contradiction::Limit(passed));

@@ -15,8 +15,7 @@ const SECOND_MS: u64 = 1000;
 const HOUR_MS: u64 = 60 * 60 * SECOND_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// Upper bound for numeric configs without a tighter one. It is half the `u64` range, so that adding two values cannot
-/// overflow.
+/// The default upper bound for numeric configs. It is half the `u64` range, so that adding two values cannot overflow.
 const NUMBER_MAX: u64 = i64::MAX.unsigned_abs();
 
 /// The highest value allowed for the config `batch_bytes_max`. The batch and its surrounding fields must fit into a

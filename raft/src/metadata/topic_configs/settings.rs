@@ -86,7 +86,7 @@ impl TopicConfigs {
     }
 }
 
-/// Returns the number; `None` for no limit. Only called for numeric configs, which a test verifies.
+/// Returns a numeric config's value; `None` for no limit. A test verifies that no other config is passed here.
 fn limit(value: ConfigValue) -> Option<u64> {
     match value {
         ConfigValue::Number(number) => Some(number),

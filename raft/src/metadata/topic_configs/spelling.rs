@@ -1,7 +1,7 @@
 //! Converts configs as written by users to the canonical form used in metadata commands.
 //!
-//! The broker that receives a request converts them before it proposes the command. The state machine must not do the
-//! conversion, because an older release may know fewer spellings and would reach a different state.
+//! The broker that receives a request converts its configs before proposing the command. The state machine must not
+//! convert them, because an older release may know fewer spellings and would reach a different state.
 
 use super::{ConfigKind, TopicConfigKey, parse_quantity};
 use crate::metadata::command::ConfigChange;
@@ -63,7 +63,7 @@ pub(super) fn aliases() -> impl Iterator<Item = (&'static str, TopicConfigKey)> 
     ALIASES.into_iter()
 }
 
-/// Returns the name in lower case with underscores, without the `log.` prefix of Kafka's broker-level defaults.
+/// Returns the name in lower case with underscores. Strips the `log.` prefix of Kafka's broker-level defaults.
 fn folded(key: &str) -> String {
     let key = key.trim().to_ascii_lowercase().replace(['.', '-'], "_");
     key.strip_prefix("log_").map(str::to_owned).unwrap_or(key)

@@ -19,14 +19,14 @@ use crate::replicated_log::ProduceError;
 pub struct Hold {
     /// The first record that retention must keep.
     pub offset: Option<Offset>,
-    /// The first Raft entry that must stay readable, because a queue refers to the failure reason or result stored in
-    /// it.
+    /// The first Raft entry that must stay readable, because it holds a failure reason or a result that a queue refers
+    /// to.
     pub index: Option<RaftIndex>,
 }
 
 impl Group {
-    /// Returns a receiver that is notified before the next planned leadership transfer. The transfer waits until the
-    /// subscriber drops the [`TransferDelay`] that it receives, but for one second at most.
+    /// Returns a receiver that gets a [`TransferDelay`] before the next planned leadership transfer. The transfer waits
+    /// up to one second for that guard to be dropped.
     pub fn next_transfer(&self) -> oneshot::Receiver<TransferDelay> {
         let (sender, receiver) = oneshot::channel();
         let mut subscribers = self.replica.before_transfer.lock();
