@@ -67,8 +67,8 @@ impl AdminService {
 /// Implements the calls from a table. Each row names the call, its request and response types, two options, and the
 /// function that serves it.
 ///
-/// The first option is `joined` if the call waits until the node has joined its cluster, and otherwise `joining`. The
-/// second is `noted` if the request is logged, and otherwise `read`.
+/// The first option is `joined` if the call waits until the node has joined its cluster, or `joining` if it does not.
+/// The second is `noted` if the request is logged, or `read` if it is not.
 macro_rules! admin_calls {
     ($($call:ident($request:ident) -> $response:ident = $node:ident, $take:ident, $serve:path;)*) => {
         #[tonic::async_trait]

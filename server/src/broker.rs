@@ -122,8 +122,8 @@ impl Broker {
         self.http_address
     }
 
-    /// Returns a function that encodes the metrics in the format of the HTTP port. After the broker has stopped, it
-    /// returns an empty string.
+    /// Returns a function that encodes the metrics in the format of the HTTP port. That function returns an empty
+    /// string once the broker has stopped.
     pub fn metrics(&self) -> impl Fn() -> String + Send + Sync + 'static {
         let path = Arc::downgrade(&self.node.path);
         move || path.upgrade().map(|path| path.metrics_text()).unwrap_or_default()
@@ -163,7 +163,7 @@ impl Broker {
                 exporter.stop().await;
             }
             match ended {
-                // Streams aborted at the shutdown timeout are no error: clients handle them like a lost connection.
+                // Aborting streams at the shutdown timeout is not an error: clients treat it as a lost connection.
                 Ended::Drained | Ended::Cut => {}
                 Ended::Failed(error) => return Err(BrokerError::Serve(error)),
             }

@@ -218,9 +218,9 @@ impl Groups {
                 self.sessions.lock().iter_mut().for_each(|sessions| sessions.note_assigned(&group_id));
                 return group_id;
             } else {
-                // A group reads a partition from its first record if the partition is beyond the recorded partition
-                // count of its topic. A topic that appears after the group's first assignment must be read from the
-                // start too, so record its count as 0.
+                // A group reads a partition from the start if the partition lies beyond its topic's recorded partition
+                // count. Topics that appear after the group's first assignment must also be read from the start, so
+                // record their counts as 0.
                 if self.sessions.lock().as_ref().is_some_and(|sessions| sessions.is_assigned(&group_id)) {
                     partition_counts.values_mut().for_each(|count| *count = 0);
                 }
@@ -244,8 +244,8 @@ impl Groups {
         }
     }
 
-    /// Plans the next step of a group's rebalance, and sends every member the partitions that it may read now. Returns
-    /// the plan, whose transfers the caller must still commit.
+    /// Plans the next step of a group's rebalance, and sends each member the partitions that it may read now. The
+    /// caller must still commit the transfers of the returned plan.
     fn plan(&self, group_id: &GroupId, now: Instant) -> Plan {
         let metadata = self.metadata.borrow().clone();
         let group = self.coordinator.look(|groups| groups.snapshot(group_id));
@@ -265,8 +265,8 @@ impl Groups {
         plan
     }
 
-    /// Confirms this broker's leadership with a quorum whenever heartbeats wait for a reply. Returns when a
-    /// confirmation fails.
+    /// Confirms this broker's leadership with a quorum whenever a heartbeat is unanswered. Returns when a confirmation
+    /// fails.
     async fn confirm(&self) {
         loop {
             self.heard.notified().await;
@@ -284,7 +284,7 @@ impl Groups {
         matches!(timeout(CONFIRM_TIMEOUT, self.coordinator.confirm()).await, Ok(Ok(())))
     }
 
-    /// Periodically deletes groups that have been empty for too long, and offsets of deleted topics.
+    /// Periodically deletes the offsets of deleted topics, and groups that have been empty for too long.
     async fn tidy(&self) {
         let (mut missing, mut idle_groups) = (BTreeSet::new(), IdleGroups::default());
         self.earlier.lock().clear();

@@ -100,7 +100,7 @@ impl DataPlane {
         self.ending.subscribe()
     }
 
-    /// Creates the budget that limits how many produced bytes a new connection may have in flight.
+    /// Creates the budget of in-flight produce bytes for a new connection.
     pub(crate) fn in_flight_budget(&self) -> InFlightBudget {
         InFlightBudget::new(self.config.connection_in_flight_bytes_max, Arc::clone(&self.broker_bytes))
     }

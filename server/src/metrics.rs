@@ -30,8 +30,8 @@ use tonic::{Code, Status};
 
 use crate::metrics::process::ProcessMetrics;
 
-/// Maximum number of topic names, and separately of group names, that appear as metric labels. Further topics share one
-/// label; further groups have no metrics.
+/// Maximum number of topic names used as metric labels. Group names have a separate limit of the same size. Further
+/// topics share one label; further groups have no metrics.
 pub(crate) const NAMES_MAX: usize = 1000;
 
 /// The label shared by all topics beyond the first `NAMES_MAX`. No topic can have this name.
@@ -43,7 +43,7 @@ macro_rules! metrics {
     ($($visibility:vis $field:ident: $type:ty = $new:expr, $name:literal, $help:literal;)*) => {
         /// The metrics of one broker.
         pub struct Metrics {
-            /// Parts of the broker register their metrics as they start; `/metrics` reads them.
+            /// The registered metrics, served at `/metrics`. Each component adds its own when it starts.
             registry: Mutex<Registry>,
             /// Totals over all topics.
             traffic: Traffic,
@@ -165,7 +165,7 @@ impl TopicTraffic {
     }
 }
 
-/// A guard that keeps a stream counted in the gauge of open streams until the guard is dropped.
+/// A guard that counts one stream in the gauge of open streams until it is dropped.
 #[derive(Debug)]
 pub(crate) struct OpenStream {
     gauge: Gauge,
@@ -307,8 +307,7 @@ impl Metrics {
         self.batches_refused.get_or_create(&Label("code", code)).inc();
     }
 
-    /// If the headers report a failed call, counts the failure under its Tidelog error code, or under its gRPC status
-    /// if there is no such code.
+    /// Counts a failed call, if the headers report one. The label is its Tidelog error code, or else its gRPC status.
     pub(crate) fn call_ended(&self, headers: &HeaderMap) {
         let Some(status) = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok) else { return };
         let error = decode_status_details(Bytes::copy_from_slice(status.details()));

@@ -1,4 +1,4 @@
-//! The partitions of the cluster, as produce and fetch look them up.
+//! The partitions of the cluster, for lookup by produce and fetch calls.
 
 pub mod hosted;
 pub mod table;

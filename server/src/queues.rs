@@ -1,6 +1,6 @@
 //! Queues: deliver the records of a topic one by one to the members of a queue, and commit the outcome of each record.
 //!
-//! Every broker runs one task per queue. It serves the partitions that the broker leads. The replicated state
+//! Every broker runs one task per queue. That task serves the partitions that the broker leads. The replicated state
 //! (`tidelog_raft::queues`) lists the unsettled records; everything else is rebuilt by each new leader.
 //!
 //! - `dispatcher`: decides which records of a partition are delivered, and what to commit. Pure

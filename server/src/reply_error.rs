@@ -175,7 +175,7 @@ pub(crate) fn too_large_message(message: impl Into<String>, limit: v1::ExceededL
     status_with(tonic::Code::ResourceExhausted, &error)
 }
 
-/// Returns the status of calls that the shutdown interrupts.
+/// Returns the status for a call interrupted by the broker's shutdown.
 pub(crate) fn shutting_down() -> tonic::Status {
     status(&v1::Error::new(
         ErrorCode::LeaderNotAvailable,

@@ -34,8 +34,8 @@ pub(super) fn check_distinct<T: Eq + Hash>(field: &str, items: impl Iterator<Ite
     Ok(())
 }
 
-/// Resolves a topic's name or ID to its ID; `None` if the topic does not exist. The check for duplicates compares these
-/// IDs, so it also finds a topic that a request lists once by ID and once by name.
+/// Resolves a topic's name or ID to its ID; `None` if the topic does not exist. The duplicate check compares these IDs,
+/// so it also catches a topic listed once by ID and once by name.
 pub(super) fn known_id(state: &MetadataState, topic: Option<&v1::TopicRef>) -> Option<TopicId> {
     let selector = TopicSelector::from_field(topic).ok()?;
     state.select(&selector).map(|topic| topic.id)

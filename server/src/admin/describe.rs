@@ -52,8 +52,8 @@ pub(crate) fn topic<'a>(state: &'a MetadataState, selector: &TopicSelector) -> R
     })
 }
 
-/// Maximum number of partitions in a response. A whole cluster cannot have more partitions, so only a request that
-/// lists a topic repeatedly can exceed this limit.
+/// Maximum number of partitions in a response. No cluster has more partitions, so a request can exceed it only by
+/// listing a topic repeatedly.
 const PARTITIONS_MAX: usize = 100_000;
 
 /// Rejects a request whose response would have too many partitions.

@@ -1,4 +1,4 @@
-//! Implements the calls of the service `Broker` that concern the cluster: `Metadata` and `InitProducerId`.
+//! Implements the cluster-wide calls of the `Broker` service: `Metadata` and `InitProducerId`.
 
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
@@ -98,7 +98,7 @@ async fn create_coordinator(node: &Node, selectors: &[Result<TopicSelector, v1::
     }
 }
 
-/// Creates missing topics that the request names. If a topic cannot be created, the client sees it as unknown.
+/// Creates the requested topics that do not exist. If a topic cannot be created, the client sees it as unknown.
 async fn create_missing(node: &Node, selectors: &[Result<TopicSelector, v1::Error>]) {
     let is_missing = |name: &&TopicName| node.metadata.state().borrow().topic_by_name(name).is_none();
     let names: Vec<TopicName> = selectors

@@ -37,7 +37,7 @@ pub(crate) struct Alert {
     pub(crate) rule: AlertRule,
     /// The consumer group or queue that the alert is about; `None` if it is about the broker itself.
     pub(crate) group: Option<String>,
-    /// Describes the violation as the latest check found it.
+    /// A description of the violation, from the latest check.
     pub(crate) message: String,
     /// When the finding was first reported, in milliseconds since the Unix epoch.
     pub(crate) since_ms: i64,
@@ -51,8 +51,8 @@ pub(crate) struct AlertChange {
 }
 
 impl AlertBook {
-    /// Creates a book without alerts. An alert fires once a rule has been violated for the duration `after`; some rules
-    /// fire immediately instead. The alert resolves once the violation has been gone for `after`.
+    /// Creates a book without alerts. An alert fires once its violation has lasted for the duration `after`, and
+    /// resolves once the violation has been gone equally long. Some rules fire immediately instead.
     pub(crate) fn new(after: Duration) -> Self {
         Self { after, known: BTreeMap::new(), left_out: 0 }
     }

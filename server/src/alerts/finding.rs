@@ -24,7 +24,7 @@ impl AlertRule {
         matches!(self, Self::ClockSkew | Self::OpenFiles)
     }
 
-    /// Returns the name in metrics, logs and the API.
+    /// Returns the rule's name as used in metrics, logs and the API.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::ClockSkew => "clock-skew",

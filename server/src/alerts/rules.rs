@@ -22,7 +22,7 @@ use crate::replicas::maintenance;
 /// The longest interval between two checks.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Checks all rules periodically, and delivers changes to the webhook.
+/// Checks all rules periodically, and reports fired and resolved alerts to the webhook.
 pub(crate) async fn run(node: Arc<Node>) {
     let webhook = node.config.alert_webhook.clone().map(|url| Webhook {
         url,
@@ -61,7 +61,7 @@ async fn check_periodically(node: &Node, webhook: &mpsc::Sender<AlertChange>) {
     }
 }
 
-/// Returns the current findings, the worst of each rule first.
+/// Returns the current findings. Within each rule, the worst comes first.
 fn check_rules(node: &Node) -> Vec<Finding> {
     let config = &node.config;
     let mut findings = Vec::new();
@@ -136,8 +136,8 @@ fn lagging_groups(node: &Node, limit_seconds: u64) -> Vec<Finding> {
     let (mut behind, beyond_end): (Vec<_>, Vec<_>) = {
         let lags = node.lags.lock();
         let beyond_end = lags.beyond_end().map(|(group_id, partition)| (group_id.to_string(), partition)).collect();
-        // If a group's lag is unknown, its last known value counts, so that an unresponsive partition does not resolve
-        // the alert.
+        // If a group's lag is unknown, use its last known value. Otherwise an unresponsive partition would resolve the
+        // alert.
         let seconds = lags.known().chain(lags.unknown()).map(|(group_id, lag)| (lag.age_ms / 1000, group_id));
         let behind =
             seconds.filter(|(seconds, _)| *seconds > limit_seconds).map(|(age, id)| (age, id.to_string())).collect();
@@ -154,8 +154,8 @@ fn lagging_groups(node: &Node, limit_seconds: u64) -> Vec<Finding> {
             format!("group {group} committed an offset beyond the end of {}: {remedy}", name(node, partition));
         Finding { rule: AlertRule::GroupLag, group: Some(group), message }
     });
-    // A group can both lag and have an offset beyond the log end. Its alert shows only the last finding in this list,
-    // so the finding about the offset comes last.
+    // A group can both lag and have an offset beyond the log end. Its alert shows only its last finding, so put the
+    // offset findings last.
     behind.into_iter().map(finding).chain(lost).collect()
 }
 

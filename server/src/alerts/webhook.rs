@@ -51,7 +51,7 @@ impl WebhookUrl {
     /// Parses a URL.
     ///
     /// # Errors
-    /// The text is not a URL, or needs more than plain HTTP: TLS, or a user name.
+    /// The text is not a URL, requires TLS, or contains a user name.
     pub fn parse(text: &str) -> Result<Self, WebhookError> {
         let parts = text.parse::<Uri>().map_err(|_| WebhookError::Form)?.into_parts();
         match (parts.scheme, parts.authority, parts.path_and_query) {

@@ -24,8 +24,8 @@ struct Route<'a> {
     mask: u32,
 }
 
-/// Returns the address at which other machines reach a port that listens at `listen`. If `listen` binds all interfaces,
-/// chooses an address of this machine; `None` if other machines can reach none of them.
+/// Returns the address at which other machines can reach a port bound to `listen`. If `listen` covers all interfaces,
+/// chooses one of this machine's addresses; `None` if none is reachable from outside.
 pub(crate) fn advertised(listen: SocketAddr) -> Option<SocketAddr> {
     if !listen.ip().is_unspecified() {
         return Some(listen);

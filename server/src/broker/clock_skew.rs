@@ -12,8 +12,8 @@ pub(crate) const DEVIATION_MAX_MS: u64 = 60_000;
 /// How long retention ignores a sudden forward jump of this broker's wall clock.
 const DOUBT: Duration = Duration::from_secs(10 * 60);
 
-/// Returns by how many milliseconds this broker's clock is ahead of the clocks of most brokers; negative if it is
-/// behind. `None` if the difference is tolerable, or if too few brokers are reachable.
+/// Returns how far this broker's clock is ahead of most brokers' clocks, in milliseconds; negative if it is behind.
+/// `None` if the difference is tolerable, or if too few brokers are reachable.
 pub(crate) fn deviation_ms(node: &Node) -> Option<i64> {
     let brokers = node.metadata.state().borrow().brokers().len();
     deviation_of(&node.peers().clocks_ahead_ms().into_values().collect::<Vec<_>>(), brokers)
@@ -34,8 +34,8 @@ fn deviation_of(others_ahead_ms: &[i64], brokers: usize) -> Option<i64> {
 /// minutes.
 #[derive(Debug, Default)]
 pub(crate) struct DeletionClock {
-    /// The last time that was accepted as correct, in milliseconds since the Unix epoch, and the monotonic time of that
-    /// reading.
+    /// The last trusted clock reading: the wall clock time in milliseconds since the Unix epoch, and the monotonic
+    /// time.
     believed: Option<(i64, Instant)>,
     /// When a forward jump of the wall clock was first seen; `None` while the wall clock agrees with the monotonic
     /// clock.

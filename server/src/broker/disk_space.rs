@@ -9,7 +9,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::data_plane::{DataPlane, DiskShortage};
 
-/// Interval between two checks. Any sensible reserve is much larger than the data written between two checks.
+/// Interval between two checks. Any sensible reserve is much larger than the data written in one interval.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// After the disk was full, the broker accepts records again once `reserve + reserve / MARGIN_SHARE` bytes are free.

@@ -45,7 +45,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// without a timeout.
 ///
 /// # Errors
-/// The directory cannot be read, belongs to a cluster other than the one to join, or the broker's ID is taken there.
+/// The directory cannot be read or belongs to a different cluster, or the broker's ID is taken in the cluster to join.
 pub(crate) async fn find_cluster(
     environment: &Arc<dyn Environment>,
     connector: Connector,
@@ -153,8 +153,8 @@ async fn leave_empty_cluster(
     Ok(left)
 }
 
-/// Searches for brokers of the cluster at new addresses, and announces this broker's address to them. Runs until this
-/// broker is registered. If `join` is set, it also keeps running until the cluster has a second broker.
+/// Searches for the cluster's brokers at new addresses, and announces this broker's address to them. Runs until this
+/// broker is registered and, if `join` is set, the cluster has a second broker.
 pub(crate) async fn look_for_others(node: Arc<Node>) {
     let mut logged_at: Option<Instant> = None;
     let mut pause = SEARCH_DELAY;

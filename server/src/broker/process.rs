@@ -116,8 +116,8 @@ impl Process {
         self.readiness.send_replace(Readiness::Ready);
     }
 
-    /// Shuts down: reports the process as not ready, rejects new requests, completes accepted ones, and aborts the
-    /// streams that are still open at the shutdown timeout. Metrics and health are served until then.
+    /// Shuts down: reports the process as not ready, rejects new requests, and completes accepted ones. Streams still
+    /// open at the shutdown timeout are aborted. Metrics and health are served until gRPC has stopped.
     pub async fn shutdown(mut self) -> Ended {
         self.readiness.send_replace(Readiness::Ending);
         drop(self.stop_grpc);

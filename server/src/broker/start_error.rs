@@ -23,7 +23,7 @@ pub enum StartError {
         /// The damage.
         error: HostError,
     },
-    /// Another broker of the cluster to join has this broker's ID.
+    /// This broker's ID is already taken in the cluster that it tries to join.
     #[error(
         "broker ID {broker_id} is taken by {address}; set another --node-id, or, if the data directory of that broker \
          is permanently lost, replace it with this one; run: tidelog cluster replace {broker_id}"

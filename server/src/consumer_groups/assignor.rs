@@ -114,8 +114,8 @@ impl AssignmentInput<'_> {
         readers
     }
 
-    /// Finds a partition to move to a subscribed member that owns at least two partitions fewer than the current owner.
-    /// Members with the most partitions give theirs away first.
+    /// Finds a partition to move. The new owner must subscribe to its topic, and own at least two partitions fewer than
+    /// the current owner. Members with the most partitions give theirs away first.
     fn next_move(&self, held: &[BTreeSet<usize>]) -> Option<(usize, usize, usize)> {
         let mut order: Vec<usize> = (0..held.len()).collect();
         order.sort_by_key(|&member| held[member].len());

@@ -136,7 +136,7 @@ impl Node {
         led.filter_map(|open| Some(Arc::clone(&open.coordination.as_ref()?.groups))).collect()
     }
 
-    /// Converts an error of the coordinator for a reply, which names the leader if it is known.
+    /// Converts a coordinator's error to a reply error that names the leader, if known.
     pub(crate) fn coordination_error(&self, error: &ProduceError) -> v1::Error {
         let unled = Leadership { leader: None, epoch: LeaderEpoch::new(0), is_serving: false };
         reply_error::produce_error(&self.path.table.load(), unled, None, error)

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tidelog_proto::group::GroupId;
 use tokio::time::Instant;
 
-/// A coordinator counts a group's idle time under earlier coordinators only after it has itself seen the group idle for
-/// this long. The earlier idle time comes from the wall clock, which may be wrong.
+/// How long a coordinator must itself see a group idle before it also counts the idle time under earlier coordinators.
+/// That earlier time comes from the wall clock, which may be wrong.
 const WATCHED_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The groups without members, as observed by one coordinator over its cleanup runs.
@@ -59,8 +59,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(60 * 60);
     const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-    /// Runs one check after `hours` with a wall clock that is `ahead` hours ahead; returns the number of expired
-    /// groups.
+    /// Runs one check at hour `hours`, with the wall clock fast by `ahead` hours. Returns the number of expired groups.
     fn count_expired(groups: &mut IdleGroups, start: Instant, hours: u32, ahead: u32, last_active_ms: i64) -> usize {
         let wall_ms = i64::try_from((HOUR * (hours + ahead)).as_millis()).expect("it fits");
         let idle = [(GroupId::new("g").expect("a name"), last_active_ms)];

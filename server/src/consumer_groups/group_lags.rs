@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tidelog_log::LogIdentity;
 use tidelog_proto::group::GroupId;
 
-/// The lag of a group: the records after its committed offsets that are still in the log.
+/// The lag of a group: the records that follow its committed offsets and are still in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GroupLag {
     /// The lag in records, summed over the group's partitions.
@@ -50,7 +50,7 @@ impl GroupLags {
         self.results.iter().filter(|(_, result)| !result.is_known).map(|(group_id, result)| (group_id, &result.lag))
     }
 
-    /// Returns the groups that committed an offset beyond the end of a partition.
+    /// Returns the groups whose committed offset lies beyond the end of a partition.
     pub(crate) fn beyond_end(&self) -> impl Iterator<Item = (&GroupId, LogIdentity)> {
         self.results.iter().filter_map(|(group_id, result)| Some((group_id, result.beyond_end?)))
     }

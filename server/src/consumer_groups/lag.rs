@@ -25,8 +25,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of a request to a leader.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum number of partitions that one measurement of the lag queries. Groups that do not fit wait for the next
-/// measurement. A group that exceeds the limit by itself is measured alone.
+/// Maximum number of partitions queried per lag measurement. Groups that do not fit wait for the next measurement. A
+/// group that exceeds the limit by itself is measured alone.
 const PARTITIONS_MAX: usize = 2000;
 
 /// The lag of a group in one partition.

@@ -28,7 +28,7 @@ const TIMEOUT_MS: std::ops::RangeInclusive<u32> = 1_000..=1_800_000;
 /// heartbeat.
 const HEARTBEATS_PER_SESSION: u32 = 3;
 
-/// Longest interval between heartbeats, so that no connection is idle for longer.
+/// Longest interval between heartbeats. It limits how long a connection can be idle.
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(3);
 
 /// Maximum number of partitions that a heartbeat may list. A whole cluster cannot have more partitions than this.

@@ -174,7 +174,7 @@ async fn serve(node: Arc<Node>, mut requests: Streaming<v1::JoinRequest>, answer
     }
 }
 
-/// Builds the description of a group. The caller fills in which broker coordinates the group.
+/// Builds the description of a group. The caller fills in the coordinating broker.
 fn describe(
     groups: &Groups,
     group: &ConsumerGroup,

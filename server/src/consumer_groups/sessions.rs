@@ -44,15 +44,13 @@ struct Session {
     /// The number of the member's newest stream. Older streams are ignored.
     stream: u64,
     assignment: watch::Sender<Option<SentAssignment>>,
-    /// The member's last report: the number of the newest assignment that it had received, and the partitions that it
-    /// was reading.
+    /// The member's last report: the number of its latest received assignment, and the partitions that it was reading.
     reads: Option<(u64, BTreeSet<LogIdentity>)>,
     /// Start of the rebalance timeout: when a partition was revoked, or when the member last released one. `None`: the
     /// member has no partition to release.
     asked: Option<Instant>,
     /// Whether the member failed to release revoked partitions within its rebalance timeout. The coordinator then ends
-    /// the member's stream, but reassigns the partitions only when the session expires, as the member may still be
-    /// reading them.
+    /// the member's stream. The member may still be reading, so its partitions move only when its session expires.
     is_late: bool,
 }
 
@@ -117,8 +115,7 @@ impl Sessions {
         })
     }
 
-    /// Records a member's report: the partitions that it is reading, and the number of the newest assignment that it
-    /// has received.
+    /// Records a member's report: the partitions that it is reading, and the number of its latest received assignment.
     pub(crate) fn record_reading(
         &mut self,
         group_id: &GroupId,
@@ -182,8 +179,8 @@ impl Sessions {
         session.is_some_and(|session| session.is_late)
     }
 
-    /// Ends the streams of members that missed their rebalance timeout, and schedules a rebalance of groups with
-    /// expired sessions.
+    /// Ends the stream of each member that missed its rebalance timeout. Schedules a rebalance for each group with an
+    /// expired session.
     pub(crate) fn note_expired(&mut self, now: Instant) {
         for session in self.groups.values_mut().flat_map(BTreeMap::values_mut) {
             if !session.is_late && session.asked.is_some_and(|asked| now >= asked + session.rebalance_timeout) {
@@ -240,7 +237,7 @@ impl Sessions {
         self.changed.extend(self.groups.keys().cloned());
     }
 
-    /// Schedules a rebalance of these groups.
+    /// Schedules a rebalance of each group in `groups`.
     pub(crate) fn schedule_rebalance(&mut self, groups: BTreeSet<GroupId>) {
         self.changed.extend(groups);
     }

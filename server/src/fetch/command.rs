@@ -36,8 +36,7 @@ pub(super) struct Target {
     pub(super) position: Position,
     /// Whether to read from this broker even if another one leads.
     pub(super) from_follower: bool,
-    /// Selects which batches are sent. `None` means no filter in an `open` command, and keeps the current filter in a
-    /// `seek` command.
+    /// Selects which batches are sent. With `None`, an `open` sets no filter, and a `seek` keeps the current one.
     pub(super) filter: Option<Arc<Filter>>,
 }
 
@@ -80,7 +79,7 @@ fn read_open(place: usize, open: v1::FetchOpen) -> Command {
 
 fn read_seek(place: usize, seek: v1::FetchSeek) -> Command {
     Command::Seek(start(&format!("commands[{place}].seek"), seek.generation, seek.end_offset, || {
-        // A `seek` keeps the partition, `from_follower` and filter of the `open`, so these fields are placeholders.
+        // A `seek` inherits its partition, `from_follower` and filter from the `open`, so these are placeholders.
         let position = Position::try_from(seek.position)?;
         Ok(Target { partition: None, position, from_follower: false, filter: None })
     }))

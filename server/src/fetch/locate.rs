@@ -104,8 +104,8 @@ fn high_watermark(partition: &HostedPartition) -> Offset {
     *partition.log().high_watermark().borrow()
 }
 
-/// Rejects an offset outside of the log. Only a leader rejects an offset above its high watermark, as a follower may
-/// just be lagging.
+/// Rejects an offset outside of the log. An offset above the high watermark is rejected only by the leader, because a
+/// follower may just be lagging.
 async fn check_offset(path: &DataPlane, partition: &HostedPartition, offset: Offset) -> Result<Offset, Box<v1::Error>> {
     let log_start_offset = partition.log().reader().log_start_offset();
     let mut known = high_watermark(partition);

@@ -4,8 +4,8 @@
 //! thread would cost more than the read. Other data is read on a blocking thread, because a page fault would stall
 //! every stream on the same runtime worker.
 //!
-//! The session makes progress only while gRPC polls it for responses. So HTTP/2 flow control limits it, in addition to
-//! the byte credit that the client grants. The session sleeps until a high watermark rises, so an idle stream costs
+//! The session makes progress only while gRPC polls it for responses. It is therefore limited both by HTTP/2 flow
+//! control and by the client's byte credit. The session sleeps until a high watermark rises, so an idle stream costs
 //! nothing.
 
 use std::collections::{HashMap, VecDeque};
@@ -39,7 +39,7 @@ use crate::reply_error;
 /// A response is sent once it has this size, or once nothing else can be read without waiting.
 const RESPONSE_BYTES: usize = 256 * 1024;
 
-/// Maximum number of items in a response. It applies when items are too small to reach `RESPONSE_BYTES`.
+/// Maximum number of items in a response, for when they are too small to add up to `RESPONSE_BYTES`.
 const ITEMS_MAX: usize = 1024;
 
 /// The state of one stream.
@@ -48,8 +48,8 @@ pub(super) struct FetchSession<R> {
     requests: R,
     state: FetchState,
     open: HashMap<u32, OpenPartition>,
-    /// The operations in progress. The stream has at most one read. Each partition has at most one position lookup, one
-    /// wait for its high watermark to rise, and one wait for its removal or a change of leader.
+    /// The operations in progress. The stream has at most one read. Each partition has at most one operation of each
+    /// kind: a position lookup, a wait for a higher high watermark, and a wait for removal or a leader change.
     events: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
     outgoing: Outgoing,
     ending: watch::Receiver<bool>,
@@ -61,7 +61,7 @@ struct OpenPartition {
     partition: Arc<HostedPartition>,
     /// Selects which batches are sent; `None` sends all of them.
     filter: Option<Arc<Filter>>,
-    /// Where the last read ended; `None` before the first one, and while a read is running.
+    /// Where the last read ended; `None` before the first read and during a read.
     place: Option<ReadPlace>,
     removal: AbortHandle,
     /// Cancels the wait for a higher high watermark; `None` if the session is not waiting for one.
@@ -150,8 +150,8 @@ where
         }
     }
 
-    /// Handles completed operations and starts further reads, until a response is full or all remaining work would have
-    /// to wait.
+    /// Handles completed operations and starts further reads. Stops when a response is full, or when all remaining work
+    /// would have to wait.
     fn settle(&mut self) -> Result<(), StreamError> {
         while !self.outgoing.is_full() {
             if let Some(Some(event)) = self.events.next().now_or_never() {

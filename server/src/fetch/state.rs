@@ -150,8 +150,8 @@ impl FetchState {
         Ok(())
     }
 
-    /// Returns whether any command waits for an earlier `open` or `seek` to complete. The session reads no further
-    /// requests while one does.
+    /// Returns whether any command is waiting for an earlier `open` or `seek` to complete. If so, the session reads no
+    /// further requests.
     pub(super) fn has_deferred(&self) -> bool {
         self.deferred > 0
     }
@@ -182,7 +182,7 @@ impl FetchState {
         Ok(())
     }
 
-    /// Returns whether the partition still waits for the position lookup that `token` identifies. If not, the lookup is
+    /// Returns whether the partition is still waiting for the position lookup with this `token`. If not, the lookup is
     /// stale and its result is ignored.
     pub(super) fn is_locating(&self, fetch_id: u32, token: Token) -> bool {
         let is_locating =
@@ -330,8 +330,8 @@ impl FetchState {
         }
     }
 
-    /// Decides the next step for a partition: queue it for a read, wait for new records, or close it because it has
-    /// reached the requested end offset.
+    /// Decides the next step for a partition: queue it for a read, wait for new records, or close it at the requested
+    /// end offset.
     fn go_on(&mut self, fetch_id: u32, out: &mut Decisions) {
         let Some(partition) = self.partitions.get_mut(&fetch_id) else { return };
         let Phase::Reading(reading) = &partition.phase else { return };

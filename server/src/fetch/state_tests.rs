@@ -34,7 +34,7 @@ struct Model {
     state: FetchState,
     logs: BTreeMap<u32, ModelLog>,
     seen: BTreeMap<u32, Seen>,
-    /// The position lookups that `FetchState` has requested and the test has not completed yet.
+    /// The position lookups requested by `FetchState` but not yet completed by the test.
     locate: Vec<(u32, Token, Position)>,
     watch: Vec<(u32, Token, Offset)>,
     reads: VecDeque<Read>,
@@ -144,7 +144,7 @@ impl Model {
         self.note(out);
     }
 
-    /// Commits more records and notifies the watches.
+    /// Commits more records, and completes the pending waits for the high watermark.
     fn commit(&mut self, fetch_id: u32, count: u64) {
         let log = self.logs.get_mut(&fetch_id).unwrap();
         log.high_watermark = (log.high_watermark + count).min(log.batches.len() as u64);

@@ -51,8 +51,7 @@ pub enum Placement {
 }
 
 impl PartitionTable {
-    /// Returns the current snapshot. The guard must not be held across an await: use [`PartitionTable::snapshot`]
-    /// there.
+    /// Returns the current snapshot. Do not hold the guard across an await; use [`PartitionTable::snapshot`] instead.
     pub fn load(&self) -> Guard<Arc<ClusterSnapshot>> {
         self.current.load()
     }
@@ -115,7 +114,7 @@ impl ClusterSnapshot {
         }
     }
 
-    /// Returns a topic's name for messages, or its ID if the topic is unknown.
+    /// Returns a topic's name for display, or its ID if the topic is unknown.
     pub(crate) fn name(&self, selector: &TopicSelector) -> String {
         match selector {
             TopicSelector::Name(name) => name.to_string(),

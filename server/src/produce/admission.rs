@@ -17,8 +17,8 @@ use crate::partitions::hosted::HostedPartition;
 use crate::reply_error;
 use crate::transport::request_limits::sizes::BATCH_BYTES_CEILING;
 
-/// Larger batches are validated on the blocking pool. For smaller ones, waking another thread costs more than the
-/// validation.
+/// Batches above this size are validated on the blocking pool. For smaller ones, waking another thread costs more than
+/// the validation.
 const CHECKED_INLINE_BYTES_MAX: usize = 512 * 1024;
 
 /// The program that encoded a batch.
@@ -105,8 +105,8 @@ pub(crate) async fn append(
     limits.compare_compressed_times = encoder == Encoder::Other;
     let mut batch = check(&path.blocking, batch, limits).await?;
     if settings.timestamp_type == TimestampType::LogAppendTime {
-        // Mark the batch as using log append time. `now_ms` is provisional: when the log assigns the offset, it
-        // replaces `now_ms` with the timestamp of the log entry.
+        // Set the batch's timestamp type to log append time. `now_ms` is provisional: when the log assigns the offset,
+        // it replaces `now_ms` with the timestamp of the log entry.
         let stamped = batch.with_log_append_time(now_ms);
         batch = stamped.map_err(|error| Refusal::Batch(batch::ProduceError::Batch(error)))?;
     }

@@ -14,8 +14,8 @@ use tidelog_proto::ids::{PartitionId, ProducerEpoch, ProducerId, Sequence};
 /// Maximum number of producers with failed batches on one stream. The stream ends if there are more.
 const PRODUCERS_MAX: usize = 1024;
 
-/// The largest distance at which one sequence number counts as ahead of another: half of the range. Sequence numbers
-/// wrap around, so one that seems further ahead is actually older.
+/// How far one sequence number can be ahead of another: half of the range. Sequence numbers wrap around, so a number
+/// that seems further ahead is actually older.
 const AHEAD_MAX: u32 = Sequence::MAX.get() / 2;
 
 /// Failed batches of one stream that have not been resent. No I/O, no clock.
@@ -77,8 +77,8 @@ impl FailedProducers {
         true
     }
 
-    /// Forgets a producer's failure when a batch at or after its first failed sequence was appended, which shows that
-    /// the producer has resent the failed batch.
+    /// Forgets a producer's failure once a batch is appended at or after the first failed sequence number. Such an
+    /// append shows that the producer has resent the failed batch.
     pub(super) fn forget(&mut self, topic: &TopicSelector, partition: PartitionId, stamp: Option<ProducerStamp>) {
         if self.failed.is_empty() {
             return;

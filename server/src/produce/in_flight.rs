@@ -1,7 +1,7 @@
 //! Limits of unacknowledged produced bytes, per connection and per broker.
 //!
-//! Bytes are reserved once a message has arrived, not when its length is declared. Otherwise, a few clients that
-//! declare large messages and send nothing could use up the budget.
+//! Bytes are reserved once a message has arrived, not when its length is declared. Otherwise, a few clients could use
+//! up the budget by declaring large messages and sending nothing.
 
 use std::sync::Arc;
 
@@ -33,8 +33,8 @@ impl InFlightBudget {
         Self { connection: Arc::new(Semaphore::new(connection_bytes_max as usize)), connection_bytes_max, broker }
     }
 
-    /// Reserves `bytes`, waiting until they are available. An amount above the connection's limit is reduced to that
-    /// limit, as it would otherwise wait forever.
+    /// Reserves `bytes`, waiting until they are available. The amount is capped at the connection's limit, because a
+    /// larger reservation would wait forever.
     pub(crate) async fn acquire(&self, bytes: u32) -> BytesInFlight {
         let bytes = bytes.min(self.connection_bytes_max);
         // Acquire the connection's budget first. In the other order, a connection at its own limit would hold part of

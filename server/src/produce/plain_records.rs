@@ -30,7 +30,7 @@ use crate::transport::listener::Caller;
 use crate::transport::request_limits::sizes::BATCH_BYTES_CEILING;
 pub(crate) use forwarding::Forwarder;
 
-/// Maximum number of partitions whose records one call forwards to other brokers concurrently.
+/// Maximum number of partitions for which one call forwards records concurrently.
 const FORWARDED_AT_ONCE_MAX: usize = 16;
 
 /// Maximum number of records in a call, chosen so that a response with an error for each record fits into one message.
@@ -162,7 +162,7 @@ fn shares(topic: &Topic, request: &v1::ProduceRecordsRequest) -> Result<Shares, 
         let message = format!("topic {} has no partitions here yet", topic.name);
         return Err(Box::new(v1::Error::new(ErrorCode::UnknownTopicOrPartition, message)));
     }
-    // Choose one partition for all records without a key in this call, so that they stay together and in order.
+    // Send all keyless records of this call to one partition, so that they stay together and in order.
     let keyless = || keyless_partition(topic).unwrap_or(0);
     let mut chosen = None;
     for (place, record) in request.records.iter().enumerate() {

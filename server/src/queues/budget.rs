@@ -28,8 +28,8 @@ pub(crate) struct Budget {
     partitions: Mutex<BTreeMap<LogIdentity, Weak<AtomicUsize>>>,
 }
 
-/// The bytes of replicated state and of memory that one queue uses in one partition. Dropping this value returns them
-/// to the broker's budget.
+/// One queue's share of replicated state and memory in one partition, in bytes. Dropping the share returns it to the
+/// broker's budget.
 #[derive(Debug)]
 pub(super) struct Share {
     state: Account,
@@ -70,8 +70,7 @@ impl Share {
         self.state.free().min(self.memory.free()) / RECORD_BYTES
     }
 
-    /// Checks whether the queue is close to a limit: the bytes still free are less than a quarter of the bytes that it
-    /// uses.
+    /// Checks whether the queue is close to a limit: the free space is less than a quarter of the queue's own usage.
     pub(super) fn is_nearly_full(&self) -> bool {
         [&self.state, &self.memory].iter().any(|account| account.free() < account.own / 4)
     }

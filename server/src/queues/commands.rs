@@ -1,4 +1,4 @@
-//! The interface of the task that runs each queue: the commands that it accepts and the reports that it returns.
+//! The interface of a queue's task: its commands and reports.
 
 use std::collections::BTreeMap;
 
@@ -45,8 +45,8 @@ pub(crate) struct Report {
     pub(crate) described: v1::DescribeQueueResponse,
     pub(crate) counters: Counters,
     pub(crate) findings: Vec<Finding>,
-    /// Whether the queue's configs allow at least two deliveries a minute. If they do not, a lack of deliveries is no
-    /// reason for an alert.
+    /// Whether the queue's configs allow at least two deliveries a minute. If not, a lack of deliveries raises no
+    /// alert.
     pub(super) should_deliver: bool,
     /// The offset of the oldest unsettled record in each partition of `described`, with a reader for its log. The
     /// function `report` consumes this list to look up the ages of these records.

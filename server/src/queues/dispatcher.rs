@@ -6,9 +6,9 @@
 //! requests for that record must wait and be retried. If a commit fails, the dispatcher is discarded instead of rolled
 //! back.
 //!
-//! The dispatcher *tracks* the records that are available, acquired, waiting for a retry or dead: it keeps a full entry
-//! for each in memory. There can be millions of records that are delayed, or blocked behind an earlier record with the
-//! same key. These are *parked*: only the compact maps of the replicated state list them.
+//! The dispatcher *tracks* available, acquired and dead records, and those waiting for a retry: it keeps a full entry
+//! for each in memory. Delayed records, and those blocked behind an earlier record with the same key, can number
+//! millions. These are *parked*: only the compact maps of the replicated state list them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -91,8 +91,7 @@ pub(crate) struct Dispatcher {
     timers: BTreeSet<(Instant, Offset)>,
     /// When the earliest record in `committed.delayed` becomes due.
     next_delayed_ms: Option<i64>,
-    /// The ticket that covers the delayed records that were last made available. No further ones are woken until it is
-    /// committed.
+    /// The ticket of the update that last woke delayed records. No more are woken until it is committed.
     woken: Ticket,
     /// Whether some delayed records are due but not available yet, because the dispatcher takes only a limited number
     /// into memory.
@@ -100,7 +99,7 @@ pub(crate) struct Dispatcher {
     paused_until: Option<Instant>,
     notices: Vec<Notice>,
 
-    /// The lock IDs that earlier dispatchers may have issued, and that no seek has made invalid.
+    /// The lock IDs that earlier dispatchers may have issued, except those invalidated by a seek.
     earlier_locks: std::ops::RangeInclusive<u64>,
     last_lock: u64,
     /// The locks that are not committed yet, as (delivery time, offset, lock ID), oldest first. Entries are removed
@@ -121,8 +120,7 @@ pub(crate) struct Dispatcher {
     /// The old outcomes, results and message IDs that the next commit removes from the replicated state.
     forget: Forget,
 
-    /// The records that must still be copied to the dead-letter topic, keyed by their sequence number among the dead
-    /// letters.
+    /// The records that must still be copied to the dead-letter topic, keyed by dead-letter sequence number.
     dead: BTreeMap<u64, Offset>,
     next_dead_number: u64,
     /// A newly chosen producer ID and target partition for dead letters. Cleared once the choice is committed.
@@ -209,7 +207,7 @@ impl Dispatcher {
         std::mem::take(&mut self.notices)
     }
 
-    /// Returns when the dispatcher has work again if no other event occurs.
+    /// Returns when the dispatcher must next run, if no event occurs before then.
     pub(crate) fn next_due(&self, now: Now) -> Option<Instant> {
         let timer = self.timers.first().map(|(due, _)| *due);
         let volatile = self.volatile.front().map(|(since, ..)| *since + LOCK_VOLATILE_FOR);
@@ -228,8 +226,8 @@ impl Dispatcher {
         self.records.insert(offset, Tracked::new(state));
     }
 
-    /// Creates an entry in `records` for a delayed or blocked record that only the replicated state lists. Returns
-    /// `false` if there is no such record, or if it already has an entry.
+    /// Creates an entry in `records` for a parked (delayed or blocked) record. Returns `false` if there is no such
+    /// record, or if it already has an entry.
     fn unpark(&mut self, offset: Offset) -> bool {
         if self.records.contains_key(&offset) {
             return false;
@@ -248,8 +246,8 @@ impl Dispatcher {
         self.committed.delayed.get(offset).or_else(|| self.committed.blocked.get(offset)).is_some()
     }
 
-    /// Makes the oldest record that waits for a key available, unless another record with that key is still in
-    /// progress. This needs no commit, because a new leader would choose the same record.
+    /// Unblocks the oldest record waiting for a key, unless another record with that key is still in progress. This
+    /// needs no commit, because a new leader would choose the same record.
     fn unblock(&mut self, order: RecordOrder, now: Now) {
         if let Some(offset) = self.keys.next_blocked(order, &self.committed.blocked)
             && self.unpark(offset)
@@ -286,8 +284,8 @@ impl Dispatcher {
             }
             RecordPhase::Waiting { due_ms } => record.timer = Some(now.at(due_ms)),
             RecordPhase::Dead { number, .. } => drop(self.dead.insert(number, offset)),
-            // This dead letter was kept to block its key before it was read from the log. It turns out to have no key,
-            // so settle it.
+            // This dead letter was kept in case it had a key to block. The record has now been read and has no key, so
+            // settle it.
             RecordPhase::Blocking if record.state.order.key().is_none() && offset < self.position => {
                 return self.end_dead(offset);
             }

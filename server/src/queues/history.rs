@@ -1,5 +1,5 @@
-//! Reads failures and results back from the log entries that committed them. The delivery state only has the indexes of
-//! these entries. All reads may block.
+//! Reads failures and results back from the log entries that committed them. The delivery state holds only the indexes
+//! of these entries. All reads may block.
 
 use std::collections::BTreeMap;
 
@@ -28,8 +28,8 @@ impl<'a> History<'a> {
         Self { log, decoded: BTreeMap::new() }
     }
 
-    /// Returns the last failures of a record with their times, the newest first. The list stops at the first failure
-    /// whose log entry retention has deleted.
+    /// Returns a record's most recent failures with their times, newest first. The list ends early if retention has
+    /// deleted a failure's log entry.
     pub(super) fn failures(
         &mut self,
         offset: Offset,

@@ -1,5 +1,5 @@
-//! The members of a queue that are connected to this broker, with their outgoing messages and their credit (the number
-//! of further records that each has asked for).
+//! The queue members connected to this broker, with their outgoing messages and their credit. A member's credit is the
+//! number of further records that it has asked for.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -50,7 +50,7 @@ pub(super) struct Members {
     laden: Vec<StreamId>,
     /// The members that have no open request for records. Each is sent `has_available` once when records are waiting.
     uninformed: BTreeSet<StreamId>,
-    /// The members that sent `drain_records`: their request for more records is cancelled as soon as none is available.
+    /// The members that sent `drain_records`. Their unused credit is cancelled as soon as no record is available.
     draining: BTreeSet<StreamId>,
     /// The members that have a response waiting for the next `flush`.
     touched: BTreeSet<StreamId>,
@@ -66,7 +66,7 @@ pub(super) struct Member {
     unread: Arc<Semaphore>,
     /// Whether the member is in `turns` or `laden`.
     is_queued: bool,
-    /// How many records the member has asked for since the stream started. `delivered` is how many it has been sent.
+    /// `granted` counts the records that the member has asked for on this stream, and `delivered` those sent to it.
     granted: u64,
     delivered: u64,
     bytes_max: usize,
@@ -171,8 +171,8 @@ impl Members {
         self.lost.first().map(|(until, _)| *until)
     }
 
-    /// Puts the members that were at their byte limit back into the delivery rotation, because they may have settled
-    /// records since.
+    /// Puts byte-limited members (`laden`) back into the delivery rotation, because they may have settled records
+    /// since.
     pub(super) fn recheck_laden(&mut self) {
         self.turns.extend(self.laden.drain(..));
     }
@@ -248,7 +248,7 @@ impl Members {
         self.by_stream.get(&stream).is_some_and(|member| member.answers.is_some())
     }
 
-    /// Reserves memory for refusals that cannot be sent yet. Ends the stream and returns `None` if there is none left.
+    /// Reserves memory for refusals that cannot be sent yet. If no memory is left, ends the stream and returns `None`.
     pub(super) fn reserve_refusals(&mut self, stream: StreamId, count: usize) -> Option<OwnedSemaphorePermit> {
         self.by_stream.get_mut(&stream)?.reserve(count * REFUSAL_BYTES)
     }
@@ -260,8 +260,8 @@ impl Members {
         }
     }
 
-    /// Removes a stream from `turns` and `uninformed`. Otherwise only deliveries clean these lists, so they would grow
-    /// without bound in an idle queue.
+    /// Removes a stream from `turns` and `uninformed`. Without this, the lists would grow without bound in an idle
+    /// queue, because only deliveries would clean them.
     fn unlist(&mut self, stream: StreamId) {
         self.turns.retain(|other| *other != stream);
         self.uninformed.remove(&stream);
@@ -300,7 +300,7 @@ impl Member {
         }
     }
 
-    /// Reserves memory for responses. Ends the stream and returns `None` if there is none left.
+    /// Reserves memory for responses. If no memory is left, ends the stream and returns `None`.
     fn reserve(&mut self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         let permit = Arc::clone(&self.unread).try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX)).ok();
         if let Some(answers) = self.answers.take_if(|_| permit.is_none()) {

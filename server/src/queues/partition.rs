@@ -54,7 +54,7 @@ pub(super) struct Activity {
     pub(super) is_copying: bool,
     /// Why the last attempt to write dead letters failed.
     pub(super) copy_error: Option<String>,
-    /// Whether an unsettled record has kept retention from deleting data for at least half of `retention_hold_ms`.
+    /// Whether an unsettled record has blocked retention for at least half of `retention_hold_ms`.
     pub(super) is_holding_long: bool,
 }
 

@@ -170,7 +170,7 @@ impl RecordReader {
             Terms::of(&record, self.queue.as_str(), &self.policy, || *open.append_ms.get_or_insert_with(look_up));
         let header = open.batch.header();
         if !terms.is_excluded {
-            // Otherwise, one record would keep its whole batch in memory.
+            // Copy the key and value, so that one record does not keep its whole batch in memory.
             [record.key, record.value] =
                 [record.key, record.value].map(|part| part.as_deref().map(Bytes::copy_from_slice));
         }

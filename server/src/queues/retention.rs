@@ -43,14 +43,14 @@ struct Run {
     is_disk_low: bool,
 }
 
-/// Returns the oldest offset and log entry that the queues of a partition still need, which retention must keep. Also
-/// asks each queue to evict the records that it has kept for too long.
+/// Returns the oldest offset and log entry that a partition's queues still need. Retention must keep both. Also asks
+/// each queue to evict records held for too long.
 pub(crate) async fn hold(node: &Node, group: &Group, config: &LogConfig, now_ms: i64) -> Hold {
     let (identity, metadata) = (group.identity(), node.metadata.state().borrow().clone());
     let queues: Vec<Arc<Queue>> =
         metadata.queues().filter(|queue| queue.topic_id == identity.topic_id).cloned().collect();
     remove_deleted(group, &queues, metadata.last_queue()).await;
-    // A full disk accepts no dead letters, so a hold would never end, and would stop all topics of the broker.
+    // A full disk accepts no dead letters. A hold would therefore never end, and would block every topic on the broker.
     if queues.is_empty() || node.path.disk_shortage().is_some() {
         return Hold::default();
     }
@@ -72,7 +72,7 @@ async fn ask_queues(
         let needs = group.look_at_queues(|queues| queues.get(queue.number).map(|state| Needs::of(state)));
         needs.unwrap_or_else(|| Needs::of(&QueueState::new(queue.start(partition))))
     };
-    // Entries that are applied after the state is read may contain failures and results, so they are held too.
+    // Entries applied after the state is read may contain failures and results, so hold those entries too.
     let unseen = log.committed_end();
     let asked: Vec<_> = queues.iter().map(|queue| (Arc::clone(queue), needs(queue))).collect();
     let judge_all = move || {
@@ -106,8 +106,8 @@ async fn ask_queues(
     Some(Hold { offset: Some(start), index })
 }
 
-/// Removes the state of deleted queues, if this broker leads the partition. `last` is the newest queue that this broker
-/// knows; the partition may have the state of newer ones.
+/// Removes the state of deleted queues, if this broker leads the partition. `last` is the newest queue known to this
+/// broker. The state of any newer queue is kept.
 async fn remove_deleted(group: &Group, existing: &[Arc<Queue>], last: QueueNumber) {
     let existing: BTreeSet<QueueNumber> = existing.iter().map(|queue| queue.number).collect();
     let stored: Vec<QueueNumber> = group.look_at_queues(|queues| queues.iter().map(|(number, _)| number).collect());
@@ -136,7 +136,7 @@ impl Needs {
 }
 
 impl Run {
-    /// Returns what the queue holds, what it must release, and whether it has used half of its time. Blocks.
+    /// Returns what the queue holds, what it must release, and whether half of its hold time has passed. May block.
     fn judge(&self, policy: &QueuePolicy, needs: Needs) -> (Hold, CleanUp, bool) {
         let held_for = policy.retention_hold;
         let results_from = needs.result.map(|(_, index)| self.first_entry_within(index, policy.result_retention));

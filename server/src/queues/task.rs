@@ -43,7 +43,7 @@ const HANDLED_TOGETHER_MAX: usize = 256;
 /// Delay before a failed log read or dead-letter write is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// After this time without members, retention deletes the unread records of a queue instead of dead-lettering them.
+/// If a queue has had no members for this long, retention deletes its unread records instead of dead-lettering them.
 const ABANDONED_AFTER: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// Something that the task has waited for.
@@ -71,7 +71,7 @@ enum Done {
     Transfer(TransferDelay),
 }
 
-/// The pending answer to a message with settlements. It is sent once all outcomes are committed.
+/// The pending answer to a `Settlements` message. It is sent once all outcomes are committed.
 #[derive(Debug)]
 struct Unanswered {
     stream: StreamId,
@@ -95,15 +95,15 @@ struct QueueTask {
     /// Replicas on this broker whose leadership is watched.
     watched: BTreeSet<PartitionId>,
     members: Members,
-    /// When the task last had a member, or took over a partition whose earlier members it cannot know.
+    /// When the task last had a member. Taking over a partition also resets it, as the earlier members are unknown.
     last_member: Instant,
     unanswered: BTreeMap<MessageNumber, Unanswered>,
     last_message: MessageNumber,
     events: FuturesUnordered<BoxFuture<'static, Event>>,
     /// The last lock ID that each partition's previous dispatcher issued, so that the next one does not reuse IDs.
     last_locks: BTreeMap<PartitionId, u64>,
-    /// For each partition, the leader epoch in which a leadership transfer last started, and until when deliveries
-    /// pause for it. Kept here so that the pause survives a replacement of the dispatcher.
+    /// For each partition, the leader epoch of its last leadership transfer, and the end of the resulting delivery
+    /// pause. Kept here so that the pause survives a replacement of the dispatcher.
     handed_over: BTreeMap<PartitionId, (LeaderEpoch, Instant)>,
     /// The partition at which the next round-robin pass of deliveries starts.
     turn: PartitionId,

@@ -56,8 +56,7 @@ impl PartitionHealth {
     }
 }
 
-/// Returns whether the metadata group has a leader that this broker can reach. If this broker is the leader, returns
-/// whether it can reach a quorum.
+/// Returns whether this broker can reach the leader of the metadata group or, if it is that leader, a quorum.
 pub(crate) fn metadata_is_led(node: &Node) -> bool {
     let leadership = *node.metadata.leadership().borrow();
     let is_up = |broker: BrokerId| node.is_up(broker);

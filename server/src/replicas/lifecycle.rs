@@ -54,8 +54,8 @@ impl Node {
     /// # Errors
     /// The cluster rejects the broker.
     pub async fn join(self: &Arc<Self>) -> Result<(), StartError> {
-        // Start these tasks before registering: this broker may have to vote in the metadata group, and add other
-        // brokers to it, before its own registration can commit.
+        // Start these tasks before registering. The registration may be unable to commit until this broker has voted in
+        // the metadata group and added other brokers to it.
         self.spawn(metadata_voters::follow(Arc::clone(self)));
         self.spawn(look_for_others(Arc::clone(self)));
         self.register().await?;

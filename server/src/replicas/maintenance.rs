@@ -21,8 +21,8 @@ use crate::replicas::rebuild::replace;
 /// Interval of checkpoints.
 const TICK: Duration = Duration::from_secs(1);
 
-/// How long a disk may stall before this broker transfers its leadership away. It is long enough to tolerate the stalls
-/// of a second or two that some healthy disks have.
+/// How long a disk may stall before this broker transfers its leadership away. Even some healthy disks stall for a
+/// second or two, which must be tolerated.
 const DISK_STALL: Duration = Duration::from_secs(5);
 
 /// Runs all periodic work that needs no task of its own.
@@ -45,8 +45,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Starts rebuilds of damaged replicas. Covers this broker's own replicas, and followers that have reported damage to
-/// this broker as their leader.
+/// Starts to rebuild damaged replicas: this broker's own, and those that its followers have reported.
 async fn replace_lost(node: &Node) {
     if node.partitions().values().any(|partition| partition.group.is_lost()) {
         node.reconcile_again.notify_one();

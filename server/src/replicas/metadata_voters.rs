@@ -55,8 +55,8 @@ async fn step(node: &Node) -> Duration {
     if move_partitions(node).await | is_changing { STEP } else { LOOK }
 }
 
-/// Adds missing replicas to topics once there are enough brokers. If the metadata records a topic's target replication
-/// factor, the metadata leader adds them. Otherwise the broker that tracks the topic in its `growing_topics` does.
+/// Adds missing replicas to topics once there are enough brokers. The metadata leader does this if the topic's target
+/// replication factor is in the metadata. Otherwise the job falls to the broker that has the topic in `growing_topics`.
 async fn add_wanted_replicas(node: &Node) {
     let is_there = |broker: BrokerId| node.is_up(broker);
     let state = node.metadata.state().borrow().clone();
@@ -107,7 +107,7 @@ async fn move_partitions(node: &Node) -> bool {
             Err(error) => tracing::debug!(partition = %identity, %error, "failed to reassign partition, will retry"),
         }
     }
-    // Report unfinished moves even of partitions that another broker leads: this broker may become their leader at any
+    // Report unfinished moves even if another broker leads the partition. This broker may become the leader at any
     // time, and must then continue the move.
     !moving.is_empty()
 }

@@ -139,8 +139,8 @@ impl Node {
         drop(self.reconciled.subscribe().wait_for(|reconciled| *reconciled >= version).await);
     }
 
-    /// Waits until these topics are ready for requests: every partition has a leader that accepts writes, and this
-    /// broker's replicas are open. Stops waiting after `LEADER_TIMEOUT`.
+    /// Waits until every partition of `topics` has a leader that accepts writes, and until this broker's replicas of
+    /// them are open. Stops waiting after `LEADER_TIMEOUT`.
     pub(crate) async fn wait_until_led(&self, topics: &[TopicSelector]) {
         let ids: BTreeSet<TopicId> = {
             let state = self.metadata.state().borrow().clone();
@@ -198,8 +198,8 @@ impl Node {
         }
     }
 
-    /// Transfers leadership of groups with at least `voters_min` voters to other brokers, so that clients hardly notice
-    /// a shutdown.
+    /// Transfers leadership to other brokers, so that clients hardly notice a shutdown. Skips groups with fewer than
+    /// `voters_min` voters.
     pub async fn transfer_leadership(&self, voters_min: usize) {
         let open: Vec<_> = self.partitions().values().map(|partition| Arc::clone(&partition.group)).collect();
         let open: Vec<_> = open.into_iter().filter(|group| group.voters().len() >= voters_min).collect();

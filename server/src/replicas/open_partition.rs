@@ -16,7 +16,7 @@ pub(crate) struct OpenPartition {
     pub(crate) hosted: Arc<HostedPartition>,
     /// The group coordinator, if this is a partition of `__coordinator`.
     pub(crate) coordination: Option<Coordination>,
-    /// Whether the partition had other replicas when its configs were last applied. A replicated partition must sync
-    /// every commit, so a change requires reconfiguring the log.
+    /// Whether the partition had other replicas when its configs were last applied. The log must be reconfigured when
+    /// this changes, because a replicated partition must sync every commit.
     pub(crate) has_others: AtomicBool,
 }

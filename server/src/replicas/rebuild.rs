@@ -40,8 +40,8 @@ pub(crate) async fn replace_own(node: &Node, identity: LogIdentity, replica: Rep
         return;
     }
     // Rebuilding is safe once another replica leads, because a leader has all committed records. With only two
-    // replicas, the other one cannot be elected while this one is closed. But every commit needed both replicas, so the
-    // other one has all committed records, and its broker only needs to be online.
+    // replicas, the peer cannot be elected while this one is closed. But every commit needed both, so the peer has all
+    // committed records, and it is enough that its broker is online.
     let is_other_there = open.is_none() && others.len() == 1 && node.peers().is_up(others[0]);
     if node.peers().leader(identity).is_some() || is_other_there {
         replace(node, identity, replica).await;

@@ -305,7 +305,7 @@ pub(super) async fn all_ended(ending: impl Iterator<Item = impl Future<Output = 
     ended.into_iter().collect()
 }
 
-/// Builds the snapshot of all topics in which produce and fetch look up partitions.
+/// Builds the snapshot of all topics. Produce and fetch calls look up partitions in it.
 fn topology_of(node: &Node, state: &MetadataState) -> ClusterSnapshot {
     let (open, mut topology) = (node.partitions(), ClusterSnapshot::default());
     for (broker_id, broker) in state.brokers() {
@@ -330,8 +330,8 @@ fn topology_of(node: &Node, state: &MetadataState) -> ClusterSnapshot {
 }
 
 /// Returns whether a record must be synced, or only written, before it counts as stored. Replicated partitions always
-/// sync: otherwise a replica could lose acknowledged records in a power failure without noticing, and then vote for a
-/// leader that lacks them.
+/// sync. Otherwise a power failure could silently erase acknowledged records from a replica, which might then vote for
+/// a leader that lacks them.
 fn durability_of(settings: &TopicSettings, has_others: bool) -> Durability {
     match settings.flush_mode {
         FlushMode::Commit => Durability::Synced,

@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep};
 use crate::config::{ConfigError, Settings};
 use crate::{Broker, BrokerError};
 
-/// How long the cluster may take to start, and a killed broker to release its data directory.
+/// How long to wait for the cluster to start, or for a killed broker to release its data directory.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Polling interval while the test cluster waits for a condition.
@@ -39,8 +39,8 @@ const LOOK: Duration = Duration::from_millis(10);
 
 /// Several brokers within this process, each with its own threads, on ports of the loopback interface.
 ///
-/// Dropping the cluster kills the brokers. A temporary data directory is then removed; any other keeps all acknowledged
-/// records.
+/// Dropping the cluster kills the brokers. A temporary data directory is then removed; a permanent one keeps all
+/// acknowledged records.
 #[derive(Debug)]
 pub struct TestCluster {
     path: PathBuf,
@@ -89,7 +89,8 @@ impl TestCluster {
         Self::begin(path, Some(temporary), count, &[]).await
     }
 
-    /// Starts a cluster in a permanent directory, with configs for every broker as in `tidelog.toml`.
+    /// Starts a cluster in a permanent directory. `configs` applies to every broker, and uses the keys of
+    /// `tidelog.toml`.
     ///
     /// # Errors
     /// A broker failed to start, or a config is invalid.

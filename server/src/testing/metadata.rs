@@ -32,7 +32,8 @@ pub(crate) fn registration(id: u8, rack: Option<&str>) -> RegisterBroker {
     }
 }
 
-/// Creates a topic with one partition per item of `brokers`. That broker holds the partition's only replica.
+/// Creates a topic with one partition per item of `brokers`. Each item names the broker of that partition's only
+/// replica.
 pub(crate) fn create_topic(metadata: &mut MetadataState, id: u8, name: &str, brokers: impl Iterator<Item = u32>) {
     let command = CreateTopic {
         topic_id: TopicId::new([id; 16]),

@@ -53,7 +53,7 @@ pub(crate) struct TestServer {
 }
 
 impl TestServer {
-    /// Starts a server; its topic `t` has this many partitions.
+    /// Starts a server whose topic `t` has the given number of local partitions.
     pub(crate) async fn start(partitions: u32) -> Self {
         Self::start_with(partitions, config()).await
     }

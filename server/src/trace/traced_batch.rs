@@ -28,8 +28,8 @@ pub(crate) struct BatchLabels {
     pub(crate) records: u32,
 }
 
-/// Traces a batch on the broker that received it. One span covers the whole request, as a child of the producer's span.
-/// Each stage gets a child span of the request's span. All spans are logged as well.
+/// Traces a batch on the broker that received it. The request's span is a child of the producer's span, and has one
+/// child for each stage. All spans are logged as well.
 #[derive(Debug)]
 pub(crate) struct TracedBatch {
     context: TraceContext,
@@ -75,8 +75,8 @@ impl Drop for AwaitedBatch {
 }
 
 impl TracedBatch {
-    /// Starts to trace a batch that has just arrived. It is traced only if its producer requests that, and spans are
-    /// either exported to a collector or logged.
+    /// Starts to trace a batch that has just arrived. Returns `None` if the producer did not request tracing, or if
+    /// spans are neither exported nor logged.
     pub(crate) fn begin(context: TraceContext, spans: Option<&SpanQueue>, labels: BatchLabels) -> Option<AwaitedBatch> {
         if !context.is_sampled {
             return None;

@@ -1,5 +1,5 @@
-//! Deadlines of calls. A call without a response in time ends with `DEADLINE_EXCEEDED`, the status code that gRPC
-//! defines for it.
+//! Deadlines of calls. A call that is not answered in time ends with gRPC's standard code for a timeout,
+//! `DEADLINE_EXCEEDED`.
 //!
 //! The gRPC library would use `CANCELLED`, which clients and their retry policies do not treat as a timeout.
 

@@ -1,5 +1,5 @@
-//! Detects a client's protocol by its first bytes. The gRPC port serves only HTTP/2. HTTP/1 clients are referred to the
-//! HTTP port, and Kafka and TLS clients are logged, so that users can find the mistake.
+//! Detects a client's protocol by its first bytes. The gRPC port serves only HTTP/2. To help users find their mistake,
+//! it refers HTTP/1 clients to the HTTP port, and logs Kafka and TLS clients.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout};
 
-/// How many bytes are read to detect a client's protocol. Clients of every known protocol send more than this before
-/// they wait for a reply.
+/// How many bytes are read to detect a client's protocol. In every known protocol, the client sends more than this
+/// before waiting for a reply.
 pub(crate) const HEAD_BYTES: usize = 8;
 
 /// How long an HTTP/1 client may take to send its request and read the response.
@@ -71,7 +71,7 @@ impl Protocol {
     }
 }
 
-/// Logs clients with the wrong protocol, at most once per [`LOG_INTERVAL`] and protocol.
+/// Logs clients that use the wrong protocol. Each protocol is logged at most once per [`LOG_INTERVAL`].
 #[derive(Debug, Default)]
 pub(crate) struct Strangers {
     kafka: Mutex<Attempts>,

@@ -44,7 +44,7 @@ const TOOL_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 const DEADLINE_MARGIN: Duration = Duration::from_secs(5);
 
 /// Combines the services that every broker has: `Broker`, reflection and health. The caller may add others. The
-/// returned sender controls the readiness for health checks, initially [`Readiness::Starting`].
+/// returned sender sets the state that health checks report; it begins as [`Readiness::Starting`].
 ///
 /// # Panics
 /// Never: the descriptors are built into this program, and a test serves them.

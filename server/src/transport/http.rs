@@ -47,13 +47,13 @@ const OWN_PATHS: [&str; 3] = ["/metrics", "/health/live", "/health/ready"];
 /// A request for a page of the console.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PageRequest {
-    /// The host with port from the request header; empty if it is missing.
+    /// The value of the `Host` header, including the port; empty if the header is missing.
     pub host: String,
     /// The path, starting with a slash.
     pub path: String,
     /// The text after the question mark, not decoded.
     pub query: String,
-    /// The submitted form, if the request changes something.
+    /// The submitted form; `None` unless this is a POST request.
     pub form: Option<Form>,
 }
 
@@ -81,7 +81,7 @@ pub struct Page {
 
 /// The web console.
 pub trait Pages: fmt::Debug + Send + Sync + 'static {
-    /// Responds to a request. Only requests with a form change something.
+    /// Responds to a request. Only form submissions change state.
     fn answer(&self, request: PageRequest) -> BoxFuture<'static, Page>;
 }
 
@@ -190,7 +190,7 @@ async fn page_request(request: Request<Incoming>, is_form: bool) -> Option<PageR
     Some(PageRequest { host: header(header::HOST), path, query, form })
 }
 
-/// Builds the HTTP response for a console page, with headers that forbid caching and scripts from other origins.
+/// Builds the HTTP response for a console page. Its headers forbid cross-origin scripts and all caching.
 fn page(page: Page) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(page.body));
     *response.status_mut() = page.status;

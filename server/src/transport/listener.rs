@@ -60,7 +60,7 @@ pub(crate) struct Caller {
     pub(crate) receive_budget: ReceiveBudget,
 }
 
-/// A guard that counts one connection towards the connection limits until the guard is dropped.
+/// A guard that counts one connection towards the connection limits until it is dropped.
 #[derive(Debug)]
 struct Place {
     places: Arc<Places>,
@@ -197,8 +197,8 @@ fn admit(
     })
 }
 
-/// Returns whether an error from `accept` affects only that one connection. Others, such as a lack of file descriptors,
-/// affect all.
+/// Returns whether an error from `accept` affects only one connection. Other errors, such as a lack of file
+/// descriptors, affect all connections.
 fn is_about_one_connection(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use tonic::body::Body;
 use tonic::{Request, Response};
 
-/// A body carried as an extension. Extensions must be cloneable but bodies are not, so only the first `take` returns
-/// it.
+/// A body carried as an extension. Extensions must be cloneable but bodies are not, so clones share one body, and only
+/// the first `take` returns it.
 #[derive(Clone)]
 struct RawBody(Arc<Mutex<Option<Body>>>);
 

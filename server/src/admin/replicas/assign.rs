@@ -45,7 +45,7 @@ pub(crate) async fn spread_replicas(
     Ok(v1::SpreadReplicasResponse { moves, error })
 }
 
-/// Moves partitions one by one until the first error; returns the number of moved partitions, and the error, if any.
+/// Moves partitions one by one, and stops at the first error. Returns the number moved, even on error.
 pub(crate) async fn assign_all(node: &Node, moves: Vec<Move>) -> Result<u32, (u32, v1::Error)> {
     let mut assigned = 0;
     for (log, assignment) in moves {

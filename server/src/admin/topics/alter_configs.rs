@@ -8,7 +8,7 @@ use crate::admin::change;
 use crate::admin::checks::{check_count, check_distinct, find_topic, invalid, known_id};
 use crate::replicas::Node;
 
-/// Changes the configs of each topic independently. If one change of a topic is invalid, none is applied to that topic.
+/// Changes the configs of each topic independently. A topic with any invalid change is left unchanged.
 pub(crate) async fn alter_topic_configs(
     node: &Node,
     request: v1::AlterTopicConfigsRequest,

@@ -106,7 +106,7 @@ fn failed_call(broker_id: u32, status: &Status) -> v1::Error {
     }
 }
 
-/// Returns whether no connection could be established, in which case the records never left this broker.
+/// Returns whether the connection attempt failed, in which case the records never left this broker.
 fn is_unconnected(status: &Status) -> bool {
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {

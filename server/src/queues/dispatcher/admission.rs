@@ -11,7 +11,7 @@ use tidelog_raft::queues::{Delay, Ending, FailureCause, MessageId, RecordPhase, 
 use super::{Decision, Dispatcher, Now, Step};
 use crate::queues::record::{QueuedRecord, Terms, millis};
 
-/// A queue with members reads more of the log while fewer than this many records are available for delivery.
+/// A queue with members keeps reading the log until this many records are available for delivery.
 const READ_AHEAD: usize = 1024;
 
 /// Maximum number of records per read: the first value if the queue has members, the second if it has none. Without
@@ -55,8 +55,8 @@ impl Dispatcher {
         // If enough records are available, wait until there is room for many more. Even a read of one record decodes a
         // whole batch.
         let room_min = if self.available.len() < READ_AHEAD { 0 } else { READ_AHEAD / 4 };
-        // Entries in `records` that have not been read from the log yet do not count against the limit. Otherwise they
-        // could prevent the very read that they need.
+        // Unread entries in `records` do not count against the limit. Otherwise they could prevent their own read from
+        // the log.
         let read = self.records.len() - self.records.range(self.position..).count();
         let room = self.policy.unsettled_max.saturating_sub(read);
         if room < room_min { 0 } else { batch.min(room) }
@@ -115,7 +115,7 @@ impl Dispatcher {
         }
     }
 
-    /// Queues an update that advances the frontier: the offset below which a record counts as settled unless the
+    /// Queues an update that advances the frontier. Below the frontier, a record counts as settled unless the
     /// replicated state lists it.
     pub(super) fn pass(&mut self, frontier: Offset, missed: u64) {
         self.passed = self.passed.max(frontier);
@@ -223,8 +223,8 @@ impl Dispatcher {
     }
 
     fn hold_back(&mut self, offset: Offset, obstacle: Obstacle) {
-        // The compact map of delayed records stores no key, lock ID or failures. So only a record without any of these
-        // can be moved there.
+        // The compact map of delayed records stores no key, lock ID or failures. So a record can be parked there only
+        // if it has none of these.
         let can_park = |state: &UnsettledRecord| state.order.key().is_none() && state.lock_id == 0;
         match obstacle {
             Obstacle::Dead(cause, reason) => self.kill(offset, cause, reason),

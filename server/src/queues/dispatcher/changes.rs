@@ -14,7 +14,7 @@ use super::{Decision, Dispatcher, LOCK_BLOCK, Now, Step, Ticket, next_delayed_ms
 /// Pending updates are batched into one log entry until its estimated size reaches this limit.
 const CHANGE_BYTES_MAX: usize = 256 * 1024;
 
-/// How many final outcomes of records (endings), and how many task results, the state keeps. Beyond each limit, the
+/// Limits on how many final record outcomes (endings) and task results the state keeps. When a limit is exceeded, the
 /// oldest tenth is removed.
 const ENDINGS_MAX: usize = 100_000;
 const RESULTS_MAX: usize = 1_000_000;
@@ -68,8 +68,8 @@ impl Dispatcher {
         matches!(self.in_flight, Some((0, _)))
     }
 
-    /// Applies the change in flight, which the log entry at `index` has committed. `summary` is the state after that
-    /// entry. Calls `decided` for each record whose decision is now durable.
+    /// Applies the in-flight change, now committed at log index `index`. `summary` is the state after that entry. Calls
+    /// `decided` for each record whose decision is now durable.
     pub(crate) fn committed(
         &mut self,
         index: RaftIndex,

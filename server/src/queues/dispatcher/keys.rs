@@ -16,7 +16,7 @@ struct Key {
     active: u64,
     /// The number of records that wait for this key, including those whose blocked state is not committed yet.
     blocked: u64,
-    /// The offset at which the search for the key's next blocked record starts. There is none below it.
+    /// Where the search for the key's next blocked record starts. The key has no blocked record below this offset.
     blocked_from: Offset,
 }
 
@@ -61,8 +61,8 @@ impl Keys {
         Some(key.blocked_from)
     }
 
-    /// Notes that the record at `offset` is now committed as blocked. If an operator has reset the record, it can
-    /// precede the key's other blocked records, so the search for the next one may have to start earlier.
+    /// Notes that the record at `offset` is now committed as blocked. A record reset by an operator can precede the
+    /// key's other blocked records, so the next search may have to start earlier.
     pub(super) fn parked(&mut self, order: RecordOrder, offset: Offset) {
         self.change(order, |key| key.blocked_from = key.blocked_from.min(offset));
     }

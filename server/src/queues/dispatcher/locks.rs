@@ -13,7 +13,7 @@ use super::tracked::Lease;
 use super::{Decision, Dispatcher, Holder, LOCK_VOLATILE_FOR, Notice, Now, Step};
 use crate::queues::record::{QueuedRecord, millis};
 
-/// How many times members can release a record before a release counts as a failed attempt. The limit keeps a record
+/// How many times a record can be released before further releases count as failed attempts. The limit keeps a record
 /// from being redelivered forever.
 const RELEASES_FREE: u32 = 100;
 
@@ -169,7 +169,7 @@ impl Dispatcher {
     }
 
     /// Does the work that is due at `now`: commits locks older than `LOCK_VOLATILE_FOR`, ends expired locks, and makes
-    /// records available whose wait is over.
+    /// waiting records available once they are due.
     pub(crate) fn run_timers(&mut self, now: Now) {
         self.paused_until.take_if(|until| *until <= now.instant);
         self.commit_locks(|since| since + LOCK_VOLATILE_FOR <= now.instant);
@@ -203,7 +203,7 @@ impl Dispatcher {
         }));
     }
 
-    /// Queues the lock of a record for the commit.
+    /// Schedules a record's lock to be committed.
     pub(super) fn commit_lock(&mut self, offset: Offset) {
         self.steps.push_back(Step::Record { offset, is_read: offset < self.position, decision: None });
     }

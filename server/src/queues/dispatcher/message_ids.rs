@@ -15,8 +15,8 @@ pub(super) struct MessageIds {
     /// The message IDs of recent records, ordered by offset.
     recent: VecDeque<MessageId>,
     by_hash: BTreeMap<u128, Offset>,
-    /// How many IDs at the front of `recent` have expired and no longer detect duplicates. They are removed only once
-    /// the decisions to drop their duplicates are being committed.
+    /// How many IDs at the front of `recent` have expired and no longer detect duplicates. Their removal waits for the
+    /// commit that drops their duplicates.
     forgotten: usize,
 }
 
@@ -37,7 +37,7 @@ impl MessageIds {
         first
     }
 
-    /// Forgets the IDs of records that were appended before a time, and the oldest IDs beyond the maximum number.
+    /// Forgets the IDs of records appended before `time_ms`. Also forgets the oldest IDs in excess of `IDS_MAX`.
     pub(super) fn forget_before(&mut self, time_ms: i64) {
         self.forget(time_ms, IDS_MAX);
     }

@@ -1,4 +1,4 @@
-//! Changes to a queue's records that come from operators, dead-lettering and retention rather than from members.
+//! Record changes caused by operators, dead-lettering and retention, rather than by members.
 
 use tidelog_proto::api::v1::RecordAction;
 use tidelog_proto::ids::{Offset, RaftIndex};
@@ -7,8 +7,7 @@ use tidelog_raft::queues::{DeadLetterWriter, Ending, FailureCause, Forget, Recor
 use super::{Decision, Dispatcher, Now};
 use crate::queues::record::{Terms, millis};
 
-/// Eviction of records for retention pauses while uncommitted updates and unwritten dead letters together reach this
-/// number.
+/// Eviction for retention pauses when uncommitted updates plus unwritten dead letters reach this number.
 const EVICTING_MAX: usize = 1024;
 
 /// How many records operators may add beyond `unsettled_max`, so that they can still repair a full queue.
@@ -132,9 +131,9 @@ impl Dispatcher {
         }
         let Some(record) = self.records.get_mut(&offset) else { return Changed::No };
         record.state.order = record.state.order.reset();
-        // If other records with the same key are unsettled, the reset record must wait for its turn. That includes a
-        // dead letter that blocks its key: an operator may have dead-lettered it while another record with the key was
-        // in progress.
+        // The reset record must wait for its turn if other records with its key are unsettled. This holds even for a
+        // blocking dead letter: an operator may have dead-lettered it while another record with the key was in
+        // progress.
         if matches!(phase, None | Some(RecordPhase::Blocking)) && self.keys.is_shared(record.state.order) {
             self.decide(offset, Decision::Block);
         } else {
@@ -204,8 +203,8 @@ impl Dispatcher {
         self.pass(Offset::ZERO, 0);
     }
 
-    /// Forgets the oldest message IDs if they outnumber the unsettled records. Call this when the state is too large to
-    /// read on: otherwise the IDs alone would stop the queue until their window ends.
+    /// Forgets the oldest message IDs if the IDs outnumber the unsettled records. Call this when the state's size limit
+    /// prevents further reads. Otherwise the IDs alone would stall the queue until they expire.
     pub(crate) fn make_room(&mut self) {
         let unsettled = self.records.len() + self.committed.delayed.len() + self.committed.blocked.len();
         if unsettled < self.message_ids.len() && self.available.len() == 0 && self.steps.is_empty() {
@@ -214,7 +213,7 @@ impl Dispatcher {
         }
     }
 
-    /// Forgets old history, and commits the progress over skipped records, so that retention can delete them.
+    /// Forgets old history. Also commits the read position past skipped records, so that retention can delete them.
     pub(crate) fn clean_up(&mut self, demands: CleanUp, now: Now) {
         self.evict_below = demands.evict_below;
         if demands.is_abandoned {

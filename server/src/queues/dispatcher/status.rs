@@ -96,9 +96,8 @@ impl Dispatcher {
         self.records.get(&offset).is_some_and(|record| record.state.phase == RecordPhase::Blocking)
     }
 
-    /// Returns the first `count` offsets in `range` whose records may be in one of `states`, so that a listing needs to
-    /// read only these from the log. If `member` is set, returns only records held by the member with that member ID or
-    /// client ID.
+    /// Returns the first `count` offsets in `range` whose records may be in one of `states`. A listing then reads only
+    /// these from the log. If `member` is set, a record must also be held by a member with that member ID or client ID.
     pub(crate) fn candidates(
         &self,
         range: Range<Offset>,
@@ -135,7 +134,7 @@ impl Dispatcher {
         found.into_iter().take_while(|offset| *offset < range.end).take(count).collect()
     }
 
-    /// Lists each acquired record's member and the time of its delivery.
+    /// Lists the holder and delivery time of each acquired record.
     pub(crate) fn leases(&self) -> impl Iterator<Item = (&Arc<str>, i64)> {
         self.records.values().filter_map(|record| match record.state.phase {
             RecordPhase::Locked { since_ms, .. } => Some((record.member_id()?, since_ms)),
@@ -143,8 +142,8 @@ impl Dispatcher {
         })
     }
 
-    /// Returns the offset of the oldest unsettled record that is not delayed, or the next offset to read if there is
-    /// none.
+    /// Returns the offset of the oldest unsettled record, ignoring delayed ones. If there is none, returns the read
+    /// position.
     pub(crate) fn oldest(&self) -> Offset {
         let tracked = self.records.iter().find(|(_, record)| state_of(record) != RecordState::Delayed);
         tracked.map_or(self.position, |(offset, _)| self.position.min(*offset))

@@ -29,8 +29,8 @@ impl Now {
     }
 }
 
-/// The sequence number of a dispatcher's update. Updates are committed in order, so a committed ticket implies that all
-/// earlier ones are committed.
+/// The sequence number of a dispatcher's update. Updates commit in order: if a ticket is committed, so are all earlier
+/// ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket(pub(super) u64);
 
@@ -95,9 +95,9 @@ pub(super) struct Tracked {
     pub(super) state: UnsettledRecord,
     pub(super) is_pending: bool,
     /// The sort key for delivery, lowest first. For a delayed record it is the due time. All other records have the
-    /// maximum value, so due records go first.
+    /// maximum value, so a delayed record goes first once it is due.
     pub(super) rank: i64,
-    /// The deadline under which the record is listed in `Dispatcher::timers`, if it is.
+    /// The record's deadline in `Dispatcher::timers`; `None` if it is not listed there.
     pub(super) timer: Option<Instant>,
     /// The member that holds the record. `None` if the record is not locked, or if an earlier leader issued the lock
     /// and no member has claimed it yet.

@@ -78,7 +78,7 @@ pub(super) async fn put_queue(node: &Node, request: v1::PutQueueRequest) -> Resu
                 Some(existing) => offsets(node, existing, v1::NamedOffset::Latest).await?,
                 None => Vec::new(),
             };
-            // The queue of the dead letters comes first, so that no queue exists without it.
+            // Create the dead-letter queue first, so that the main queue never exists without it.
             put_dead_letter_queue(node, &command.name, topic_id, starts).await?;
         }
     }
@@ -105,7 +105,7 @@ async fn put_dead_letter_queue(
         .await
 }
 
-/// Deletes a queue, and the queue of its dead letters.
+/// Deletes a queue and its dead-letter queue.
 pub(super) async fn delete_queue(node: &Node, name: &str) -> Result<(), v1::Error> {
     let queue = existing(node, name).await?;
     let owner = name.strip_suffix(DLQ_SUFFIX).and_then(|owner| GroupId::new(owner).ok());
@@ -210,8 +210,7 @@ async fn dead_letter_topic(node: &Node, name: &str, source: &Topic) -> Result<To
     }
 }
 
-/// Returns the offset at which a new queue starts in each partition, and the total number of existing offsets that the
-/// queue thereby skips.
+/// Returns the start offset of a new queue in each partition, and the total number of offsets that it skips.
 async fn starts(node: &Node, topic: &Topic, request: &v1::PutQueueRequest) -> Result<(Vec<Offset>, u64), v1::Error> {
     let (count, given) = (topic.partitions.len(), request.start_offsets.len());
     if given != 0 && given != count {
@@ -235,7 +234,7 @@ async fn starts(node: &Node, topic: &Topic, request: &v1::PutQueueRequest) -> Re
     Ok((starts, skipped))
 }
 
-/// Asks the leader of each partition of a topic for the offset that `place` names, such as the earliest or the latest.
+/// Asks each partition's leader to resolve `place`, a named offset such as earliest or latest.
 async fn offsets(node: &Node, topic: &Topic, place: v1::NamedOffset) -> Result<Vec<Offset>, v1::Error> {
     let mut by_leader: BTreeMap<BrokerId, Vec<PartitionId>> = BTreeMap::new();
     for (identity, _) in topic.partitions() {

@@ -138,7 +138,7 @@ pub(super) async fn seek(node: &Node, request: v1::SeekQueueRequest) -> Result<v
     check_below(offset, end.next(), end)?;
     let (sender, committed) = oneshot::channel();
     let seek = move |led: &mut LedPartition| {
-        // During another seek, the sender is dropped, and the caller repeats the call.
+        // If another seek is in progress, the sender is dropped, and the client retries.
         let is_accepted = led.dispatcher.seek(offset.max(led.group.reader().log_start_offset()).max(led.retained_from));
         led.waiters.seeks.extend(is_accepted.then_some(sender));
     };
@@ -178,7 +178,7 @@ pub(super) async fn wait(node: &Node, request: v1::AwaitRecordRequest) -> Result
     }
 }
 
-/// Completes a record's status with the cause of its last failure and the most recent reason given for a failure.
+/// Adds to a record's status the cause of its last failure, and the most recent failure reason.
 fn explain(
     mut status: v1::RecordStatus,
     offset: Offset,

@@ -132,8 +132,8 @@ async fn write_letters(
     let mut letters = letters.into_iter();
     let Some(mut first) = letters.next() else { return Ok(0) };
     let mut end = first.number;
-    // The first one is written alone. A topic that does not know the producer accepts any sequence number, so it could
-    // accept the second after refusing the first, and then mistake the first for a duplicate.
+    // Write the first dead letter alone. A topic accepts any sequence number from an unknown producer. It could thus
+    // reject the first, accept the second, and later mistake the first for a duplicate.
     let mut written = write(node, topic_id, writer.partition, vec![first.batch(writer.producer)?], &mut end).await;
     if written.as_ref().is_err_and(|error| error.known_code() == Some(ErrorCode::InvalidTimestamp)) {
         first.record.timestamp_ms = now_ms();
@@ -227,8 +227,8 @@ async fn send(
 }
 
 impl Letter {
-    /// Replaces the dead letter's record with an empty one. Its key is the original's topic, partition and offset,
-    /// because a compacted topic requires a key.
+    /// Replaces the dead letter's record with an empty one. Because a compacted topic requires a key, the original's
+    /// topic, partition and offset serve as the key.
     fn without_content(mut self, why: &str) -> Self {
         let key =
             self.added.iter().find(|(name, _)| *name == queue::DLQ_SOURCE).map(|(_, source)| source.clone().into());

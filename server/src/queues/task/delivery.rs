@@ -17,9 +17,8 @@ use crate::queues::record::QueuedRecord;
 const TURN_RECORDS_MAX: usize = 128;
 
 impl QueueTask {
-    /// Delivers available records, round-robin over partitions and members. The first result is true if records are
-    /// left because no member can take them. The second is set if the rate limit stopped the deliveries, and is the
-    /// time at which they can resume.
+    /// Delivers available records, round-robin over partitions and members. Returns whether records remain that no
+    /// member can take. If the rate limit stopped the deliveries, also returns when they can resume.
     pub(super) fn deliver(&mut self, now: Now) -> (bool, Option<Instant>) {
         let share = self.led.len() as f64 / f64::from(self.partition_count.max(1));
         self.rate.fill(self.policy.rate.map(|rate| rate * share), now.instant);

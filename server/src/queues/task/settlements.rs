@@ -20,13 +20,12 @@ use crate::reply_error::overloaded;
 /// Maximum length, in bytes, of the reason that a member gives for a failure. Longer reasons are truncated.
 const REASON_BYTES_MAX: usize = 256;
 
-/// Once this many requests wait for commits in a partition, a settlement that would have to be retried after a commit
-/// is rejected instead.
+/// Maximum number of requests waiting for commits in a partition. At this limit, settlements are rejected instead of
+/// being deferred until after a commit.
 const WAITERS_MAX: usize = 4096;
 
 impl QueueTask {
-    /// Adds a member, or reconnects it. The member keeps the records that it lists in `open`. Any other records that it
-    /// held are released.
+    /// Adds or reconnects a member. The member keeps the records listed in `open`; its other records are released.
     pub(super) fn join(&mut self, stream: StreamId, open: &v1::ConsumeOpen, answers: Answers) {
         let is_back = self.members.stream_of(&open.member_id).is_some();
         let Some(holder) = self.members.join(stream, open, answers) else { return };

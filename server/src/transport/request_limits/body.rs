@@ -35,7 +35,7 @@ struct ScannedBody {
     /// Reserves the current message's size in the receive budget. It is released when the session polls for the next
     /// message. By then, the session has processed this message or charged its batches to the in-flight budget.
     permit: Option<OwnedSemaphorePermit>,
-    /// The first frame of a message that waits for room in the receive budget. Nothing more is read while it waits.
+    /// The first frame of a message, held until the receive budget has room. Nothing more is read meanwhile.
     held: Option<Held>,
     /// Bytes that arrived after the end of the current message. They are held back until that message is processed.
     rest: Bytes,
@@ -98,8 +98,7 @@ impl http_body::Body for ScannedBody {
                     Err(too_much) => return Poll::Ready(Some(Err(refusal(too_much)))),
                 }
                 if !may_hold(bytes.len(), holds_bytes) {
-                    // Copy the message out of its HTTP/2 frame. As a slice, it would keep the whole frame in memory for
-                    // as long as it lives.
+                    // Copy the message out of its HTTP/2 frame. A slice would keep the whole frame in memory.
                     *bytes = Bytes::copy_from_slice(bytes);
                 }
             }

@@ -40,20 +40,20 @@ enum At {
         bytes: [u8; PREFIX_BYTES],
         count: usize,
     },
-    /// The byte belongs to a field's tag, which holds its number and wire type.
+    /// Reading a field's tag, which holds its number and wire type.
     Tag(Varint),
-    /// The byte belongs to the length of a length-delimited field.
+    /// Reading the length of a length-delimited field.
     Length {
         number: u32,
         length: Varint,
     },
-    /// The byte belongs to a varint value, which is skipped.
+    /// Skipping a varint value.
     Number,
-    /// The byte belongs to a value of known length, of which `left` more bytes are skipped.
+    /// Skipping a value of known length; `left` bytes remain.
     Skip {
         left: usize,
     },
-    /// The rest of a malformed message, which is skipped. That is safe, because the decoder fails at the same position.
+    /// Skipping the rest of a malformed message. That is safe, because the decoder fails at the same position.
     GivenUp,
 }
 
@@ -169,7 +169,7 @@ impl MessageScan {
         Ok(())
     }
 
-    /// Starts a field of `length` bytes. The last byte of the length itself is not consumed yet.
+    /// Starts a field of `length` bytes. The last byte of its length prefix is not consumed yet.
     fn begin_field(&mut self, number: u32, length: usize) -> Result<(), TooMuch> {
         let Some((shape, left)) = self.open.last().copied() else { return Ok(()) };
         let field = self.shapes.field(shape, number);
@@ -183,7 +183,7 @@ impl MessageScan {
             _ if length >= left && length > 0 => At::GivenUp,
             Some(Field::Message(_)) if self.open.len() == DEPTH_MAX => At::GivenUp,
             Some(Field::Message(inner)) if length > 0 => {
-                // Add 1 for the last byte of the length, which is consumed after this call.
+                // Add 1 for the last byte of the length prefix, which is consumed after this call.
                 self.open.push((inner, length + 1));
                 At::Tag(Varint::default())
             }

@@ -1,4 +1,4 @@
-//! The fields of requests that hold messages or lists, read from the API's protobuf descriptors.
+//! Lists which request fields hold messages or lists, according to the API's protobuf descriptors.
 
 use std::collections::HashMap;
 
@@ -18,7 +18,7 @@ pub(crate) struct MessageShapes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ShapeId(usize);
 
-/// The fields of a message type that can take far more memory when decoded than on the wire, by field number.
+/// A message type's costly fields, by field number. They can take far more memory when decoded than on the wire.
 #[derive(Debug, Default)]
 struct Shape {
     fields: HashMap<u32, Field>,
@@ -69,7 +69,7 @@ impl MessageShapes {
         self.requests.get(path).copied()
     }
 
-    /// Returns the kind of a field if it is a nested message or a list item, which take memory even when empty.
+    /// Returns the kind of a field if it is a nested message or a list item. Both kinds take memory even when empty.
     pub(crate) fn field(&self, shape: ShapeId, number: u32) -> Option<Field> {
         self.shapes.get(shape.0)?.fields.get(&number).copied()
     }

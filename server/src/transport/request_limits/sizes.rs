@@ -10,7 +10,7 @@ pub const USUAL_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// prefixes.
 const AROUND_A_BATCH_BYTES: u32 = 1024;
 
-/// The largest batch that fits into a message, even if its topic allows larger ones.
+/// The largest batch that fits into a message. This limit applies even if the topic allows larger batches.
 pub const BATCH_BYTES_CEILING: u32 = 8 * 1024 * 1024 - AROUND_A_BATCH_BYTES;
 
 const _: () = assert!(BATCH_BYTES_CEILING as usize + AROUND_A_BATCH_BYTES as usize == MESSAGE_BYTES_MAX);

@@ -1,8 +1,8 @@
 //! A naive reference model of a queue. It keeps one entry for every offset, and has none of the dispatcher's
 //! optimizations.
 //!
-//! The model follows what members and operators do. The queue may settle a record on its own only for a reason that the
-//! model confirms. The messages of failed checks name these rules:
+//! The model follows what members and operators do. If the queue settles a record on its own, the model must confirm
+//! the reason. A failed check names one of these rules:
 //!
 //! | | Rule |
 //! |---|---|
@@ -77,8 +77,7 @@ struct Entry {
     backoff_ms: Option<RangeInclusive<i64>>,
     is_reset: bool,
     is_cancelled: bool,
-    /// Whether a new leader accepted a member's earlier lock on the record before reading the record, and so without
-    /// knowing its key.
+    /// Whether a new leader adopted a lock on the record before reading it, and so without knowing its key.
     was_adopted_unread: bool,
     /// Whether the record is a dead letter that must hold back later records with the same key.
     is_blocking: bool,
@@ -117,8 +116,8 @@ enum Effect {
 /// The leader under test, together with the state that the model expects it to have.
 pub(super) struct Model {
     pub(super) leader: Leader,
-    /// Whether the queue must still detect every duplicate. Cleared by events that may make it lose a message ID:
-    /// deletion, compaction, seeks and clock skew.
+    /// Whether the queue must still detect every duplicate. Cleared by deletion, compaction, seeks and clock skew, all
+    /// of which can lose a message ID.
     pub(super) knows_all_ids: bool,
     entries: Vec<Entry>,
     pending: VecDeque<(Ticket, u64, Effect)>,
@@ -312,7 +311,7 @@ impl Model {
         self.leader.dispatcher.hand_over(self.may_pause_until);
     }
 
-    /// Discards the dispatcher with all that it has not committed.
+    /// Discards the dispatcher and its uncommitted state.
     pub(super) fn fail_over(&mut self, is_same_leader: bool) {
         if is_same_leader {
             self.leader.resume();

@@ -55,8 +55,8 @@ fn a_dead_letter_blocks_its_key_until_it_is_redriven_or_settled() {
     }
 }
 
-/// Regression test: a new leader does not know a record's key until it has read the record. It settled such a dead
-/// letter as if it had no key, instead of blocking the key.
+/// Regression test: a new leader settled a dead letter that it had not read yet. Not knowing the record's key, it
+/// assumed that there was no key to block.
 #[test]
 fn a_dead_letter_blocks_its_key_although_the_new_leader_has_not_read_it() {
     let mut leader = Leader::new("order=key on_dead_letter=block unsettled_max=10", &[""; 9]);
@@ -88,8 +88,8 @@ fn a_redriven_record_waits_for_the_record_that_holds_its_key() {
     assert_eq!(leader.drain(), [1, 2]);
 }
 
-/// Regression test: a reset record stores no lock ID while it waits for its key. So a new leader accepted a lock from
-/// before the reset, and a repeated accept undid the reset.
+/// Regression test: after a reset, a record stores no lock ID while it waits for its key. So a new leader adopted a
+/// lock from before the reset, and a repeated `Accept` undid the reset.
 #[test]
 fn a_repeated_accept_does_not_undo_a_reset_that_waited_for_its_key() {
     let mut leader = Leader::new("order=key", &["k"; 2]);

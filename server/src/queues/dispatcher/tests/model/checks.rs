@@ -24,8 +24,8 @@ impl Model {
             assert!(!(entry.is_duplicate && self.knows_all_ids), "Q1: a duplicate: {entry:?}");
         }
         for other in self.same_key(entry).filter(|other| !self.may_be_skipped(other)) {
-            // Two records with the same key may be held at once in one case: an operator reset one while a new leader
-            // had not read the other yet, and so did not know its key.
+            // Two records with the same key may be held at once in a single case: an operator reset one of them before
+            // a new leader had read the other and learned its key.
             let is_reset = entry.is_reset || other.is_reset;
             let may_overlap = is_reset && self.same_key(entry).any(|any| any.was_adopted_unread);
             assert!(other.lock.is_none() || may_overlap, "Q5: {entry:?} together with {other:?}");
