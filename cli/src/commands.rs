@@ -26,8 +26,8 @@ use crate::options::{Options, Outcome};
 pub(crate) enum Command {
     /// Run a demo: start three brokers, produce text, kill a leader, consume everything, and check every record.
     ///
-    /// The brokers run in this process and stop at the end. Every line of the input becomes a record; its key is the
-    /// path of the file.
+    /// The brokers run in this process and stop at the end. Each line of an input file becomes a record, with the
+    /// file's path as its key.
     #[command(after_help = "Examples:
   tidelog demo
   tidelog demo /var/log --data-dir demo-data")]

@@ -52,7 +52,8 @@ use self::local_cluster::LocalCluster;
 use self::request::{Parameters, is_allowed_host, parameters, path_parts};
 use self::view::{ANSWER_TIMEOUT, Failure, Shown, View, page};
 
-/// Maximum number of pages rendered at once. Each uses memory, and the same port must still serve metrics and health.
+/// Maximum number of pages rendered at once. Each page uses memory, and the same port must still serve metrics and
+/// health.
 const PAGES_MAX: usize = 8;
 
 /// Maximum number of long searches and downloads that run at once.
@@ -163,8 +164,7 @@ impl Shared {
         match changed.await.unwrap_or_else(|_| Err(Failure::Refused("the broker aborted the request".to_owned()))) {
             Ok(location) => Page { location: Some(location), ..page(StatusCode::SEE_OTHER, "text/plain", "") },
             Err(Failure::Form(refusal)) => {
-                // Show a rejected form on its own page again. That page's path is the form's path without the last
-                // segment.
+                // Show the page of the rejected form again. Its path is the form's path without the last segment.
                 if path.len() > 1 {
                     path.pop();
                 }
@@ -236,7 +236,7 @@ impl Shared {
         changed.map_err(|error| refused(form, error))
     }
 
-    /// Returns the cluster of `tidelog dev` that this broker belongs to, if changes are allowed.
+    /// Returns the `tidelog dev` cluster that this broker belongs to. Returns `None` if changes are not allowed.
     async fn local_cluster(&self) -> Option<LocalCluster> {
         let (broker_id, data_dir) = (self.broker_id, self.data_dir.clone());
         if !self.may_change {

@@ -110,7 +110,7 @@ pub(crate) enum CommandError {
     #[error("{0}")]
     ProducerConfig(#[from] ProducerConfigError),
     /// `tidelog produce` stopped early. The message names the first record that was not stored, the cause, and the
-    /// option that resumes at that record.
+    /// option for resuming at that record.
     #[error("{0}")]
     Produce(String),
     #[error("{0}")]

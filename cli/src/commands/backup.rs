@@ -43,8 +43,8 @@ pub(crate) struct Backup {
     /// Directory to create. It must not exist.
     #[arg(value_parser = values::path())]
     dir: PathBuf,
-    /// Maximum size of a file. A larger partition is split into several files. Kafka's tools can only open files below
-    /// 2 GiB.
+    /// Maximum size of a backup file. A larger partition is split into several files. Kafka's tools open only files
+    /// below 2 GiB.
     #[arg(long, value_name = "SIZE", default_value = "2147483647", value_parser = file_bytes)]
     file_size: u64,
     #[command(flatten)]
@@ -85,7 +85,7 @@ impl Backup {
         )
     }
 
-    /// Finds the topic, the committed offsets of its groups, and its log end offsets.
+    /// Looks up the topic, its log end offsets, and the offsets that groups have committed for it.
     async fn source(&self) -> Result<Source, CommandError> {
         let client = self.connection.connect().await?;
         let topic = client.admin().describe_topic(&self.topic).await?;

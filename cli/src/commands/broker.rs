@@ -1,4 +1,4 @@
-//! The commands that run a broker and check its configs.
+//! The commands for running a broker and checking its configs.
 
 pub(crate) mod config;
 pub(crate) mod serve;

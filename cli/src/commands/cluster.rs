@@ -43,7 +43,7 @@ pub(crate) enum ClusterCommand {
     #[command(after_help = "Example:
   tidelog cluster remove 4")]
     Remove(Broker),
-    /// Prepare the cluster for a broker to restart with an empty data directory. After the restart, the broker copies
+    /// Prepare the cluster for restarting a broker with an empty data directory. After the restart, the broker copies
     /// its replicas from the other brokers.
     #[command(after_help = "Example, after the disk of broker 2 was replaced:
   tidelog cluster replace 2
@@ -78,8 +78,8 @@ If the metadata group has no leader, run this first:
     /// Write a support bundle: health, alerts, brokers, topics, groups, configs and metrics in one file.
     ///
     /// The bundle contains no records, no values of secret configs, and no metadata of committed offsets. It does
-    /// contain the names of topics, groups and clients, addresses and paths: review it before you share it. The bundle
-    /// lists anything that could not be collected.
+    /// contain addresses, paths, and the names of topics, groups and clients, so review it before you share it. The
+    /// bundle lists anything that could not be collected.
     #[command(after_help = "Examples:
   tidelog cluster bundle
   tidelog cluster bundle --to /tmp/orders-are-late.tar.gz")]

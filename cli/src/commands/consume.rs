@@ -33,8 +33,8 @@ const WRITTEN_TOGETHER: u64 = 10_000;
 
 /// Consume records and write them to standard output.
 ///
-/// Runs until it is interrupted, has read --count records, or reaches the end of the --offsets range. Never creates a
-/// topic.
+/// The command runs until it is interrupted, has read --count records, or reaches the end of the --offsets range. It
+/// never creates a topic.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:
   tidelog consume access -o start
@@ -61,8 +61,8 @@ pub(crate) struct Consume {
     /// or a range FROM:TO, such as 5:10, -100:end or @-2h:-1h.
     ///
     /// A range stops before TO, and never includes records produced after the command starts. A range between two times
-    /// selects records by timestamp. With --group, the value must be start, end or @TIME, and applies only to a new
-    /// group.
+    /// selects records by timestamp. With --group, only start, end and @TIME are allowed, and they apply only if the
+    /// group is new.
     ///
     /// TIME can be written as -90s (90 seconds ago), yesterday, 06:38, 2026-03-01, '2026-03-01 06:38' (local time), RFC
     /// 3339, or seconds or milliseconds since 1970.
@@ -82,8 +82,8 @@ pub(crate) struct Consume {
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
     /// Output format of a record: %k key, %v value, %t topic, %p partition, %o offset, %T timestamp in milliseconds
-    /// since 1970, %h{name} header, \n line break. Add {hex}, {base64} or {json} to %k or %v to encode it. The default
-    /// is `%v\n`. No line break is added unless the format has a \n.
+    /// since 1970, %h{name} header, \n line break. To encode the key or value, append {hex}, {base64} or {json}, as in
+    /// %v{hex}. The default is `%v\n`. No line break is added unless the format has a \n.
     #[arg(short, long, conflicts_with = "meta_only")]
     format: Option<FormatParts>,
     /// Read only the records that match this expression, such as 'key == "u7"'. The fields are key, value, timestamp,
@@ -101,7 +101,7 @@ pub(crate) struct Consume {
     connection: Connection,
 }
 
-/// Why the command stopped writing records, if no error occurred.
+/// The reason, other than an error, why the command stopped writing records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     /// The requested records are written, or the output was closed.
@@ -172,7 +172,7 @@ impl Consume {
         self.count.is_some() || self.last.is_some() || self.offsets.to.is_some()
     }
 
-    /// Prints a note to the terminal that says what the command reads, and why there may be no output yet.
+    /// At a terminal, prints a note on what the command reads and why there may be no output yet.
     fn explain(&self, options: Options) {
         if !options.quiet {
             tell_times(self.offsets);
@@ -254,7 +254,7 @@ impl Consume {
             _ => return Err(UsageError::GroupStart.into()),
         };
         for topic in &self.topics {
-            // Fail if the topic does not exist, because its name is most likely misspelt.
+            // Fail if the topic does not exist, because the name is then most likely misspelt.
             client.admin().describe_topic(topic).await?;
         }
         if self.count == Some(0) {
@@ -263,7 +263,7 @@ impl Consume {
         let builder = self.filtered(client.consumer().isolation_level(isolation), None);
         let builder = if self.skip_deleted { builder.out_of_range(OutOfRange::Earliest) } else { builder };
         let builder = builder.group(group).subscribe(&self.topics).start(start);
-        // Commit only records that were written to the output, so that the group reads all others again.
+        // Commit only records that were written to the output, so that the group reads any unwritten ones again.
         let builder = builder.auto_commit(AutoCommit::Marked, COMMIT_INTERVAL);
         Ok(Some(builder.client_id("tidelog consume").build().await?))
     }

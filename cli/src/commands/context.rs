@@ -11,7 +11,7 @@ use crate::terminal::Table;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ContextCommand {
-    /// Add a named cluster. The first one becomes the current context.
+    /// Add a named cluster. The first cluster that you add becomes the current context.
     #[command(after_help = "Example:
   tidelog context add staging 10.0.0.1:7420,10.0.0.2:7420")]
     Add {
@@ -30,8 +30,8 @@ pub(crate) enum ContextCommand {
     },
     /// Show the cluster that commands connect to, and the setting that selects it.
     ///
-    /// The first of these that is set wins: --bootstrap or --context, the variable TIDELOG_BOOTSTRAP, the variable
-    /// TIDELOG_CONTEXT, the current context, the running cluster of `tidelog dev`, 127.0.0.1:7420.
+    /// In order of precedence: --bootstrap or --context, the variable TIDELOG_BOOTSTRAP, the variable TIDELOG_CONTEXT,
+    /// the current context, the running cluster of `tidelog dev`, 127.0.0.1:7420.
     #[command(after_help = "Example:
   tidelog context show")]
     Show,

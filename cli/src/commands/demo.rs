@@ -19,14 +19,15 @@ const INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 #[derive(Debug, Args)]
 pub(crate) struct Demo {
-    /// Files and directories to read. By default the current directory; if that has little text, the demo also reads
+    /// Files and directories to read. The default is the current directory. If it has little text, the demo also reads
     /// the crate sources that Cargo has downloaded.
     #[arg(value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Maximum number of bytes to read.
     #[arg(long, value_name = "BYTES", default_value_t = INPUT_BYTES_MAX)]
     input_bytes: u64,
-    /// Keep the data in this directory, which must be new or empty. By default it is temporary, and deleted at the end.
+    /// Keep the data in this directory, which must be new or empty. By default, the demo uses a temporary directory and
+    /// deletes it at the end.
     #[arg(long, value_name = "DIR", value_parser = values::path())]
     data_dir: Option<PathBuf>,
 }

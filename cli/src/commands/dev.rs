@@ -22,7 +22,7 @@ use crate::terminal::{Output, Table, or_dash};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum DevCommand {
-    /// Start the cluster, or those of its brokers that are down, and wait until it is ready.
+    /// Start the cluster and wait until it is ready. If it is partly running, start the brokers that are down.
     #[command(after_help = "Examples:
   tidelog dev up
   tidelog dev up -n 5 --data-dir /tmp/five")]
@@ -198,8 +198,8 @@ fn print_cluster(cluster: &DevCluster, output: &mut Output) -> Result<(), Comman
     output.line(text, || json!({ "type": "dev", "event": "up", "data_dir": data_dir, "in_use": true }))
 }
 
-/// If commands would connect to a cluster other than the local one at `bootstrap`, returns a message that says why and
-/// how to switch. Otherwise returns `None`.
+/// Returns a warning if commands would not connect to the local cluster at `bootstrap`. The warning gives the reason,
+/// and says how to switch.
 fn other_cluster(bootstrap: &str) -> Result<Option<String>, CommandError> {
     let chosen_by = Connection::default().chosen_by()?;
     // A context that does not exist has no addresses.

@@ -25,8 +25,8 @@ pub(crate) enum GroupCommand {
     List(list::List),
     /// Describe a consumer group: its members, partitions, committed offsets and lag.
     ///
-    /// LAG is the number of unread records. BEHIND is the age of the oldest one. TREND says whether that age has grown
-    /// in the last minute or two.
+    /// LAG is the number of unread records. BEHIND is the age of the oldest unread record. TREND says whether that age
+    /// has grown in the last minute or two.
     #[command(after_help = "Example:
   tidelog group describe billing --output json")]
     Describe(describe::Describe),

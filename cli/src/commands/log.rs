@@ -34,8 +34,8 @@ pub(crate) enum LogCommand {
     /// This checks all checksums and records, the order of frames and segments, the indexes and the checkpoint. It
     /// changes nothing.
     ///
-    /// Each finding is marked as damage or as a note. Damage sets the exit code to 1. A note needs no action. An
-    /// example is a last write left incomplete by a crash, which the broker removes at its next start.
+    /// Each finding is marked as damage or as a note. Damage sets the exit code to 1. A note needs no action. For
+    /// example, a crash can leave the last write incomplete; the broker removes that write at its next start.
     #[command(after_help = "Examples:
   tidelog log verify data
   tidelog log verify --output json \\
@@ -47,7 +47,7 @@ pub(crate) enum LogCommand {
     /// The log is verified during the export, and a damaged log is not exported. Uncommitted records are exported too,
     /// since the files alone do not show exactly which records are committed.
     ///
-    /// Kafka's tools only open files below 2 GiB. They also expect the file name to be the first offset, padded to 20
+    /// Kafka's tools open only files below 2 GiB. They also expect the file name to be the first offset, padded to 20
     /// digits, followed by .log.
     #[command(after_help = "Example:
   tidelog log export data/7d444840-9dc0-11d1-b245-5ffdce74fad2/0 \\

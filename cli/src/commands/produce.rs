@@ -30,9 +30,9 @@ use crate::terminal::{ByteCount, Counted, Progress};
 
 /// Produce records to a topic, from files, standard input or the command line.
 ///
-/// Files may be UTF-8 or UTF-16, with LF or CR LF line ends, and compressed with gzip. The command prints the number of
-/// stored records at the end. If it stops early, it also prints the option that resumes at the first record that was
-/// not stored.
+/// Files may be UTF-8 or UTF-16, with LF or CR LF line ends. They may be compressed with gzip. At the end, the command
+/// prints the number of stored records. If it stops early, it also prints an option for resuming at the first record
+/// that was not stored.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:
   seq 100000 | tidelog produce access
@@ -56,7 +56,7 @@ pub(crate) struct Produce {
     /// Send a record with this value instead of reading files. Repeat the flag to send several records.
     #[arg(short, long, value_name = "TEXT", conflicts_with = "files", allow_hyphen_values = true)]
     value: Vec<String>,
-    /// Key for every record that has none.
+    /// Key for records that have no key of their own.
     #[arg(short, long, allow_hyphen_values = true)]
     key: Option<String>,
     /// Header to add to every record. Can be repeated.
@@ -68,8 +68,8 @@ pub(crate) struct Produce {
     /// Format of the input: either a pattern, such as '%k=%v', or the word `json`.
     ///
     /// A pattern has these fields: %k key (an empty key means no key), %v value, %p partition, %T timestamp, %h{name}
-    /// header. The text after a field is its delimiter. If no text follows the last field, it ends at the line break.
-    /// To decode a single key or value, add {hex}, {base64} or {json} to its field, as in %v{hex}.
+    /// header. The text after a field is its delimiter. Without a delimiter, the last field ends at the line break. To
+    /// decode the key or the value, append {hex}, {base64} or {json} to its field, as in %v{hex}.
     ///
     /// `--format json` uses no pattern. It reads each line as a whole record, as printed by
     /// `tidelog consume --output json` and `tidelog replay --output json`.
@@ -77,7 +77,7 @@ pub(crate) struct Produce {
     format: Option<RecordFormat>,
     /// Read CSV, separated by commas, semicolons or tabs. The first row names the columns: key, value, partition,
     /// timestamp and header.NAME. If no column is named `value`, the whole row becomes the record's value, as a JSON
-    /// object. If there is no header row, name the columns with --format, such as '%k,%v'.
+    /// object. If the input has no row of column names, name the columns with --format, such as '%k,%v'.
     #[arg(long)]
     csv: bool,
     /// CSV column whose value is also used as the record key.
@@ -86,7 +86,7 @@ pub(crate) struct Produce {
     /// Keep the CR of CR LF line ends.
     #[arg(long)]
     keep_cr: bool,
-    /// Skip the first N records of the first file, to resume after an earlier run that stored them.
+    /// Skip the first N records of the first file. Use this to resume a run that stopped early.
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     skip: u64,
     /// How to choose the partition of a record [default: key-hash].
@@ -129,7 +129,7 @@ impl Produce {
             self.files.splice(..0, self.topic.replace(topic).map(PathBuf::from));
         }
         self.check()?;
-        // W3C requires that an invalid trace context is ignored.
+        // The W3C standard says to ignore an invalid trace context.
         let around = || env::var("TRACEPARENT").ok().and_then(|text| TraceContext::parse(&text));
         self.traceparent = self.traceparent.or_else(around);
         running::run_in_order(move |interrupt| async move { self.produce(options, interrupt).await })
@@ -367,7 +367,7 @@ struct Stop {
 }
 
 impl Stop {
-    /// Returns the message for an early stop: its cause, the record counts, and the option that resumes at the first
+    /// Returns the message for an early stop: its cause, the record counts, and the option for resuming at the first
     /// record that was not stored.
     fn describe(&self, counts: DeliveryCounts) -> String {
         let cause = match (&self.first, &self.cause) {
@@ -392,7 +392,7 @@ impl Stop {
 }
 
 impl Sending {
-    /// Waits for the results of all records in flight. After a signal, prints how many there are.
+    /// Waits for the results of all records in flight. After a signal, prints how many records are still in flight.
     async fn finish(&mut self, interrupt: &mut Interrupt) {
         let Self { producer, deliveries, progress, .. } = self;
         let waiting = deliveries.waiting();

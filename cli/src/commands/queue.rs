@@ -27,8 +27,8 @@ pub(crate) enum QueueCommand {
     /// Create a queue, which delivers the records of a topic one by one.
     ///
     /// The consumers of a queue, called members, share its records and acknowledge each one individually: accept,
-    /// retry, release or reject. Consumers outside the queue still read the whole topic. A record that keeps failing
-    /// moves to the dead-letter topic, QUEUE.dlq by default.
+    /// retry, release or reject. Consumers outside the queue still read the whole topic. If a record fails repeatedly,
+    /// it moves to the dead-letter topic (QUEUE.dlq by default).
     ///
     /// If the queue already exists, the command only sets the given configs. The queue keeps its position in the topic.
     #[command(after_help = "Examples:
@@ -79,7 +79,7 @@ pub(crate) enum QueueCommand {
     /// Move a queue to another position in its topic.
     ///
     /// Records before the position are no longer delivered. Records from the position onward are delivered as if they
-    /// were new. Consumers may stay connected, but they lose their locks on the records that they are processing.
+    /// were new. Consumers may stay connected, but lose their locks on any records in progress.
     #[command(after_help = "Examples:
   tidelog queue seek emails --to @-1h --dry-run
   tidelog queue seek emails --to end              # discard the backlog")]
@@ -94,7 +94,7 @@ pub(crate) enum QueueCommand {
     Replay(replay::Replay),
     /// List, show, edit, drop and redrive the dead letters of a queue.
     ///
-    /// Without a subcommand, the dead letters are listed. To select them by why they failed, use --filter with the
+    /// Without a subcommand, the dead letters are listed. To select them by cause of failure, use --filter with the
     /// headers tidelog-dlq-cause and tidelog-dlq-reason.
     Dlq(dlq::Dlq),
     /// Submit a task: produce one record to the topic of a queue, and print the ID of the task.

@@ -1,7 +1,7 @@
 //! `tidelog replay`: writes a range of a topic to standard output, a file or a topic, at a chosen speed.
 //!
-//! Partitions are merged by time. The progress is stored in a file. A resumed replay repeats at most the records after
-//! the stored progress.
+//! Partitions are merged by time. The progress is stored in a file. A resumed replay can repeat only the records
+//! written since the progress was last stored.
 
 mod copied;
 mod merge;
@@ -45,8 +45,8 @@ const WAIT_MIN: Duration = Duration::from_millis(1);
 
 /// Replay a range of a topic to standard output, a file or another topic, at the original speed or faster.
 ///
-/// At the end, the command prints a checksum of the copied records. To verify a copy, replay it too: the checksums
-/// match if the records and their timestamps are the same.
+/// At the end, the command prints a checksum of the copied records. To verify a copy, replay the copy too. The two
+/// checksums match if the records and their timestamps are the same.
 #[derive(Clone, Debug, Args)]
 #[command(override_usage = "tidelog replay [OPTIONS] <TOPIC> --from <OFFSET> --to <OFFSET>
               --into <TARGET>")]
@@ -72,10 +72,10 @@ pub(crate) struct Replay {
     /// Speed of the replay: 1x keeps the original time between records, 10x is ten times as fast, max does not wait.
     #[arg(long, default_value = "max")]
     speed: Speed,
-    /// Maximum wait between two records, such as 10s, however far their timestamps are apart.
+    /// Maximum wait between two records, such as 10s. Longer gaps between timestamps are shortened to this.
     #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
     max_wait: Option<Duration>,
-    /// Maximum number of bytes per second in keys and values, such as 500KB, 5MB or 64KiB.
+    /// Maximum bytes per second, such as 500KB, 5MB or 64KiB. Only keys and values count.
     #[arg(long)]
     rate: Option<Rate>,
     /// Where to write records: stdout, file:PATH, or topic:NAME.
@@ -90,8 +90,8 @@ pub(crate) struct Replay {
     /// File that stores the progress [default: PATH.replay if the target is file:PATH].
     ///
     /// After an interruption or a crash, run the same command again to resume. Normally no record is written twice. The
-    /// latest records may be repeated if the target topic has a different partition count than the source, or if
-    /// records were deleted from the target topic.
+    /// records written just before the interruption may be written again in two cases: the source and target topics
+    /// have different partition counts, or records were deleted from the target topic.
     #[arg(long, value_name = "FILE", value_parser = values::path())]
     state: Option<PathBuf>,
     #[command(flatten)]

@@ -49,7 +49,7 @@ pub(super) fn brokers_table(brokers: &Brokers) -> Markup {
     table("Brokers", &COLUMNS, brokers.all().map(row), "There are none.")
 }
 
-/// Lists recent elections, the newest first. Each broker keeps its elections in memory, so its restart clears them.
+/// Lists recent elections, the newest first. Each broker keeps its elections in memory, so a restart clears them.
 fn elections_table(brokers: &Brokers) -> Markup {
     let answers = brokers.statuses.iter().flatten();
     let mut elections: Vec<(BrokerId, &Election)> =
@@ -86,8 +86,8 @@ pub(super) async fn show(view: View<'_>, local_cluster: Option<&LocalCluster>) -
     })
 }
 
-/// Shows the used share and the free bytes of a disk. Blocks that are reserved for the system count neither as used nor
-/// as free, as in `df`.
+/// Shows how full a disk is, and how many bytes are free. As in `df`, blocks reserved for the system count as neither
+/// used nor free.
 fn disk(broker: BrokerId, dir: DataDirStatus) -> Markup {
     let used_bytes = dir.total_bytes.saturating_sub(dir.free_bytes);
     let percent = used_bytes.saturating_mul(100) / dir.total_bytes.max(1);

@@ -1,4 +1,5 @@
-//! Keeps samples of the last hour for charts. Limits on the number of samples, groups and queues bound the memory use.
+//! Keeps samples of the last hour for charts. Memory use is bounded by limits on the number of samples, groups and
+//! queues.
 
 mod latency;
 mod queues;
@@ -34,18 +35,19 @@ const SHOWN_MS_MIN: i64 = 5 * 60 * 1000;
 /// The number of samples in an hour.
 const SAMPLES_MAX: usize = 361;
 
-/// Maximum number of groups whose lag is kept: those with the largest lag.
+/// Maximum number of groups whose lag is sampled. The groups with the largest lag are chosen.
 const GROUPS_MAX: usize = 100;
 
-/// The maximum number of queues that are sampled, in order of name. It is limited because each queue costs extra
-/// requests.
+/// The maximum number of queues that are sampled, because each queue costs extra requests. The first ones by name are
+/// chosen.
 const QUEUES_MAX: usize = 100;
 
 /// Rates and latencies since the previous sample.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sample {
     pub(super) time_ms: i64,
-    /// Produced and fetched records per second of all brokers; `None` if no broker was up for the whole interval.
+    /// Records produced and fetched per second, summed over all brokers; `None` if no broker was up for the whole
+    /// interval.
     pub(super) records: Option<[f64; 2]>,
     /// The 50th and 99th percentile of this broker's produce latency in milliseconds; `None` without batches.
     latency_ms: Option<[f64; 2]>,
@@ -221,7 +223,7 @@ impl History {
     }
 }
 
-/// Draws lines from their first value to the present.
+/// Draws a chart that spans from the first value of the lines to the present.
 fn draw(title: &str, unit: &str, lines: &[Line<'_>]) -> Markup {
     let now_ms = now_ms();
     let first = lines.iter().filter_map(|line| line.values.first()).map(|(ms, _)| *ms).min().unwrap_or(now_ms);

@@ -14,8 +14,8 @@ use crate::terminal::listed;
 #[derive(Debug)]
 pub(super) struct LocalCluster {
     cluster: DevCluster,
-    /// The ID of the broker that serves this console. The console does not stop this broker, since it could then not
-    /// respond.
+    /// The ID of the broker that serves this console. The console refuses to stop this broker, because that would stop
+    /// the console too.
     own_id: u32,
 }
 
@@ -81,7 +81,7 @@ impl LocalCluster {
         ]
     }
 
-    /// Injects or heals a fault, and returns the URL of the page that shows it.
+    /// Injects or heals a fault, and returns the URL of the page that shows the result.
     pub(super) async fn change(mut self, verb: &str, fields: &Parameters) -> Result<String, FieldError> {
         let number = |name: &str| fields.get(name).and_then(|number| number.parse().ok()).unwrap_or_default();
         let (node, other) = (number("node"), number("other"));

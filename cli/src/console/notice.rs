@@ -7,8 +7,8 @@ use super::components::number::number;
 use super::request::Parameters;
 use crate::terminal::Counted;
 
-/// Returns the message for the URL parameter `done`. Any web page can link here with its own parameters, so the message
-/// takes only valid names and numbers from them.
+/// Returns the message for the URL parameter `done`. Any web page can link here with its own parameters, so only valid
+/// names and numbers are copied into the message.
 pub(super) fn notice(path: &[String], parameters: &Parameters) -> Option<Markup> {
     let numeric = |name: &str| parameters.get(name)?.parse::<u64>().ok();
     let named = |name: &str| TopicName::new(parameters.get(name)?.as_str()).ok();

@@ -82,7 +82,7 @@ fn numbers(
     }
 }
 
-/// Lists lagging groups, the one with the oldest unread record first.
+/// Lists lagging groups, starting with the group that has the oldest unread record.
 fn late_groups(groups: &Result<Vec<GroupListing>, AdminError>) -> Markup {
     let groups = match groups {
         Ok(groups) => groups,

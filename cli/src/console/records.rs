@@ -111,7 +111,7 @@ fn form(topic: &TopicDescription, search: Search<'_>, refusal: Option<&Refusal>)
     }
 }
 
-/// Shows the found records, how much was searched, and links to more.
+/// Shows the matching records, how much was searched, and links to further results.
 fn records(topic: &TopicDescription, mut found: Found<Vec<Markup>>, search: Search<'_>, time: Duration) -> Markup {
     let is_newest_first = search.is_newest_first();
     let (looked_at, offsets, ended) = (found.looked_at, found.offsets, found.ended);

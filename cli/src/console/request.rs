@@ -13,7 +13,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 /// The fields of a form or the parameters of a URL, by name.
 pub(crate) type Parameters = BTreeMap<String, String>;
 
-/// Returns a field without spaces around it; empty if it is missing.
+/// Returns the trimmed value of a field; empty if the field is missing.
 pub(crate) fn field<'a>(parameters: &'a Parameters, name: &str) -> &'a str {
     parameters.get(name).map(String::as_str).unwrap_or_default().trim()
 }
@@ -70,8 +70,8 @@ pub(crate) fn host_name(host: &str) -> &str {
     name.trim_matches(['[', ']'])
 }
 
-/// Checks the `Host` header against DNS rebinding: a web page can point its own name at this address to read the
-/// console. Allowed are IP addresses, names without a dot, and the names in the config `console_allowed_hosts`.
+/// Checks the `Host` header to prevent DNS rebinding, in which a website points its own name at this address to read
+/// the console. Allows IP addresses, names without a dot, and the names in the config `console_allowed_hosts`.
 pub(crate) fn is_allowed_host(host: &str, allowed_hosts: &[String]) -> bool {
     let name = host_name(host);
     name.parse::<IpAddr>().is_ok()

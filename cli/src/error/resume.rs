@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Displays the command that lets a group resume after records that it had not read were deleted.
+/// Displays the command that lets a group resume after its unread records were deleted.
 pub(crate) struct Resume<'a> {
     pub(crate) group: &'a str,
 }

@@ -36,8 +36,8 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     ("--throughput", "use --rate N"),
 ];
 
-/// Replaces clap's tip for an unknown flag with Tidelog's equivalent flag, if there is one. Otherwise removes clap's
-/// tip to pass the flag as a value, which would create a topic or file named like the flag.
+/// Replaces clap's tip for an unknown flag with Tidelog's equivalent flag, if there is one. Otherwise removes the tip
+/// that suggests passing the flag as a value: following it would create a topic or file named like the flag.
 pub(crate) fn with_equivalent(mut error: Error) -> Error {
     if error.kind() != ErrorKind::UnknownArgument {
         return error;

@@ -24,9 +24,8 @@ pub(crate) fn milliseconds(text: &str) -> Result<Duration, DurationError> {
     parse_duration(text, Some(Duration::from_millis(1)))
 }
 
-/// Parses a path and expands a leading `~`, which shells do not expand in `--data-dir=~/data` or `file:~/copy`.
-/// Otherwise the command would create a directory named `~`, and a user cleaning it up with `rm -r ~` would delete
-/// their home directory.
+/// Parses a path and expands a leading `~`. Shells do not expand it in `--data-dir=~/data` or `file:~/copy`, so the
+/// command would create a directory named `~`. Removing that with `rm -r ~` would delete the user's home directory.
 pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(expanded)
 }

@@ -96,8 +96,8 @@ impl FromStr for OffsetRange {
     }
 }
 
-/// Parses a range that starts with `@TIME`, given the text after the `@`. Times contain colons too, so the text is
-/// split at the first colon that has a valid time on its left and a valid range end on its right.
+/// Parses a range that starts with `@TIME`, given the text after the `@`. Times contain colons too, so each colon is
+/// tried in turn. The first split into a valid time and a valid range end wins.
 fn times_range(text: &str) -> Result<OffsetRange, OffsetsError> {
     let clock = clock();
     let whole = match parse_time(text, &clock) {
@@ -134,8 +134,8 @@ fn number(digits: &str, text: &str) -> Result<u64, OffsetsError> {
 }
 
 impl OffsetRange {
-    /// Returns a filter for the records of a range that has an end and is bounded by times; `None` for other ranges.
-    /// Offsets alone cannot select these records, because timestamps need not be in the order of offsets.
+    /// Returns a timestamp filter if the range has an end and is bounded by times; `None` otherwise. Offsets alone
+    /// cannot select such a range, because timestamps may be out of order.
     pub(crate) fn time_filter(self) -> Option<String> {
         let to = self.to?;
         let from = if let Place::Time(time) = self.from { Some(format!("timestamp >= {}", time.ms)) } else { None };

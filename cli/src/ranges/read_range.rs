@@ -13,7 +13,7 @@ use crate::ranges::offsets::{OffsetRange, Place};
 use crate::ranges::timestamp::LocalTimestamp;
 use crate::terminal::Counted;
 
-/// The offsets to read of one partition.
+/// The offsets to read in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PartitionRange {
     pub(crate) topic: String,
@@ -28,7 +28,7 @@ pub(crate) struct PartitionRange {
 pub(crate) struct LeftOut {
     /// The number of deleted offsets at the start of the range, over all partitions.
     deleted: u64,
-    /// The first partition whose log end is before the range, with its log end offset.
+    /// The name and log end offset of the first partition that ends before the range starts.
     short: Option<(String, Offset)>,
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn numbers(spans: &[PartitionSpan]) -> Vec<u32> {
     spans.iter().flat_map(|span| span.first..=span.last).collect()
 }
 
-/// Prints the absolute times of a range at a terminal, if the range depends on the clock or time zone of this machine.
+/// At a terminal, prints the absolute times of a range that depends on this machine's clock or time zone.
 pub(crate) fn tell_times(range: OffsetRange) {
     let shown = |place| match place {
         Place::Time(time) if time.basis != Basis::Text => Some(LocalTimestamp(time.ms)),
@@ -76,7 +76,7 @@ pub(crate) fn tell_times(range: OffsetRange) {
 }
 
 impl LeftOut {
-    /// Prints which part of the range is not in the log. `is_empty` means that the log has no record of the range.
+    /// Prints which part of the range is not in the log. `is_empty` means that none of the range is in the log.
     ///
     /// The text counts offsets, not records: compaction and transactions leave offsets without records.
     pub(crate) fn tell(&self, is_empty: bool) {
@@ -92,7 +92,7 @@ impl LeftOut {
 }
 
 /// Fetches the description of a topic that a command will produce to. If the topic is missing and the brokers have
-/// `auto_create_topics` set, creates it with `partition_count` partitions, or else with the brokers' default count.
+/// `auto_create_topics` set, creates it. `partition_count` defaults to the brokers' setting.
 pub(crate) async fn topic_in_use(
     client: &Client,
     topic: &str,
@@ -144,8 +144,8 @@ pub(crate) fn chosen(topic: &TopicDescription, asked: &[u32]) -> Result<Vec<u32>
     Ok(numbers)
 }
 
-/// Resolves a range to offsets of a partition; `None` if it is empty. A range with an end stops at the current log end,
-/// so that reading it always ends. Adds offsets that the log does not have to `left_out`.
+/// Resolves a range to offsets of a partition; `None` if the range is empty. A bounded range is cut at the current log
+/// end, so reading it always finishes. Offsets missing from the log are recorded in `left_out`.
 pub(crate) async fn resolve(
     admin: &Admin,
     (topic, partition): (&str, u32),

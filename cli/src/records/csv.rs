@@ -13,8 +13,8 @@ pub(crate) enum CsvColumns {
     Unnamed { key: Option<String> },
     /// Each column maps to one field of the record, such as the key, the value or a header.
     Fields(Vec<Field>),
-    /// Each row becomes a JSON object with one member per column, which is the record's value. The column at index
-    /// `key` is also the record's key.
+    /// The record's value is the whole row, as a JSON object with one member per column. The column at index `key` is
+    /// also the record's key.
     Members { names: Vec<String>, key: Option<usize> },
 }
 
@@ -165,8 +165,8 @@ mod tests {
         assert_eq!(columns.read(row(&["k", "v"])).unwrap().unwrap().value.as_deref(), Some(&b"v"[..]));
     }
 
-    /// Regression test: Excel writes "CSV (Comma delimited)" in the machine's code page. Such text was stored with
-    /// replacement characters.
+    /// Regression test: Excel writes "CSV (Comma delimited)" in the machine's code page. Such text used to be stored
+    /// with replacement characters.
     #[test]
     fn rows_in_another_encoding_are_rejected() {
         let latin = vec![b"M\xfcller".to_vec()];

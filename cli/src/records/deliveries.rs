@@ -6,9 +6,8 @@ use std::fmt;
 use futures_util::FutureExt;
 use tidelog_client::{Delivery, ProduceError};
 
-/// Maximum number of sent records whose results are not counted yet. Results are counted in send order, so one slow
-/// partition makes acknowledged records of other partitions pile up. The producer's own limit covers only records in
-/// flight.
+/// Maximum number of sent records whose results are not counted yet. Results are counted in send order, so acknowledged
+/// records can pile up behind one slow partition. The producer's own limit covers only records in flight.
 const WAITING_MAX: usize = 1 << 18;
 
 /// The number of sent records between two checks for results. Checking after every record would be wasteful: a check
@@ -57,7 +56,7 @@ impl<P> Deliveries<P> {
         }
     }
 
-    /// Counts the oldest records that have a result, without waiting.
+    /// Counts the available results in send order, up to the first record still in flight. Does not wait.
     pub(crate) fn collect_ready(&mut self) {
         while let Some((_, delivery)) = self.waiting.front_mut() {
             let Some(result) = delivery.now_or_never() else { return };

@@ -1,4 +1,4 @@
-//! Reads records from files and the standard input on a thread.
+//! Reads records from files and standard input, on a separate thread.
 
 use std::fmt;
 use std::io::{self, BufRead, Read};
@@ -17,7 +17,7 @@ use crate::records::parser::RecordParser;
 use crate::records::text_input::{self, TextReader};
 use crate::terminal::Quoted;
 
-/// Maximum number of input bytes of one record: more than any broker accepts, and few enough to buffer.
+/// Maximum size of one record in the input. It is more than any broker accepts, yet small enough to buffer.
 const RECORD_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Maximum number of records and input bytes in a chunk: enough that the cost of passing a chunk to the producer is
@@ -25,10 +25,10 @@ const RECORD_BYTES_MAX: usize = 64 * 1024 * 1024;
 const CHUNK_RECORDS: usize = 1024;
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Maximum number of chunks that wait for the producer, so that one is read while another is sent.
+/// Maximum number of chunks queued for the producer. The queue lets reading and sending overlap.
 const CHUNKS_WAITING: usize = 2;
 
-/// Maximum number of bytes of a record that an error shows.
+/// An error message shows at most this many bytes of a record.
 const SHOWN_BYTES_MAX: usize = 80;
 
 /// The source of records.
@@ -118,7 +118,7 @@ struct Input {
     parser: RecordParser,
     /// Input that has been read but not yet parsed. Records are split off this buffer without copying.
     read: BytesMut,
-    /// The number of bytes in `read` that were searched and contain no record end.
+    /// How many bytes of `read` were already searched without finding a record delimiter.
     searched: usize,
     /// The number of bytes of the next record that were already removed from `read`.
     taken: usize,
@@ -130,7 +130,7 @@ struct Input {
     blank: Option<(Origin, ReadError)>,
 }
 
-/// The reader of a source. It is opened at the first read, because detecting the encoding waits for bytes.
+/// The reader of a source. It is opened at the first read, because encoding detection blocks until bytes arrive.
 enum Reader {
     Closed(Box<dyn Read + Send>),
     Open(TextReader),

@@ -1,4 +1,4 @@
-//! Parses records from bytes by a format string.
+//! Parses records from bytes according to a format string.
 
 use std::str::FromStr;
 
@@ -49,7 +49,7 @@ pub(crate) enum InputError {
     NoValue,
     #[error("the row has {}, not {expected}", Counted(*.found as u64, "column", "columns"))]
     Columns { found: usize, expected: usize },
-    /// The first row has one column, so it is probably a title and not the column names.
+    /// The first row has one column, so it probably holds a title rather than column names.
     #[error(
         "the row has {found} columns, and the first row names only 1; remove the lines above the column names, or put \
          quotation marks around text that contains separators"
@@ -103,7 +103,7 @@ impl InputFormat {
         !self.fields().any(is_encoded)
     }
 
-    /// Returns the character between the first two fields if it is a CSV separator.
+    /// Returns the delimiter between the first two fields, if that delimiter is a CSV separator.
     pub(crate) fn table_separator(&self) -> Option<u8> {
         match self.fields.as_slice() {
             [(_, end), _, ..] => end.iter().copied().find(|byte| b",;\t".contains(byte)),

@@ -14,8 +14,8 @@ use crate::records::input_format::{InputError, InputRecord, record_timestamp};
 /// The members of an object as raw text, because a parsed number may lose digits.
 type Members<'a> = BTreeMap<String, &'a RawValue>;
 
-/// Parses one JSON line as a record. The fields for topic and offset are ignored, because they describe where the
-/// record came from. So is the partition, unless `keeps_partition` is set.
+/// Parses one JSON line as a record. Ignores the topic and the offset, because they describe where the record came
+/// from. Also ignores the partition, unless `keeps_partition` is set.
 pub(crate) fn read(line: &[u8], keeps_partition: bool) -> Result<InputRecord, InputError> {
     let mut object: Members<'_> = serde_json::from_slice(line).map_err(|error| refused(line, &error))?;
     if !["value", "value_hex", "payload"].iter().any(|name| object.contains_key(*name)) {

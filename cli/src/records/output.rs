@@ -24,7 +24,7 @@ pub(crate) struct RecordOutput {
     is_closed: bool,
 }
 
-/// Waits until the reading process closes standard output. This is detected even if nothing is being written.
+/// Waits until the reading process closes standard output. The close is detected even if nothing is being written.
 ///
 /// The waiting thread runs until the process ends.
 pub(crate) async fn closed() {

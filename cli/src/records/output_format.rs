@@ -1,4 +1,4 @@
-//! Writes records by a format string or as JSON.
+//! Writes records as JSON or according to a format string.
 
 use serde_json::{Value, json};
 use tidelog_client::{ConsumedRecord, Headers};

@@ -1,4 +1,4 @@
-//! Decodes files and pipes to UTF-8 before they are split into lines: byte order marks, UTF-16 and gzip.
+//! Decodes files and pipes to UTF-8 before they are split into lines. Handles byte order marks, UTF-16 and gzip.
 //!
 //! Other compressed files are rejected. The error names the program that unpacks them.
 
@@ -138,7 +138,7 @@ fn inspected(mut reader: TextReader) -> io::Result<(Option<Signature>, TextReade
     Ok((found.map(|(_, signature)| *signature), reader))
 }
 
-/// Checks whether a line looks like Latin letters in UTF-16. Such a line may end in the middle of a character.
+/// Checks whether a line looks like Latin text encoded as UTF-16. Such a line may end in the middle of a character.
 pub(crate) fn looks_like_utf16(bytes: &[u8]) -> bool {
     let is_letter = |pair: &[u8]| matches!(pair, [letter, 0] | [0, letter] if *letter != 0);
     let pairs = bytes.chunks_exact(2);
@@ -288,7 +288,7 @@ pub(super) mod tests {
         assert!(text(&packed(b"cut short")[..12]).is_err());
     }
 
-    /// A reader that returns one byte for each read, and panics if it is read at its end.
+    /// A reader that returns one byte per read, and panics on a read past its end.
     pub(crate) struct Slow(pub(crate) &'static [u8]);
 
     impl Read for Slow {

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tidelog_client::{Admin, AdminError, BrokerDescription, BrokerId, BrokerStatus, ClusterDescription};
 use tokio::time::timeout;
 
-/// How long commands wait for a broker before it counts as unreachable.
+/// How long commands wait for a broker before they treat it as unreachable.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interval between two checks of the cluster's state.
@@ -20,7 +20,7 @@ pub(crate) struct Brokers {
 }
 
 impl Brokers {
-    /// Requests the status of all brokers at once, and waits for each at most `patience`.
+    /// Requests the status of all brokers at once, and waits at most `patience` for each answer.
     pub(crate) async fn ask(admin: &Admin, patience: Duration) -> Result<Self, AdminError> {
         let cluster = admin.describe_cluster().await?;
         Ok(Self::of(admin, cluster, patience).await)

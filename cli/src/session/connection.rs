@@ -20,11 +20,11 @@ const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:7420";
 /// Maximum number of retries of a request: enough for an election, and few enough to fail soon if no broker runs.
 const RETRIES_MAX: u32 = 5;
 
-/// Selects the cluster by the first of these that is set: `--bootstrap` or `--context`, TIDELOG_BOOTSTRAP,
-/// TIDELOG_CONTEXT, the current context, the running cluster of `tidelog dev`, 127.0.0.1:7420.
+/// Selects the cluster. In order of precedence: `--bootstrap` or `--context`, TIDELOG_BOOTSTRAP, TIDELOG_CONTEXT, the
+/// current context, the running cluster of `tidelog dev`, 127.0.0.1:7420.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Connection {
-    /// Brokers to connect to first. The default is the first of these that is set: --context, TIDELOG_BOOTSTRAP,
+    /// Addresses of the bootstrap brokers. The defaults, in order of precedence, are --context, TIDELOG_BOOTSTRAP,
     /// TIDELOG_CONTEXT, the current context, the running cluster of `tidelog dev`, 127.0.0.1:7420.
     #[arg(
         long,
@@ -101,8 +101,8 @@ impl ChosenBy {
         }
     }
 
-    /// Checks whether a context or an environment variable directs commands away from a running `tidelog dev` cluster,
-    /// to `addresses`. If so, returns the addresses of the `tidelog dev` cluster.
+    /// Returns the addresses of a running `tidelog dev` cluster, if a context or an environment variable sends commands
+    /// to a different cluster at `addresses`.
     pub(crate) fn overrides_local_cluster(&self, addresses: &str) -> Result<Option<String>, CommandError> {
         match self {
             Self::BootstrapVariable(_) | Self::ContextVariable(_) | Self::ContextInUse(_) => {
@@ -196,7 +196,7 @@ impl Connection {
         self.connect_with(|builder| builder).await
     }
 
-    /// Connects like [`Connection::connect`], with client settings that `set` changes.
+    /// Connects like [`Connection::connect`], but lets `set` change the client settings.
     pub(crate) async fn connect_with(
         &self,
         set: impl FnOnce(ClientBuilder) -> ClientBuilder,

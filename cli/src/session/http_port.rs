@@ -1,4 +1,4 @@
-//! Detects that the HTTP port of a broker was used as its gRPC port.
+//! Detects when a user gave a broker's HTTP port instead of its gRPC port.
 
 use std::time::Duration;
 

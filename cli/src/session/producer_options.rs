@@ -19,8 +19,8 @@ pub(crate) struct ProducerOptions {
     /// Acknowledgement to wait for before a record counts as stored.
     #[arg(long, value_enum, default_value_t = AcksName::All, value_name = "ACKS")]
     acks: AcksName,
-    /// How long a batch waits for more records while earlier batches are in flight, such as 5ms. A plain number is in
-    /// milliseconds.
+    /// How long a batch waits for more records while earlier batches are in flight. Give a duration such as 5ms, or a
+    /// plain number of milliseconds.
     #[arg(long, default_value = "5", value_name = "DURATION", value_parser = values::milliseconds)]
     linger: Duration,
     /// The size at which a batch is full, as in 64KiB.

@@ -12,8 +12,8 @@ use crate::session::Cluster;
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Confirmation {
     /// Delete without asking for confirmation. The prompt guards against deleting from the wrong cluster. It appears
-    /// only at a terminal, and only if a `tidelog dev` cluster is running while a context or an environment variable
-    /// selects a different cluster.
+    /// only at a terminal, when a `tidelog dev` cluster is running but a context or an environment variable selects
+    /// another cluster.
     #[arg(short, long)]
     yes: bool,
 }

@@ -22,7 +22,7 @@ impl Progress {
         Self::input(None, is_quiet)
     }
 
-    /// Shows the bytes that were read of an input, with a bar if its length is known.
+    /// Shows how many input bytes were read, with a bar if the total is known.
     pub(crate) fn input(total: Option<u64>, is_quiet: bool) -> Self {
         let template = match total {
             Some(_) => "{percent}% of {binary_total_bytes}, {binary_bytes_per_sec}, {eta} left",
@@ -70,7 +70,7 @@ impl Progress {
         self.bar.set_position(self.bar.length().unwrap_or_default().saturating_sub(partitions));
     }
 
-    /// Hides the bar while `print` runs, so that their output does not mix.
+    /// Hides the bar while `print` runs, so that the bar does not garble the printed text.
     pub(crate) fn aside<T>(&self, print: impl FnOnce() -> T) -> T {
         self.bar.suspend(print)
     }

@@ -8,10 +8,10 @@ use crate::terminal::output::Output;
 /// The gap between two columns.
 const SEPARATOR: &str = "  ";
 
-/// The shortest length, in characters, to which cells are shortened.
+/// Cells are never shortened to fewer characters than this.
 const CELL_MIN: usize = 10;
 
-/// Returns the text of a cell; a dash without a value.
+/// Returns the text of a cell; a dash if there is no value.
 pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }

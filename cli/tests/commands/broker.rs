@@ -12,8 +12,8 @@ use tempfile::TempDir;
 use crate::process::{Lines, Process};
 use crate::shell::Shell;
 
-/// A running broker. Its temporary directory holds its data and any files that the test creates. Commands run through
-/// this value connect to this broker.
+/// A running broker. Its temporary directory holds its data and any files that the test creates. Its methods run
+/// commands against this broker.
 pub(crate) struct Broker {
     process: Process,
     /// The broker's standard output. It is kept open because the broker may write to it until it exits.

@@ -105,8 +105,8 @@ fn flags_variables_and_contexts_select_the_cluster_in_this_order() {
     assert!(nowhere.code == 2 && nowhere.stderr.contains("set HOME or XDG_CONFIG_HOME"), "{nowhere:?}");
 }
 
-/// Regression test: idle Raft groups occupied all request slots of the link between two brokers if there were more
-/// groups than slots. After a change of leader, the partition then rejected writes.
+/// Regression test: with more Raft groups than request slots, idle groups occupied all slots of the link between two
+/// brokers. A partition then rejected writes after a leader change.
 #[test]
 fn all_of_many_partitions_accept_records_after_a_broker_is_killed() {
     const PARTITIONS: usize = 250;

@@ -150,7 +150,8 @@ fn the_console_writes_records_and_resets_offsets_if_changes_are_allowed() {
     // Produce a record whose key has a line break, which the form's key field cannot represent.
     broker.done("produce orders -p 1 -k 'a\nb' --value v");
     for (path, expected) in [
-        // The form is prefilled with the record, or refers to it by position if its fields cannot represent it.
+        // The form is prefilled with the record. If the fields cannot represent the record, the form holds its
+        // position.
         ("/topics/orders?again=1:0", "region: eu\n</textarea>"),
         ("/topics/orders?again=1:3", "name=\"again\" value=\"1:3\""),
         // A page reports the offsets where it ended; a request from those offsets shows only newer records.

@@ -65,7 +65,7 @@ const MAY_BE_REFUSED: &str = "tidelog cluster recover";
 /// A user with a home directory and the brokers that were started there.
 struct User<'a> {
     home: &'a Path,
-    /// The running brokers, keyed by broker id, or by their command line if it sets no id.
+    /// The running brokers, keyed by broker id. A broker started without an id is keyed by its command line.
     brokers: BTreeMap<String, Process>,
     replaced: Vec<(String, String)>,
     failures: Vec<String>,
@@ -100,7 +100,7 @@ impl<'a> User<'a> {
         command.args(["-c", line]).current_dir(self.home).env_clear().stdin(Stdio::null());
         command.env("PATH", format!("{}:{}", program.display(), std::env::var("PATH").unwrap()));
         command.env("HOME", self.home).env("TIDELOG_LOG", "warn").env("TIDELOG_DISK_RESERVE_BYTES", "0");
-        // Use free ports: brokers that the documents place on different machines all run here, next to other tests.
+        // Use free ports: the documents assume one machine per broker, but here all brokers share one with other tests.
         command.env("TIDELOG_LISTEN", "127.0.0.1:0").env("TIDELOG_HTTP_LISTEN", "127.0.0.1:0");
         command.env("TIDELOG_DATA_DIR", self.home.join("served"));
         command

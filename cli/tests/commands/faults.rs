@@ -1,4 +1,4 @@
-//! Three brokers under load, while one at a time is killed, paused, partitioned or restarted.
+//! Runs three brokers under load, and kills, pauses, partitions or restarts one at a time.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -22,7 +22,7 @@ const ROUNDS: &str = "2,1,2,1,1";
 const FAULT: Duration = Duration::from_millis(3500);
 
 /// The longest allowed gap between acks during a rolling restart. It leaves time for elections and broker startup, but
-/// a request that runs into its timeout exceeds it.
+/// not for a request timeout.
 const RESTART_GAP_MAX: Duration = Duration::from_secs(12);
 
 /// Returns the faults to inject, with each kind repeated once per round.

@@ -14,7 +14,7 @@ fn now_ms() -> i64 {
     i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap()
 }
 
-/// Starts a broker with a topic of two partitions with ten records each, and a group with committed offsets in both.
+/// Starts a broker with one topic and one group. Each of the two partitions has ten records and a committed offset.
 /// Also returns the earliest and latest possible append time of each record, by partition.
 fn start() -> (Broker, [Vec<(i64, i64)>; 2]) {
     let broker = Broker::start();

@@ -105,7 +105,7 @@ impl Member {
     }
 }
 
-/// The member that owns a partition, if any, and the interval between two observations in which it became the owner.
+/// A partition's owner, if any, and when it took over: the interval between the observations before and after.
 type Owner = (Option<String>, Range<Instant>);
 
 /// Observations of the group.
@@ -316,7 +316,7 @@ fn distinct(seen: &[Arrival]) -> u64 {
     seen.iter().map(|arrival| arrival.offset).collect::<BTreeSet<_>>().len() as u64
 }
 
-/// Checks that only killed or paused members cause records to be read again, and prints a summary.
+/// Checks that records are read twice only after a member was killed or paused. Also prints a summary.
 fn report(arrivals: &BTreeMap<u32, Vec<Arrival>>, unclean: &[usize], records: u64, observed: &Observed) {
     let (mut again, mut longest) = (0_u64, Duration::ZERO);
     for (partition, seen) in arrivals {

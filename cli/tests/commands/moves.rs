@@ -1,4 +1,4 @@
-//! Reassignments of partitions and the replacement of a lost disk under load.
+//! Reassigning partitions and replacing a lost disk, both under load.
 
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
@@ -12,7 +12,7 @@ use crate::process::pass;
 /// The size of the partition that moves, in MiB. `just moves` uses a larger one.
 const MOVED_MIB: u64 = 32;
 
-/// The default limit of the rate of a move, in MiB per second.
+/// The default rate limit of a move, in MiB per second.
 const DEFAULT_RATE_MIB: u64 = 16;
 
 const PARTITIONS: u32 = 6;
@@ -73,7 +73,7 @@ async fn partitions_move_and_a_lost_disk_is_replaced_under_load() {
         cluster.done(&format!("dev kill {broker}"));
         cluster.done(&format!("dev restart {broker}"));
     };
-    // The fourth broker joins through one that no longer leads the metadata group.
+    // The fourth broker joins through a broker that no longer leads the metadata group.
     restart(1);
     cluster.done("dev up -n 4");
 

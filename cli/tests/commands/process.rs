@@ -1,4 +1,4 @@
-//! Child processes that end with their test, and conditions that a test waits for.
+//! Helpers for child processes that end with their test, and for waiting on conditions.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::os::unix::process::ExitStatusExt as _;
@@ -25,7 +25,8 @@ impl Process {
         kill_process(Pid::from_child(&self.0), signal).unwrap();
     }
 
-    /// Waits for the end, and returns the exit code, or 128 plus the signal that killed the process, as shells do.
+    /// Waits for the process to exit, and returns its exit code. If a signal killed it, returns 128 plus the signal
+    /// number, as shells do.
     pub(crate) fn wait(&mut self) -> i32 {
         let status = poll("the process ends", || self.0.try_wait().unwrap());
         status.code().unwrap_or_else(|| 128 + status.signal().unwrap())

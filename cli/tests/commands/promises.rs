@@ -12,7 +12,7 @@ use crate::sample_log::files;
 #[path = "../../../tests/compat/promised.rs"]
 mod promised;
 
-/// Every command that writes JSON, ordered so that earlier commands create the data that later ones print. `DIR` is a
+/// Every command that writes JSON. The order matters: earlier commands create the data for later ones. `DIR` is a
 /// placeholder for a directory.
 const COMMANDS: [(&str, &str); 67] = [
     ("topic create", "t -p 2 -c retention_ms=none"),
@@ -39,7 +39,7 @@ const COMMANDS: [(&str, &str); 67] = [
     ("queue records", "q"),
     ("queue consume", "q -n 1 --exec false"),
     ("queue status", "q/0/0"),
-    // This command blocks until the dead letter exists, which later commands need.
+    // This command blocks until the dead letter exists. Later commands need that dead letter.
     ("consume", "q.dlq -o start -n 1"),
     ("queue list", ""),
     ("queue describe", "q"),

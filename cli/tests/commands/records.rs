@@ -13,7 +13,7 @@ use crate::process::Process;
 
 const LINES: u32 = 5000;
 
-/// The message that says how to resume after only the first record was stored.
+/// The advice on how to resume, for a run that stored only its first record.
 const RESUMES: &str = "1 record was stored; the rest of standard input was not sent; to resume there, add --skip 1 to";
 
 #[test]

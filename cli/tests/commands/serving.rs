@@ -99,7 +99,7 @@ fn configs_are_checked_and_printed_without_a_broker() {
     Shell::with("log=info log_format=json bootstrap=h:1 context=c").done(&line);
 }
 
-/// Tests the broker that created the cluster, because it must not create another one when it restarts.
+/// Restarts the broker that created the cluster, which must not create a second cluster.
 #[test]
 fn a_broker_may_restart_at_another_address() {
     let founder = Broker::start();
@@ -152,7 +152,7 @@ fn a_broker_raises_its_soft_limit_of_open_files() {
     assert_eq!(broker.done("consume many -o :end"), "v\nv\n");
 }
 
-/// Regression test: `cluster health` asked to start more brokers, although all were up.
+/// Regression test: `cluster health` told the user to start more brokers, although all brokers were up.
 #[test]
 fn health_names_the_limit_of_open_files_if_partitions_cannot_open() {
     let broker = Broker::start();

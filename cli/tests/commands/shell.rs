@@ -74,8 +74,8 @@ impl Shell {
         self
     }
 
-    /// Builds a `tidelog` command from `line`, without the Tidelog settings of the test's own environment. Use single
-    /// quotes around an argument with spaces.
+    /// Builds a `tidelog` command from `line`, without inheriting the test's own Tidelog settings. In `line`, put
+    /// single quotes around an argument with spaces.
     pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tidelog"));
         for (number, part) in line.split('\'').enumerate() {

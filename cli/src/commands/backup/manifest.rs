@@ -41,13 +41,13 @@ pub(crate) type GroupOffsets = BTreeMap<String, BTreeMap<u32, u64>>;
 pub(crate) struct BackedUpPartition {
     pub(crate) start: u64,
     pub(crate) end: u64,
-    /// If the partition is split into several files: the first offset of the second and each later file.
+    /// The first offset of each file except the first file. Empty unless the partition is split.
     pub(crate) next_files: Vec<u64>,
 }
 
 impl BackedUpPartition {
-    /// Lists the files of a partition by offset: `0.log`, then `0/OFFSET.log` for each further file, with 20 digits as
-    /// in the names of Kafka's segments.
+    /// Lists the files of a partition in offset order: `0.log`, then `0/OFFSET.log` for each further file. OFFSET has
+    /// 20 digits, as in Kafka's segment names.
     pub(crate) fn files(&self, dir: &Path, partition: u32) -> Vec<PathBuf> {
         let next = self.next_files.iter().map(|offset| next_file(dir, partition, *offset));
         [first_file(dir, partition)].into_iter().chain(next).collect()

@@ -1,4 +1,4 @@
-//! The files of a partition, as a backup writes them.
+//! Writes the backup files of one partition.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, IntoInnerError, Write as _};

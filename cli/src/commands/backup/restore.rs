@@ -28,8 +28,8 @@ use crate::records::totals::Totals;
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{Counted, Output, Progress, Table, or_dash};
 
-/// Permissive configs that the topic has during the restore, so that it does not reject, change or delete any restored
-/// record. The configs from the backup replace them once all records are written.
+/// Permissive topic configs for the duration of the restore, so that no restored record is rejected, changed or
+/// deleted. The configs from the backup replace them once all records are written.
 const OPEN: [(&str, &str); 8] = [
     ("batch_bytes_max", "8323072"),
     ("cleanup_policy", "delete"),
@@ -215,8 +215,8 @@ struct Restoring<'a> {
 }
 
 impl Restoring<'_> {
-    /// Produces the records of one backup file whose offsets are in `range`. The file holds whole batches, so its last
-    /// batch may include records beyond the range.
+    /// Reads one backup file, and produces the records whose offsets are in `range`. The file holds whole batches, so
+    /// its last batch may include records beyond the range.
     async fn file(
         &mut self,
         path: PathBuf,
@@ -288,7 +288,7 @@ enum ReadError {
     Batch(#[from] BatchError),
 }
 
-/// Reads the next batch, whose length is taken from its header. Returns `None` at the end of the file.
+/// Reads the next batch, taking its length from the batch header. Returns `None` at the end of the file.
 fn next_batch(file: &mut impl io::BufRead) -> Result<Option<RecordBatch>, ReadError> {
     if file.fill_buf()?.is_empty() {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! `tidelog config`: checks and prints broker configs without a broker.
+//! `tidelog config`: checks and prints broker configs without starting a broker.
 
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
@@ -14,7 +14,7 @@ pub(crate) enum ConfigCommand {
     #[command(after_help = "Example:
   tidelog config check --config tidelog.toml")]
     Check(Check),
-    /// Print a config file with every config, its description and its default.
+    /// Print a config file that lists every config with its description and default value.
     #[command(after_help = "Example:
   tidelog config print-default > tidelog.toml")]
     PrintDefault,

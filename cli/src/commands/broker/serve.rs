@@ -23,8 +23,8 @@ use crate::terminal::Output;
 /// The log filter if neither TIDELOG_LOG nor RUST_LOG is set.
 const DEFAULT_FILTER: &str = "info";
 
-/// The default log filter for openraft, which is noisy: it logs an unreachable broker once per partition, and the stop
-/// of a Raft group as an error. Users get its full log by naming openraft in their own filter.
+/// The default log filter for openraft, which is noisy: it reports an unreachable broker once per partition, and logs
+/// an error when a Raft group stops. Users get openraft's full log by naming it in their own filter.
 const LIBRARY_FILTER: &str = "openraft=error,openraft::raft::raft_inner=off";
 
 #[derive(Clone, Debug, Args)]

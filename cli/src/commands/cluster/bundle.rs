@@ -30,8 +30,7 @@ use crate::terminal::{ByteCount, Counted, Table};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Bundle {
-    /// File to create, which must not exist. By default it is created in the current directory, with the time in its
-    /// name.
+    /// File to create. It must not exist. The default is a file in the current directory, with the time in its name.
     #[arg(long, value_name = "FILE", value_parser = values::path())]
     to: Option<PathBuf>,
     #[command(flatten)]
@@ -78,7 +77,7 @@ impl Bundle {
     }
 }
 
-/// Adds a file with this modification time to an archive.
+/// Adds a file to an archive, with the given modification time.
 fn add(archive: &mut Builder<impl Write>, path: &str, content: &[u8], time_ms: i64) -> io::Result<()> {
     let mut header = Header::new_gnu();
     header.set_size(content.len() as u64);

@@ -42,7 +42,7 @@ pub(crate) struct Findings {
     pub(crate) partition_count: usize,
     /// Each problem, as a line for text output and as an object for JSON output.
     pub(crate) problems: Vec<(String, Value)>,
-    /// Advice that does not make the cluster unhealthy, as a line of text and as a JSON object.
+    /// Advice, as a line of text and as a JSON object. A hint does not make the cluster unhealthy.
     pub(crate) hint: Option<(String, Value)>,
 }
 

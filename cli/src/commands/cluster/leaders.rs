@@ -16,7 +16,7 @@ pub(crate) struct TransferLeader {
     /// Partition, as topic/number.
     #[arg(value_name = "TOPIC/N")]
     partition: String,
-    /// Broker that becomes the leader [default: the one with the most complete replica].
+    /// Broker that becomes the leader [default: the broker with the most complete replica].
     #[arg(value_name = "N")]
     to: Option<u32>,
     #[command(flatten)]

@@ -66,7 +66,7 @@ async fn connect(addresses: String) -> Result<Client, CallError> {
     Client::builder(addresses).request_timeout(ANSWER_TIMEOUT).retries_max(1).connect().await
 }
 
-/// Describes a lost quorum of the metadata group, with the missing brokers; `None` if there is a quorum.
+/// Describes the metadata group's loss of quorum, and names the missing brokers. Returns `None` if it has a quorum.
 pub(super) fn missing_majority(cluster: &ClusterDescription, answering: &BTreeSet<BrokerId>) -> Option<String> {
     let voters = &cluster.voters;
     let up = voters.iter().filter(|voter| answering.contains(voter)).count();

@@ -1,4 +1,4 @@
-//! `tidelog cluster recover`: recovers from a permanent loss of the majority.
+//! `tidelog cluster recover`: recovers after a majority of the replicas is permanently lost.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -33,11 +33,12 @@ pub(crate) struct Recover {
     /// Recover every partition without a leader, including the internal partitions that store consumer groups.
     #[arg(long, conflicts_with_all = ["partition", "data_dir"])]
     all: bool,
-    /// Recover the cluster's metadata from this data directory, whose broker must be stopped. That broker becomes the
-    /// only voter of the metadata Raft group. The group needs a leader before any partition can be recovered.
+    /// Recover the cluster's metadata from a stopped broker's data directory. That broker becomes the only voter of the
+    /// metadata Raft group. This group needs a leader before any partition can be recovered.
     #[arg(long, value_name = "DIR", value_parser = values::path())]
     data_dir: Option<PathBuf>,
-    /// Confirm that you accept data loss: records that only the missing brokers had are lost, even acknowledged ones.
+    /// Confirm that you accept data loss: records stored only on the missing brokers are lost, even if they were
+    /// acknowledged.
     #[arg(long, required = true)]
     accept_loss: bool,
     #[command(flatten)]
@@ -88,7 +89,7 @@ fn report(
     )
 }
 
-/// Recovers every partition without a leader, even if some of them fail.
+/// Recovers every leaderless partition. A failure in one partition does not stop the others.
 async fn recover_all(admin: &Admin, output: &mut Output) -> Result<(), CommandError> {
     let topics = admin.list_topics(true).await?;
     let partitions =

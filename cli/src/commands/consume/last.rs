@@ -46,7 +46,7 @@ impl Last {
             while let Some(record) = consumer.next().await {
                 self.records.push(record?);
                 if self.records.len() >= before + 2 * self.count {
-                    // Drop the older records to bound memory: a range may hold far more than were requested.
+                    // Drop the older records to bound memory: a range may hold far more records than were requested.
                     self.records.drain(before..before + self.count);
                 }
             }

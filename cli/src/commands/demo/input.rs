@@ -36,7 +36,7 @@ pub(super) struct TextFile {
 }
 
 impl TextFile {
-    /// Returns the lines without line ends and without empty lines. They share the memory of the file.
+    /// Returns the non-empty lines, without their line ends. They share the file's buffer.
     pub(super) fn lines(&self) -> impl Iterator<Item = Bytes> {
         let lines = self.text.split(|byte| *byte == b'\n');
         lines.map(|line| self.text.slice_ref(line)).filter(|line| !line.is_empty())

@@ -1,4 +1,4 @@
-//! Counts and checksums of records by key, which show whether every record arrived once and in order.
+//! Counts and checksums the records of each key, to show whether every record arrived once and in order.
 
 use std::collections::HashMap;
 
@@ -44,7 +44,7 @@ impl Ledger {
 impl Account {
     fn note(&mut self, value: &[u8]) {
         let mut checksum = crc32fast::Hasher::new_with_initial(self.checksum);
-        // Include the length, so that the same bytes split into different records have a different checksum.
+        // Include the length, so that the checksum also depends on the record boundaries.
         checksum.update(&(value.len() as u64).to_le_bytes());
         checksum.update(value);
         self.checksum = checksum.finalize();

@@ -160,8 +160,8 @@ fn say(output: &mut Output, step: &str, facts: serde_json::Value, text: String) 
     Ok(output.line(line, || json!({ "step": step, "facts": facts }))?)
 }
 
-/// Formats the throughput. Records per second come first, because the record count, not the byte count, limits
-/// throughput for such short records.
+/// Formats the throughput. Records per second come first, because with such short records, throughput is limited by
+/// their number rather than their size.
 fn rate(input: &Input, seconds: f64) -> String {
     let seconds = seconds.max(0.001);
     let line_bytes = input.bytes / input.lines.max(1);
@@ -184,11 +184,11 @@ struct Produced {
     killed_leaders: usize,
     /// The longest time between two acknowledgements.
     gap: Duration,
-    /// The record timestamp at each point where another quarter of the input bytes had been sent.
+    /// The record timestamp after each quarter of the input bytes was sent.
     quarters_ms: Vec<i64>,
 }
 
-/// Produces the input, and kills the leader of the first partition half way.
+/// Produces the input. Halfway through, kills the leader of the first partition.
 async fn produce(
     cluster: &mut TestCluster,
     client: &Client,
@@ -214,7 +214,7 @@ async fn produce(
             }
             let record = Record::to(TOPIC).key(key.clone()).value(line).timestamp(now);
             let delivery = producer.send(record).await?;
-            // Sending fails only if `await_acks` has stopped at a failed record. Its error is returned below.
+            // Sending fails only if `await_acks` has stopped at a failed record. That record's error is returned below.
             drop(sent.send(delivery).await);
             if killed.is_none() && sent_bytes * 2 >= input.bytes {
                 killed = Some(kill_a_leader(cluster, client).await?);
@@ -268,7 +268,7 @@ async fn catch_up(cluster: &TestCluster, broker: u32) -> Result<(), TourError> {
 
 struct Consumed {
     ledger: Ledger,
-    /// The records of a time range in the middle of the run, to compare with the replay of that range.
+    /// The records in a time range from the middle of the run. A replay of that range must match them.
     middle: Ledger,
     took: Duration,
 }

@@ -48,7 +48,7 @@ impl DevCluster {
         Ok(Self { state })
     }
 
-    /// Opens the cluster that the data directory of a broker belongs to; `None` if there is none.
+    /// Opens the cluster that owns a broker's data directory; `None` if there is none.
     pub(crate) fn around(data_dir: &Path) -> Option<Self> {
         let state = DevState::load_from(data_dir.parent()?).ok()??;
         let is_known = state.nodes.iter().any(|node| process::data_dir(&state.data_dir, node.id) == data_dir);
@@ -111,11 +111,11 @@ impl DevCluster {
         Ok(())
     }
 
-    /// Starts one broker. Any links that were cut from it to other brokers work again.
+    /// Starts one broker. This also restores any of its outgoing links that were cut.
     fn start(&mut self, place: usize) -> Result<Child, CommandError> {
         let node = &self.state.nodes[place];
-        // If another broker is running, join its cluster. This keeps a broker that has lost its data directory from
-        // creating a second cluster.
+        // If another broker is running, join its cluster. Otherwise a broker that has lost its data directory would
+        // create a second cluster.
         let is_there = |other: &&DevNode| other.id != node.id && self.state_of(other) == ProcessState::Running;
         let join = self.state.nodes.iter().find(is_there);
         let (child, process) = process::start(&self.state.data_dir, node, join)?;
@@ -208,7 +208,7 @@ impl DevCluster {
         Ok(())
     }
 
-    /// Restores all links. If this fails for a broker, its links stay cut, and the others are still restored.
+    /// Restores all links. If one broker fails to restore its links, continues with the other brokers.
     pub(crate) async fn heal(&mut self) -> Result<(), CommandError> {
         let mut healed = Ok(());
         for id in self.state.nodes.iter().map(|node| node.id).collect::<Vec<_>>() {
@@ -227,7 +227,7 @@ impl DevCluster {
         healed
     }
 
-    /// Makes broker `id` stop sending to the brokers in `cut_off`, replacing its earlier list.
+    /// Makes broker `id` stop sending to the brokers in `cut_off`. The list replaces any earlier one.
     async fn set_cuts(&self, id: u32, cut_off: &[u32]) -> Result<(), CommandError> {
         let node = self.running(id)?;
         let cut_off: Vec<BrokerId> = cut_off.iter().copied().map(BrokerId::new).collect();
@@ -258,7 +258,7 @@ impl DevCluster {
         Ok(())
     }
 
-    /// Returns a warning if too few brokers are up and linked to accept records.
+    /// Returns a warning if the cluster cannot accept records because too few brokers are up and connected.
     pub(super) fn lost_majority(&self) -> Option<String> {
         let is_up = |id| self.state.node(id).is_some_and(|node| self.state_of(node) == ProcessState::Running);
         majority::lost_majority(&self.state, is_up)

@@ -14,8 +14,8 @@ use super::process::ServerProcess;
 use crate::error::CommandError;
 use crate::session::{contexts_path, state_file};
 
-/// The name of two files: the state file in the data directory, and the file beside the user's contexts that holds the
-/// path of the data directory.
+/// The name of two files. One is in the data directory and holds the state. The other is beside the user's contexts and
+/// holds the path of the data directory.
 const FILE: &str = "dev.json";
 
 /// The file in the data directory that a process locks while it updates the state file.
@@ -35,8 +35,8 @@ pub(crate) struct DevState {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct DevNode {
     pub(crate) id: u32,
-    /// The gRPC address. It is kept across restarts, since users and contexts refer to it, unless another process has
-    /// taken the port.
+    /// The gRPC address. Users and contexts refer to it, so a restart changes it only if another process has taken the
+    /// port.
     pub(crate) address: SocketAddr,
     pub(crate) http_address: SocketAddr,
     /// The process that was started last.
@@ -73,7 +73,7 @@ impl DevState {
         self.store()
     }
 
-    /// Saves the state, and records this cluster as the one that later `tidelog dev` commands act on.
+    /// Saves the state, and makes this cluster the target of subsequent `tidelog dev` commands.
     pub(crate) fn store(&self) -> Result<(), CommandError> {
         state_file::write(&self.data_dir.join(FILE), json!(self).to_string().as_bytes())?;
         let pointer = json!({ "data_dir": self.data_dir.display().to_string() });

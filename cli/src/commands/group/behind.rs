@@ -65,8 +65,8 @@ impl Behind {
         Some(Trend::of(self.earlier_ms?, self.behind_ms?))
     }
 
-    /// Describes the problem that keeps a group from resuming at its committed offset, and the command that solves it;
-    /// `None` without a problem.
+    /// Describes why a group cannot resume at its committed offset, and which command fixes that. Returns `None` if the
+    /// group can resume.
     pub(super) fn problem(&self, group: &str, (topic, partition): (&str, u32), committed: Offset) -> Option<String> {
         let log = self.place.log;
         match self.place.check {

@@ -18,7 +18,7 @@ const SEPARATORS: [char; 3] = [';', '\t', ','];
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SavedOffsets {
     pub(super) offsets: Offsets,
-    /// The topic IDs at the time when the offsets were saved, if the file has them.
+    /// The IDs that the topics had when the offsets were saved. Empty if the file has no IDs.
     pub(super) topic_ids: BTreeMap<String, TopicId>,
     /// Topics that were already deleted when the offsets were saved. Their offsets are skipped.
     pub(super) deleted: BTreeSet<String>,
@@ -66,8 +66,8 @@ fn parse_table(text: &str) -> Result<SavedOffsets, Malformed> {
     let mut saved = SavedOffsets::default();
     let separator = SEPARATORS.into_iter().find(|separator| text.contains(*separator)).unwrap_or(',');
     let mut columns = None;
-    // Accept the quirks of spreadsheets: lines that end with CR alone, a first line that names the separator, and empty
-    // rows that consist only of separators.
+    // Accept three quirks of spreadsheets: CR alone as a line end, a first line naming the separator, and rows of
+    // nothing but separators.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let has_text =
         |line: &str| line.contains(|sign: char| !SEPARATORS.contains(&sign) && !sign.is_whitespace() && sign != '"');

@@ -26,8 +26,8 @@ use crate::terminal::{Counted, Output, Table, listed, note, or_dash};
 pub(crate) struct Seek {
     /// Name of the group. It is created if it does not exist.
     group: String,
-    /// New position: start, end, an offset N, +N or -N (from the committed offset) or @TIME. An offset outside the log
-    /// is replaced by the nearest valid one.
+    /// New position: start, end, an offset N, +N, -N or @TIME. +N and -N count from the committed offset. An offset
+    /// outside the log is replaced by the nearest valid one.
     #[arg(long, value_name = "OFFSET", allow_hyphen_values = true, group = "place")]
     to: Option<Place>,
     /// Use the committed offsets of another group.
@@ -131,8 +131,8 @@ impl Seek {
     }
 }
 
-/// Skips the offsets of topics that were deleted after the offsets were saved. An unknown topic that was saved without
-/// its ID is not skipped, because it may be misspelt rather than deleted.
+/// Skips the offsets of topics that were deleted after the offsets were saved. Keeps an unknown topic if the file has
+/// no ID for it, because its name may just be misspelt.
 async fn skip_deleted(admin: &Admin, targets: &mut SavedOffsets) -> Result<(), CommandError> {
     for topic in targets.topic_ids.keys().cloned().collect::<Vec<_>>() {
         match admin.describe_topic(&topic).await {

@@ -54,7 +54,7 @@ impl Export {
         options.print(|output| write_exported(output, &target, &exported))
     }
 
-    /// Returns the absolute path of the file. Its directory must exist, the file need not.
+    /// Returns the absolute path of the file. Only its parent directory has to exist.
     fn target(&self) -> Result<PathBuf, CommandError> {
         let not_a_file =
             || CommandError::Io { path: self.file.clone(), error: std::io::ErrorKind::InvalidInput.into() };

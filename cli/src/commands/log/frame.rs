@@ -1,4 +1,4 @@
-//! The output of frames and records.
+//! Prints frames and records.
 
 use std::fmt;
 use std::path::Path;

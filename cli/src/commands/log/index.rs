@@ -1,4 +1,4 @@
-//! The output of index files.
+//! Prints index files.
 
 use std::fmt;
 use std::path::Path;

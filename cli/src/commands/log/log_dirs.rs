@@ -85,7 +85,7 @@ fn entries(dir: &Path) -> Result<Vec<PathBuf>, CommandError> {
     listed.map_err(CommandError::at(dir))
 }
 
-/// Makes a path absolute. The topic ID and the partition are read from directory names, which a relative path may omit.
+/// Makes a path absolute. A relative path may omit the directory names that give the topic ID and the partition.
 pub(super) fn absolute(path: &Path) -> Result<PathBuf, CommandError> {
     fs::canonicalize(path).map_err(CommandError::at(path))
 }

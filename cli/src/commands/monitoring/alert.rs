@@ -14,7 +14,7 @@ use crate::terminal::{Table, or_dash};
 pub(crate) enum AlertCommand {
     /// List the active alerts of all brokers.
     ///
-    /// The broker configs whose names start with alert_ set the thresholds.
+    /// The thresholds are set by the broker configs named alert_*.
     #[command(after_help = "Examples:
   tidelog alert list
   tidelog alert list --output json")]

@@ -61,7 +61,7 @@ impl Top {
         let set = |builder: ClientBuilder| builder.request_timeout(ANSWER_TIMEOUT).retries_max(1);
         let admin = self.connection.connect_with(set).await?.admin();
         let mut before = Snapshot::take(&admin).await?;
-        // With --rounds, updates are printed one after another instead of redrawing the screen, so they remain visible.
+        // With --rounds, print each update below the previous one, so that all updates remain visible.
         let is_watched = options.output == OutputFormat::Text && self.rounds.is_none();
         let screen = if is_watched { Screen::open() } else { None };
         for round in 1.. {
@@ -136,7 +136,7 @@ impl Snapshot {
         Some((rate(now.produced_bytes, then.produced_bytes)?, rate(now.fetched_bytes, then.fetched_bytes)?))
     }
 
-    /// Prints this snapshot, with the rates since the one before.
+    /// Prints this snapshot, with the rates since the snapshot `before`.
     fn print(&self, before: &Self, output: &mut Output) -> Result<(), CommandError> {
         self.brokers_table(before).write(output)?;
         output.heading("")?;

@@ -34,7 +34,7 @@ const WRITTEN_TOGETHER: usize = 1_000;
 /// With --exec, your command gets the record's value on standard input. It also gets the environment variables
 /// TIDELOG_QUEUE, TIDELOG_TASK, TIDELOG_TOPIC, TIDELOG_PARTITION, TIDELOG_OFFSET, TIDELOG_KEY and TIDELOG_ATTEMPT. The
 /// record stays locked for this consumer while your command runs. If your command fails, the last line of its standard
-/// error is stored as the reason.
+/// error is stored as the failure reason.
 ///
 /// If a record is cancelled or its lock is lost, your command gets SIGTERM, and SIGKILL 5 seconds later. If tidelog
 /// itself gets SIGINT or SIGTERM, it lets running commands finish; a second signal kills them.
@@ -67,8 +67,8 @@ pub(crate) struct Consume {
     /// Maximum rate of records, such as 50 (per second) or 10/min.
     #[arg(long, value_name = "N", value_parser = values::record_rate)]
     rate: Option<f64>,
-    /// Maximum number of unacknowledged records that this consumer holds. A value below --jobs is raised to --jobs
-    /// [default: the value of --jobs with --exec, otherwise up to 1000].
+    /// Maximum number of unacknowledged records that this consumer holds [default: up to 1000; with --exec, the value
+    /// of --jobs]. The limit is never lower than --jobs.
     #[arg(long, value_name = "N", value_parser = record_count())]
     prefetch: Option<usize>,
     /// Stop after N deliveries.

@@ -26,7 +26,8 @@ pub(crate) struct Create {
     /// Start at the committed offsets of a consumer group.
     #[arg(long, value_name = "GROUP", conflicts_with = "start")]
     from_group: Option<String>,
-    /// Topic for records that keep failing, or `none` to drop them [default: QUEUE.dlq, created automatically].
+    /// Topic for records that fail repeatedly [default: QUEUE.dlq, created automatically]. With `none`, such records
+    /// are dropped.
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<String>,
     #[command(flatten)]

@@ -44,8 +44,8 @@ enum Verb {
     },
     /// Change a dead letter and deliver it again.
     ///
-    /// Without flags, this opens the value in $VISUAL or $EDITOR. The changed record is produced to the queue's topic:
-    /// other queues skip it, but consumer groups read it.
+    /// Without flags, this opens the value in $VISUAL or $EDITOR. The changed record is produced to the queue's topic.
+    /// Other queues skip it, but consumer groups read it.
     #[command(after_help = "Example:
   tidelog queue dlq emails edit orders/0@1 --value '{\"to\":\"ann@example.com\"}'")]
     Edit(edit::Edit),
@@ -56,8 +56,8 @@ enum Verb {
     /// Deliver dead letters again, with their attempt count reset to 0. Without RECORD or --filter, all dead letters
     /// are selected.
     ///
-    /// The queue delivers the original record, so other consumers see no duplicate. If the original is deleted, a copy
-    /// is produced to the queue's topic: other queues skip it, but consumer groups read it.
+    /// The queue delivers the original record, so other consumers see no duplicate. If the original has been deleted, a
+    /// copy is produced to the queue's topic. Other queues skip the copy, but consumer groups read it.
     #[command(after_help = "Examples:
   tidelog queue dlq emails redrive --filter 'header.code == \"429\"' --dry-run
   tidelog queue dlq emails redrive --rate 50")]
@@ -76,8 +76,8 @@ struct List {
 impl Dlq {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let List { filter, listing } = &self.list;
-        // Reject listing flags in front of a subcommand. If they were ignored, `--filter ... redrive` would redrive all
-        // dead letters.
+        // Reject the flags of `list` if they come before a subcommand. If they were ignored, `--filter ... redrive`
+        // would redrive all dead letters.
         if self.verb.is_some() && (filter.is_some() || listing.count.is_some() || listing.format.is_some()) {
             return Err(UsageError::FlagsBeforeVerb.into());
         }

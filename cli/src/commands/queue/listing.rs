@@ -16,7 +16,7 @@ const ROWS_DEFAULT: u64 = 100;
 /// The maximum number of records to fetch in one request.
 const PAGE_RECORDS_MAX: u32 = 1_000;
 
-/// The maximum number of characters that a table cell shows of a key, a value or a failure reason.
+/// The maximum number of characters in a table cell for a key, a value or a failure reason.
 const CELL_CHARACTERS_MAX: usize = 48;
 
 #[derive(Clone, Debug, Default, Args)]
@@ -50,7 +50,7 @@ impl Listing {
         let (mut table, mut bytes, mut has_more) = (Table::new(headings), Vec::new(), false);
         for selection in selections {
             let mut pages = queue.records(selection.clone()).page_size(page_size);
-            // Without --count, read past the default limit to find out whether to warn that the list is cut off.
+            // Without --count, read past the default limit. If more records follow, warn that the list is cut off.
             while !has_more && (left > 0 || self.count.is_none()) && !output.is_closed() {
                 let Some(mut page) = pages.next().await? else { break };
                 has_more = page.len() as u64 > left;
@@ -80,7 +80,7 @@ impl Listing {
     }
 }
 
-/// Formats bytes as a one-line table cell, truncated if too long. Returns a dash if they are missing or empty.
+/// Formats bytes as a one-line table cell, truncated if too long. Returns a dash if the bytes are missing or empty.
 pub(super) fn cell(bytes: Option<&[u8]>) -> String {
     let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else { return "-".to_owned() };
     // Decode only enough bytes to overflow the cell by one character. A UTF-8 character has at most 4 bytes.

@@ -1,4 +1,4 @@
-//! The flags that set configs of a queue, and `tidelog queue alter`, `pause` and `resume`.
+//! `tidelog queue alter`, `pause` and `resume`, and the flags that set a queue's configs.
 
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ pub(super) struct Policy {
     /// queue is 5.
     #[arg(long, value_name = "N")]
     attempts: Option<String>,
-    /// Delay before a failed record is retried. It starts at FIRST and doubles with each failure, up to MAX. Give one
-    /// duration instead of a range for a delay that does not grow. Random jitter shortens each delay by up to half. The
+    /// Delay before a failed record is retried. It starts at FIRST and doubles with each failure, up to MAX. For a
+    /// constant delay, give one duration instead of a range. Random jitter shortens each delay by up to half. The
     /// default for a new queue is 1s..10m.
     #[arg(long, value_name = "FIRST..MAX", value_parser = backoff)]
     backoff: Option<(Duration, Duration)>,
@@ -53,7 +53,8 @@ pub(super) struct Policy {
     /// must match at least one pattern.
     #[arg(long, value_name = "PATTERN")]
     binding: Vec<String>,
-    /// Deliver only the records that the topic's other queues filter out, according to the filters that they have now.
+    /// Deliver only the records that match no other queue of the topic. This uses the other queues' current filters, so
+    /// set it again if they change.
     #[arg(long)]
     unroutable: bool,
     /// Config to set; `tidelog queue describe` lists all configs. An empty value resets the config to its default. Can

@@ -19,8 +19,8 @@ use crate::terminal::Output;
 pub(crate) struct Records {
     /// Name of the queue.
     queue: String,
-    /// List only records in these states [default: all records that the queue has not finished processing, and dead
-    /// records that block later records with the same key].
+    /// List only records in these states. By default, the list has all records that the queue has not finished
+    /// processing. It also has any dead record that blocks later records with the same key.
     #[arg(long, value_name = "STATE,...", value_delimiter = ',', value_parser = state(&RecordState::ALL))]
     state: Vec<RecordState>,
     /// List only the records held by the consumer with this member ID or client ID.
@@ -60,7 +60,7 @@ impl Records {
 }
 
 impl Scope {
-    /// Returns a selection for each partition that has offsets in `range` now.
+    /// Returns a selection for each partition that currently has offsets in `range`.
     pub(super) async fn selections(
         &self,
         admin: &Admin,

@@ -32,8 +32,8 @@ pub(crate) struct Replay {
     /// End of the range (exclusive): end, or any position that --from accepts.
     #[arg(long, value_name = "OFFSET", default_value = "end", allow_hyphen_values = true)]
     to: Place,
-    /// Replay only records in these states. Selecting `delayed` or `backoff` delivers those records without further
-    /// waiting [default: done, dead, cancelled, dropped, forgotten].
+    /// Replay only records in these states [default: done, dead, cancelled, dropped, forgotten]. You can also select
+    /// `delayed` or `backoff`, to deliver waiting records at once.
     #[arg(long, value_name = "STATE,...", value_delimiter = ',',
         value_parser = records::state(&[&SETTLED[..], &WAITING[..]].concat()))]
     state: Vec<RecordState>,

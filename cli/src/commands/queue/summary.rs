@@ -1,4 +1,4 @@
-//! The record counts of a queue, summed over its partitions, for commands and the console.
+//! Sums a queue's record counts over its partitions. Used by commands and by the console.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::error::UNIMPLEMENTED;
 /// The maximum number of queues that are described in parallel.
 const LOOKUPS_MAX: usize = 16;
 
-/// How long a command waits for the counts of all queues, so that an offline partition does not block a list.
+/// How long a command waits for the counts of all queues, so that an offline partition cannot block the listing.
 pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The queues of a cluster.
@@ -37,8 +37,7 @@ pub(crate) struct Summary {
 impl<'a> Queues<'a> {
     pub(crate) async fn list(client: &'a Client) -> Result<Self, QueueError> {
         let listings = match client.queues().await {
-            // A broker from before queues were introduced does not implement this request, so there are no queues to
-            // list.
+            // A broker that predates queues does not implement this request, and has no queues to list.
             Err(CallError::Status { grpc_status: UNIMPLEMENTED, .. }) => Vec::new(),
             listed => listed.map_err(QueueError::Call)?,
         };
@@ -49,7 +48,7 @@ impl<'a> Queues<'a> {
         self.listings.iter().find(|listing| listing.name == name)
     }
 
-    /// Returns all queues except those that hold the dead letters of another one.
+    /// Returns all queues except dead-letter queues.
     pub(crate) fn sources(&self) -> Vec<&QueueListing> {
         let holds_dead_letters = |queue: &QueueListing| {
             let source = queue.name.strip_suffix(DLQ_SUFFIX).and_then(|name| self.get(name));

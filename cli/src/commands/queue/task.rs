@@ -25,8 +25,8 @@ pub(crate) struct Status {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Cancel {
-    /// IDs of the tasks: QUEUE/PARTITION/OFFSET. The command fails if a task has already ended, unless it ended by
-    /// being cancelled.
+    /// IDs of the tasks: QUEUE/PARTITION/OFFSET. The command fails if a task has already ended in a state other than
+    /// `cancelled`.
     #[arg(required = true, value_name = "TASK")]
     tasks: Vec<TaskId>,
     #[command(flatten)]

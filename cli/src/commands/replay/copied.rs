@@ -1,5 +1,4 @@
-//! The progress of a replay in its target topic. Records that an interrupted replay wrote after it last stored its
-//! state are not written again.
+//! Tracks the progress of a replay in its target topic, so that a resumed replay writes no duplicates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +21,7 @@ pub(super) struct Copied {
     topic: String,
     /// For each target partition, the offset that follows the records replayed so far.
     ends: BTreeMap<u32, Offset>,
-    /// For each partition, a consumer of the records that the earlier run wrote after it last saved its progress.
+    /// One consumer per target partition. It reads back what the earlier run wrote after last saving its progress.
     unnoted: BTreeMap<u32, Consumer>,
     /// Partitions that were written to since the state was last stored.
     written: BTreeSet<u32>,
@@ -33,8 +32,8 @@ impl Copied {
     pub(super) async fn start(client: &Client, topic: &str, state: &ReplayState) -> Result<Self, CommandError> {
         let (admin, mut unnoted) = (client.admin(), BTreeMap::new());
         for noted in state.partitions.iter().filter(|noted| noted.copied.is_some()) {
-            // Deleting before offset 0 removes nothing. The call is a barrier: it returns only after the records that
-            // the killed replay had in flight are written.
+            // Deleting before offset 0 removes nothing. The call is a barrier: it returns only after the killed
+            // replay's in-flight records are written.
             admin.delete_records(topic, noted.partition, Offset::ZERO).await?;
         }
         let mut ends = list_ends(&admin, topic, state.partitions.iter().map(|state| state.partition)).await?;

@@ -9,11 +9,13 @@ use super::state::ReplayState;
 use crate::error::CommandError;
 use crate::session::Interrupt;
 
-/// The total fetch buffer, which is divided among the partitions. Each gets at least `PARTITION_BUFFER_BYTES_MIN`.
+/// The total fetch buffer, which is divided among the partitions. Each partition gets at least
+/// `PARTITION_BUFFER_BYTES_MIN`.
 const BUFFER_BYTES: u32 = 16 * 1024 * 1024;
 const PARTITION_BUFFER_BYTES_MIN: u32 = 256 * 1024;
 
-/// Merges partitions by always taking the earliest of their next records. Each partition's records stay in order.
+/// Merges partitions by comparing the next record of each partition and taking the earliest. Each partition's records
+/// stay in order.
 #[derive(Debug)]
 pub(super) struct Merge {
     /// For each partition with records left: its next record, and the consumer that reads the records after it.

@@ -29,7 +29,7 @@ pub(crate) enum PacingError {
     NoRate,
 }
 
-/// Computes when records are due, in order.
+/// Computes the due time of each record in turn.
 #[derive(Debug)]
 pub(crate) struct Pacer {
     speed: Speed,

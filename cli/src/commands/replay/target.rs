@@ -47,7 +47,7 @@ pub(super) struct TopicTarget {
 }
 
 impl Into {
-    /// Returns the default path of the file with the progress.
+    /// Returns the default path of the progress file.
     pub(super) fn default_state(&self) -> Option<PathBuf> {
         let Self::File(path) = self else { return None };
         let mut name = path.as_os_str().to_owned();
@@ -161,7 +161,7 @@ impl Target {
                 Ok(*bytes)
             }
             Self::Topic(topic) => {
-                // Fails only if the producer is closed, which it is not.
+                // Cannot fail: the producer is still open.
                 drop(topic.producer.flush().await);
                 topic.deliveries.collect_all().await;
                 topic.failure().map(|()| 0)
@@ -207,7 +207,8 @@ impl TopicTarget {
     }
 }
 
-/// Creates the output file. When a replay resumes, instead truncates the existing file to the length saved in `state`.
+/// Creates the output file. For a resumed replay, opens the existing file and truncates it to the length saved in
+/// `state`.
 fn open_file(path: &PathBuf, state: &ReplayState) -> Result<File, CommandError> {
     let io_error = CommandError::at(path);
     if !state.is_resumed {

@@ -43,7 +43,8 @@ impl Completions {
     }
 }
 
-/// Prints completions of `program` and exits if a shell's completion script started the process. Returns otherwise.
+/// If a shell's completion script started this process, prints the completions of `program` and exits. Otherwise does
+/// nothing.
 pub(crate) fn answer_shell(program: fn() -> Command) {
     CompleteEnv::with_factory(|| with_names(program())).var(VARIABLE).complete();
 }
@@ -56,7 +57,7 @@ enum Named {
     Queue,
 }
 
-/// Adds completion of names from the cluster to every argument that takes a topic, a group or a queue.
+/// Makes every topic, group or queue argument complete with names from the cluster.
 fn with_names(command: Command) -> Command {
     let complete = |argument: Arg| {
         let named = match argument.get_id().as_str() {
@@ -76,7 +77,7 @@ fn candidates(named: Named, typed: &OsStr) -> Vec<CompletionCandidate> {
     names.into_iter().filter(|name| name.starts_with(&*typed)).map(CompletionCandidate::new).collect()
 }
 
-/// Lists the names of one kind in the current cluster; `None` if it does not answer in time.
+/// Lists the names of one kind in the current cluster; `None` if the cluster does not answer in time.
 fn names(named: Named) -> Option<Vec<String>> {
     let addresses = Cluster::in_use().ok()?.addresses;
     let runtime = Builder::new_current_thread().enable_all().build().ok()?;

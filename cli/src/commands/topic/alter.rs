@@ -13,7 +13,8 @@ use crate::terminal::{Counted, Output};
 pub(crate) struct Alter {
     /// Name of the topic.
     topic: String,
-    /// Config to set. An empty value resets it to the default. Can be repeated; the changes are applied atomically.
+    /// Config to set. An empty value resets the config to its default. Can be repeated; the changes are applied
+    /// atomically.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value, required = true)]
     config: Vec<(String, String)>,
     #[command(flatten)]

@@ -40,7 +40,7 @@ fn short_retention(configs: &[(String, String)]) -> Option<String> {
 mod tests {
     use super::short_retention;
 
-    /// Seven days given in seconds are read as milliseconds, which would delete all records after ten minutes.
+    /// A user means seven days in seconds. Read as milliseconds, the value deletes all records after ten minutes.
     #[test]
     fn retention_time_in_a_wrong_unit_is_noted() {
         let note_for = |key: &str, value: &str| short_retention(&[(key.to_owned(), value.to_owned())]);

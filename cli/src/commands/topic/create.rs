@@ -17,7 +17,7 @@ pub(crate) struct Create {
     /// Number of partitions [default: num_partitions of the broker].
     #[arg(short, long, value_name = "N")]
     partitions: Option<u32>,
-    /// Number of replicas of each partition [default: 3, or the number of brokers if there are fewer].
+    /// Number of replicas of each partition [default: 3, but at most the number of brokers].
     #[arg(short, long, value_name = "N")]
     replication_factor: Option<u32>,
     /// Config to set. Can be repeated.

@@ -21,7 +21,8 @@ pub(crate) struct Line<'a> {
     pub(crate) values: Vec<(i64, Option<f64>)>,
 }
 
-/// Draws up to two lines from `from_ms` to `to_ms`. The caption shows their last values and the top of the scale.
+/// Draws up to two lines from `from_ms` to `to_ms`. The caption shows the last value of each line, and the top of the
+/// scale.
 pub(crate) fn chart(title: &str, unit: &str, (from_ms, to_ms): (i64, i64), lines: &[Line<'_>]) -> Markup {
     let values = || lines.iter().flat_map(|line| &line.values).filter_map(|(_, value)| *value);
     let top = round_above(values().fold(0.0, f64::max));

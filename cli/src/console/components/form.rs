@@ -69,7 +69,7 @@ pub(crate) struct Field<'a> {
 }
 
 impl<'a> Form<'a> {
-    /// Creates a form. If `refusal` belongs to it, the rejected input is filled in again.
+    /// Creates a form. If `refusal` belongs to this form, the rejected input is filled in again.
     pub(crate) fn new(name: &'static str, refusal: Option<&'a Refusal>) -> Self {
         Self { name, refusal: refusal.filter(|refusal| refusal.form == name) }
     }
@@ -114,7 +114,7 @@ impl<'a> Form<'a> {
         self.section("change-configs", "Change a config", action, &fields, &html! { button { "Change" } })
     }
 
-    /// Renders a field in which the user must type the name of a topic or queue to confirm its deletion.
+    /// Renders a field that confirms a deletion: the user must type the name of the topic or queue.
     pub(crate) fn confirmation(&self, name: &str) -> Markup {
         let label = format!("Type {name} to confirm");
         self.input(Field { label: &label, name: "confirmation", is_required: true, ..Field::default() })
@@ -212,7 +212,7 @@ pub(crate) fn name_search(value: &str) -> Markup {
     }
 }
 
-/// Renders the equivalent `tidelog` command, which a read-only console shows instead of a form.
+/// Renders the `tidelog` command that a read-only console shows in place of a form.
 pub(crate) fn read_only(command: &str) -> Markup {
     html! {
         p.hint {

@@ -4,7 +4,8 @@ use maud::{Markup, html};
 
 use crate::terminal::ByteCount;
 
-/// Shows a whole number in groups of three digits. CSS makes the gaps, so that a copied number has only digits.
+/// Shows a whole number in groups of three digits. The gaps are made with CSS, so copying the number yields only
+/// digits.
 pub(crate) fn number(value: u64) -> Markup {
     let digits = value.to_string();
     let (first, rest) = digits.split_at((digits.len() + 2) % 3 + 1);
@@ -26,7 +27,7 @@ pub(crate) fn count(value: usize) -> Markup {
     number(value as u64)
 }
 
-/// Shows a rate or a mean: up to two decimals below 10, none above.
+/// Shows a rate or a mean. Values below 10 get up to two decimals; larger values get none.
 pub(crate) fn rate(value: f64) -> Markup {
     if value >= 9.995 {
         return number(format!("{value:.0}").parse().unwrap_or(u64::MAX));

@@ -1,4 +1,4 @@
-//! Tables. On narrow screens they scroll sideways, or stack the cells of a row if they have long texts.
+//! Tables. On narrow screens they scroll sideways. Tables with long texts stack the cells of each row instead.
 
 use maud::{Markup, html};
 

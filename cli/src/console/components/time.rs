@@ -20,8 +20,8 @@ pub(crate) fn clock(ms: i64) -> Markup {
     shown(ms, 11..16)
 }
 
-/// Shows the characters `part` of a UTC time such as `2026-12-18 10:00:00.000`. `console.js` replaces them with the
-/// same part of the local time; it infers which part from the length of the text.
+/// Shows the substring `part` of a UTC time such as `2026-12-18 10:00:00.000`. `console.js` infers the part from its
+/// length, and replaces it with the same part of the local time.
 fn shown(ms: i64, part: std::ops::Range<usize>) -> Markup {
     let utc = Timestamp(ms).to_string();
     html! {

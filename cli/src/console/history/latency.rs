@@ -13,8 +13,8 @@ impl Latencies {
         Self(metrics.lines().filter_map(bucket).collect())
     }
 
-    /// Returns the p50 and p99 latency, in milliseconds, of the batches produced since the histogram `before` was read.
-    /// Returns `None` if there were no batches.
+    /// Returns the p50 and p99 produce latency in milliseconds. Counts only the batches since the earlier histogram
+    /// `before`, and returns `None` if there were none.
     pub(super) fn since(&self, before: &Self) -> Option<[f64; 2]> {
         let earlier = |place: usize| before.0.get(place).map_or(0.0, |(_, count)| *count);
         let counts: Vec<(f64, f64)> =

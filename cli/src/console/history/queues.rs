@@ -22,7 +22,7 @@ pub(super) struct QueueSample {
 pub(crate) struct Flow {
     /// Records produced to the topic per second, including those that the queue skips.
     pub(crate) produced: f64,
-    /// Records that members accepted per second.
+    /// Records accepted by members per second.
     pub(crate) accepted: f64,
     /// Whether the backlog is growing, shrinking or steady, as text for the page.
     pub(crate) trend: &'static str,

@@ -14,7 +14,7 @@ use crate::flags::values;
 /// The maximum number of records on a page.
 pub(super) const PAGE_RECORDS: u32 = 50;
 
-/// The size of keys and values at which a page is full.
+/// A page is full once its keys and values total this many bytes.
 const PAGE_BYTES: usize = 4 * 1024 * 1024;
 
 /// The time limit of a search.

@@ -36,8 +36,8 @@ pub(super) async fn show(view: View<'_>, queues: &Queues<'_>, queue: &Queue) -> 
 }
 
 async fn section(view: View<'_>, queue: &str, letters: &DeadLetters) -> Markup {
-    // If a form was rejected, take the search and dry-run parameters from its fields, so that the user sees the same
-    // page as before submitting it.
+    // If a form was rejected, take the search and dry-run parameters from its fields. The user then sees the same page
+    // as before.
     let parameters = view.refusal.map_or(view.parameters, |refusal| &refusal.fields);
     let view = View { parameters, ..view };
     let (found, dry_run) = tokio::join!(search(parameters, letters), redrive::dry_run(view, queue, letters));

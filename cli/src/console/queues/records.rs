@@ -1,5 +1,4 @@
-//! The sections of a queue's page that show records: keys whose records fail, upcoming deliveries, and the record
-//! search.
+//! The sections of a queue's page that show records: failing keys, upcoming deliveries, and the record search.
 
 use std::cmp::Reverse;
 
@@ -32,8 +31,8 @@ pub(super) async fn sections(view: View<'_>, queue: &Queue, summary: &Summary) -
     let is_blocked_by_dead = config(queue.listing(), "on_dead_letter") == "block" && has_failures;
     let (backoff, unsettled, mut delayed, found) = tokio::join!(
         sample(queue, vec![RecordState::Backoff], has_failures),
-        // An empty state list includes dead records only if they block their key. Asking for the state `Dead` would
-        // return all dead records.
+        // With an empty state list, the result includes a dead record only if it blocks its key. Asking for the state
+        // `Dead` would return all dead records.
         sample(queue, Vec::new(), is_blocked_by_dead),
         sample(queue, vec![RecordState::Delayed], has_delays),
         search(view.parameters, queue),

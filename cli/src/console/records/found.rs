@@ -23,7 +23,7 @@ pub(super) struct Found<R> {
     /// The records with their timestamps, keyed by partition and offset.
     pub(super) records: BTreeMap<(u32, u64), (i64, R)>,
     pub(super) ended: Ended,
-    /// The number of offsets in the range of the search, and the number searched so far.
+    /// The number of offsets in the search range, and how many of them were searched so far.
     pub(super) offsets: u64,
     pub(super) looked_at: u64,
     /// The offsets where the next page starts.

@@ -1,7 +1,7 @@
 //! Indents JSON without changing its tokens.
 
-/// Returns a JSON text with each member on its own line; `None` if the result is longer than `bytes_max`. Works on the
-/// text, because parsing it would round numbers, reorder members and drop duplicate keys.
+/// Returns a JSON text with each member on its own line; `None` if the result is longer than `bytes_max`. Does not
+/// parse the JSON, because that would round numbers, reorder members and drop duplicate keys.
 pub(super) fn indented(text: &str, bytes_max: usize) -> Option<String> {
     let (mut lines, mut depth, mut is_string, mut is_escaped) = (String::new(), 0_usize, false, false);
     for character in text.chars() {

@@ -2,8 +2,8 @@
 //!
 //! Partitions can only be read forwards. So the search reads a window of offsets before the end of each partition, then
 //! the window before that, and so on, each larger than the last. If it finds too many records, it drops the oldest
-//! ones, and stops searching each partition from which it dropped a record. So the results have no gaps: they include
-//! every match from the offset where the next page continues (`rest`) onwards.
+//! ones. Once it drops a record, it stops searching that partition. The results therefore have no gaps: they include
+//! every match at or after `rest`, the offset where the next page continues.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +28,7 @@ struct Kept<R> {
     count: usize,
     bytes: usize,
     limits: Limits,
-    /// For each partition from which a record was dropped: the offset from which all matches are still kept.
+    /// The offset from which all matches are still kept, for each partition that has had a record dropped.
     floors: Places,
 }
 
@@ -126,7 +126,7 @@ impl<R> Kept<R> {
         self.bytes += record.1;
         self.records.entry(number).or_default().insert(offset, record);
         while self.count > self.limits.records || self.bytes > self.limits.bytes && self.count > 1 {
-            // Only the lowest kept offset of each partition may be dropped, so that the remaining results have no gaps.
+            // To leave no gaps in the results, drop only the record with the lowest kept offset in a partition.
             let firsts = self.records.iter().filter_map(|(number, records)| {
                 let (offset, (time_ms, ..)) = records.first_key_value()?;
                 Some((*time_ms, *number, *offset))

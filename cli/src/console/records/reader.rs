@@ -1,4 +1,4 @@
-//! Reads the records in offset ranges for a console page.
+//! Reads ranges of offsets for a console page.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,13 +28,13 @@ pub(super) struct Limits {
     pub(super) time: Duration,
 }
 
-/// Offsets to read of each partition: start inclusive, end exclusive.
+/// The offsets to read in each partition: start inclusive, end exclusive.
 pub(super) type Ranges = BTreeMap<u32, (Offset, Offset)>;
 
 /// The result of reading ranges.
 #[derive(Debug, Default)]
 pub(super) struct Pass {
-    /// The next offset to read of each partition.
+    /// The next offset to read in each partition.
     pub(super) reached: Places,
     /// The partitions whose range was read to its end.
     pub(super) whole: Vec<u32>,
@@ -71,7 +71,7 @@ impl<'a> Reader<'a> {
         offset_at(&admin, (self.topic.name.as_str(), partition), place, isolation).await
     }
 
-    /// Reads ranges until their ends, until the deadline, or until `take` returns false.
+    /// Reads each range to its end. Stops early at the deadline, or if `take` returns false.
     pub(super) async fn read(
         &self,
         ranges: &Ranges,

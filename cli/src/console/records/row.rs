@@ -60,15 +60,15 @@ fn headers(record: &ConsumedRecord, is_shown: fn(&str) -> bool) -> Markup {
     html! { @for header in &headers { div { (header) } } }
 }
 
-/// Shows the start of a key or value, which expands to the whole. JSON is indented. Bytes that are not UTF-8 are shown
-/// in hexadecimal, unless `shape` selects a format.
+/// Shows the start of a key or value; a click expands it. JSON is indented. Bytes that are not UTF-8 are shown in
+/// hexadecimal, unless `shape` selects a format.
 pub(crate) fn content(bytes: Option<&[u8]>, shape: &str) -> Markup {
     let Some(bytes) = bytes else { return html! { span.hint { "null" } } };
     if bytes.is_empty() {
         return html! { span.hint { "empty" } };
     }
     let shown = &bytes[..bytes.len().min(SHOWN_BYTES)];
-    // Truncating the bytes may have split the last UTF-8 character; they still count as text.
+    // Truncation may have split the last UTF-8 character. The bytes still count as text in that case.
     let is_text = std::str::from_utf8(shown).map_or_else(|error| error.error_len().is_none(), |_| true);
     let text = match shape == "text" || shape != "hex" && is_text {
         true => String::from_utf8_lossy(shown).into_owned(),

@@ -18,7 +18,7 @@ pub(super) struct Search<'a> {
     next: &'a str,
     before: &'a str,
     pub(super) partition: &'a str,
-    /// A filter, or a text to search in keys and values.
+    /// A filter, or plain text to look for in keys and values.
     pub(super) text: &'a str,
     /// The format of keys and values.
     pub(super) shape: &'a str,
@@ -44,7 +44,7 @@ impl<'a> Search<'a> {
         self.from.is_empty() && self.next.is_empty()
     }
 
-    /// Returns the filter. A plain text becomes a filter that searches keys and values for it.
+    /// Returns the filter. Plain text is converted to a filter that matches keys and values containing it.
     pub(super) fn filter(&self) -> String {
         expression(self.text)
     }

@@ -13,7 +13,7 @@ use crate::console::view::View;
 use crate::ranges::offsets::Place;
 use crate::records::copy::same_content;
 
-/// The time limit for writing a record, while the browser waits.
+/// The time limit for writing a record. The browser waits for the result.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time limit for reading a single record.

@@ -1,4 +1,4 @@
-//! Forms that create, change and delete topics, and delete records.
+//! Forms for creating, changing and deleting topics, and for deleting records.
 
 use maud::{Markup, html};
 use tidelog_client::{Client, ConfigChange, NewTopic, Offset, TopicDescription};
@@ -15,7 +15,7 @@ fn whole(fields: &Parameters, name: &'static str) -> Result<Option<u32>, FieldEr
     if text.is_empty() { Ok(None) } else { number.map(Some) }
 }
 
-/// Returns a function that attaches a cluster error to the form field `name`, its most likely cause.
+/// Returns a function that attaches a cluster error to the form field `name`, which most likely caused the error.
 fn refused(name: &'static str) -> impl Fn(tidelog_client::AdminError) -> FieldError {
     move |error| FieldError::new(name, CommandError::from(error))
 }

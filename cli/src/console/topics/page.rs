@@ -14,7 +14,7 @@ use crate::console::{groups, records};
 /// Maximum number of topics or groups that are described at once.
 pub(super) const LOOKUPS_MAX: usize = 16;
 
-/// The maximum number of consumer groups that the page examines to find the groups that read this topic.
+/// The maximum number of consumer groups that the page examines when it looks for this topic's readers.
 const GROUPS_MAX: usize = 200;
 
 pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
@@ -102,7 +102,7 @@ fn partitions(topic: &TopicDescription, replicas: &Replicas) -> Markup {
     table("Partitions", &columns, topic.partitions.iter().map(row), "There are none.")
 }
 
-/// Lists the groups that have committed offsets of the topic or members that read it.
+/// Lists the groups that read the topic: those with a committed offset for it, or with a member reading it.
 async fn groups_of(admin: &Admin, topic: &TopicDescription) -> Markup {
     let groups = match admin.list_groups().await {
         Ok(groups) => groups,

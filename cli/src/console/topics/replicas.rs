@@ -1,4 +1,4 @@
-//! The state of replicas, as their brokers report it. For a partition as a whole, pages show what its leader reports.
+//! The state of replicas, as their brokers report it. Pages take a partition's overall state from its leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

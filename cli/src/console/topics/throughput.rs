@@ -1,5 +1,5 @@
 //! The recent throughput of a topic. There are no per-topic counters to read, so the page looks up offsets by timestamp
-//! and subtracts them.
+//! and takes their differences.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ pub(super) async fn section(admin: &Admin, topic: &TopicDescription) -> Markup {
     }
 }
 
-/// Returns the records per second in each interval, with the end of the interval.
+/// Returns the end time of each interval, and the records per second in that interval.
 async fn rates(
     admin: &Admin,
     topic: &TopicDescription,

@@ -28,7 +28,7 @@ pub(super) enum MetricsError {
     Refused { address: String, status: String },
 }
 
-/// Fetches the metrics of a broker whose HTTP port is `http_listen` and whose gRPC port is reached at `advertised`.
+/// Fetches a broker's metrics. `http_listen` is its HTTP listen address, and `advertised` its gRPC address.
 pub(super) async fn page(http_listen: &str, advertised: &str) -> Result<String, MetricsError> {
     let host = advertised.rsplit_once(':').map_or(advertised, |(host, _)| host);
     let address = match http_listen.parse::<SocketAddr>() {
@@ -47,8 +47,8 @@ async fn address(listen: SocketAddr, host: &str) -> Result<String, MetricsError>
     if listen.ip().is_unspecified() {
         return Ok(format!("{host}:{}", listen.port()));
     }
-    // If the HTTP port listens on loopback, it is reachable only if the broker runs on this machine. Otherwise the
-    // request might reach an unrelated local broker. To find out, bind a socket to the broker's IP address, which
+    // An HTTP port on loopback is reachable only if the broker runs on this machine. For a remote broker, the request
+    // might reach an unrelated local one. Binding a socket to the broker's IP address tells the cases apart: it
     // succeeds only for a local address.
     let ip = host.trim_matches(['[', ']']);
     let is_here = ip.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) || UdpSocket::bind((ip, 0)).await.is_ok();
@@ -58,8 +58,8 @@ async fn address(listen: SocketAddr, host: &str) -> Result<String, MetricsError>
     Ok(listen.to_string())
 }
 
-/// Extracts the metrics from an HTTP response. If the response was truncated, cuts them at the last complete line and
-/// adds a note.
+/// Extracts the metrics from an HTTP response. If the response was truncated, keeps only the complete lines and adds a
+/// note.
 fn read(address: &str, answer: &[u8]) -> Result<String, MetricsError> {
     let text = String::from_utf8_lossy(answer);
     let (head, page) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));

@@ -1,5 +1,5 @@
-//! Runs a shell command for each record of a queue. Its exit code decides whether the record is accepted, retried,
-//! released or rejected.
+//! Runs a shell command for each record of a queue. The command's exit code decides whether the record is accepted,
+//! retried, released or rejected.
 
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
@@ -138,7 +138,7 @@ impl Exec<'_> {
     }
 }
 
-/// Decides from a command's exit status and output what happens to its record. Also returns the reason as text.
+/// Decides what happens to a record, based on the command's exit status and output. Also returns the reason as text.
 fn judge(exit: &Exit) -> (Verdict, String) {
     let verdict = match exit.status.code() {
         // The output is too large to store as a result. Reject the record, since a retry would produce the same output.

@@ -8,8 +8,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::error::CommandError;
 use crate::session::Interrupt;
 
-/// The most lost time that the rate limiter makes up for by delivering faster. It must catch up a little, because
-/// timers fire too late to sustain a high rate. The cap prevents a burst after an idle period.
+/// How far the rate limiter may catch up after falling behind. Some catching up is needed, because timers fire too late
+/// to sustain a high rate. The cap prevents a burst after an idle period.
 const CATCH_UP_MAX: Duration = Duration::from_millis(10);
 
 /// A queue consumer, with its rate limit and the conditions under which it stops.

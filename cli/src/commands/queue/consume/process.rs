@@ -19,7 +19,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the output is read after the command has ended. A background process may keep the pipes open.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The buffer size for reading a pipe. Also the number of trailing bytes that are kept of a command's standard error.
+/// The buffer size for reading a pipe. This many bytes are also kept from the end of a command's standard error.
 const READ_BYTES: usize = 4096;
 
 /// The process groups of the running commands. Shared with the thread that handles signals.
@@ -33,7 +33,7 @@ pub(super) struct Exit {
     /// The captured standard output, if any. It is truncated to `RESULT_BYTES_MAX + 1` bytes, which is enough to detect
     /// an oversized result.
     pub(super) stdout: Vec<u8>,
-    /// The last line of the standard error that is not blank.
+    /// The last non-blank line of standard error.
     pub(super) last_error: Option<String>,
 }
 
@@ -70,8 +70,8 @@ impl ProcessGroups {
                 _ = timeout(DRAIN_TIMEOUT, pipes).await;
             } else {
                 signal(group, Signal::TERM);
-                // The shell may exit before its children do. They keep its pipes open, so also wait for the pipes to
-                // close.
+                // The shell may exit before its children do. The children keep the pipes open, so also wait for the
+                // pipes to close.
                 drop(
                     timeout(STOP_TIMEOUT, async {
                         pipes.await;

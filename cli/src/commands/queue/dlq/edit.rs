@@ -70,8 +70,8 @@ impl Edit {
     }
 }
 
-/// Checks whether a header is kept when a dead letter is redriven as a copy. Headers that describe the failure or that
-/// controlled the original delivery are not kept.
+/// Checks whether a header is kept when a dead letter is redriven as a copy. The copy omits the failure headers, and
+/// the headers that applied only to the original delivery.
 pub(crate) fn is_redriven(header: &str) -> bool {
     !header.starts_with(DLQ_PREFIX) && ![DELIVER_AT, EXPIRES_AT, MESSAGE_ID, ONLY_FOR_QUEUE].contains(&header)
 }
@@ -97,7 +97,7 @@ fn in_editor(value: &[u8]) -> Result<Bytes, CommandError> {
     Ok(saved.slice_ref(edited))
 }
 
-/// Removes the byte order mark and the final line break that editors add, unless the original has them too.
+/// Removes a byte order mark or a final line break if the editor added it. Keeps those that the original had.
 fn without_additions<'a>(original: &[u8], mut saved: &'a [u8]) -> &'a [u8] {
     let mark = "\u{feff}".as_bytes();
     if !original.starts_with(mark) {
