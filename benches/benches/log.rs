@@ -22,7 +22,7 @@ use tidelog_proto::ids::Offset;
 
 const BATCH_BYTES: [usize; 2] = [16 * 1024, 256 * 1024];
 
-/// Size of the log for reads, and of each log that the append benchmark fills.
+/// Size of the log that the read benchmarks use, and of each log that the append benchmark fills.
 const LOG_BYTES: usize = 16 * 1024 * 1024;
 
 /// Bytes of one read.

@@ -13,8 +13,8 @@ use crate::child_process::ChildProcess;
 use crate::process_usage::ProcessUsage;
 use crate::{Outcome, interrupt};
 
-/// How long to wait for a broker to recover and become ready, or to exit. It is longer than the time that a stopping
-/// broker waits for open streams.
+/// How long to wait for a broker to recover and become ready, or to exit. This exceeds a broker's own wait for open
+/// streams at shutdown.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The command that builds the programs of the benchmarks.
@@ -29,11 +29,11 @@ pub struct BrokerProcess {
     address: String,
 }
 
-/// Returns a `Command` for the `tidelog` executable, which Cargo puts next to this program. Tidelog configs in this
-/// program's environment are not passed on.
+/// Returns a `Command` for the `tidelog` executable, which Cargo puts next to this program. The command does not
+/// inherit `TIDELOG_*` environment variables or `RUST_LOG`.
 ///
 /// # Errors
-/// If the program does not exist or is a debug build. The error names the command that builds it.
+/// If there is no release build of `tidelog`. The error says how to build it.
 pub fn command() -> Outcome<Command> {
     let path = env::current_exe()?.with_file_name("tidelog");
     if cfg!(debug_assertions) || !path.is_file() {

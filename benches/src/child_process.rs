@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use crate::Outcome;
 use crate::process_usage::ProcessUsage;
 
-/// Interval between two checks whether a process has exited.
+/// How often to check whether a process has exited.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Time for a dropped process to exit before it is killed.
@@ -162,8 +162,8 @@ impl Drop for ChildProcess {
     }
 }
 
-/// Checks whether a socket listens at a port. Connecting is not a reliable check: without a listener, a loopback socket
-/// may connect to itself.
+/// Checks whether a socket listens at a port. A connection attempt would be unreliable: without a listener, a loopback
+/// socket may connect to itself.
 fn is_listening(port: u16) -> io::Result<bool> {
     let sockets = fs::read_to_string("/proc/net/tcp")? + &fs::read_to_string("/proc/net/tcp6").unwrap_or_default();
     // Each line has the local address, the remote address and the state; state 0A means listening.

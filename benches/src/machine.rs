@@ -54,7 +54,7 @@ impl Machine {
         }
     }
 
-    /// Records the state of the machine at the end of the run.
+    /// Records the machine's state when the run ends.
     pub fn note_end(&mut self) {
         self.load_average_at_end = text("/proc/loadavg");
         self.stolen_percent = self.ticks.zip(Ticks::now().ok()).map(|(then, now)| now.stolen_percent_since(then));

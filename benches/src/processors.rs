@@ -16,7 +16,7 @@ const SAMPLE: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Ticks {
     busy: u64,
-    /// Time in which the host did not run this virtual machine, although it had work.
+    /// Time during which this virtual machine had work, but the host did not run it.
     stolen: u64,
     all: u64,
 }

@@ -45,9 +45,8 @@ impl Pages {
     }
 }
 
-/// Syncs the file system of `dir`, and waits until the processors are idle, so that a measurement does not include
-/// leftover work of an earlier measurement. The wait is limited, because other programs may always keep the processors
-/// busy.
+/// Syncs the file system of `dir` and waits until the processors are idle, so that one measurement's leftover work does
+/// not affect the next. The wait is limited, because other programs may keep the processors busy indefinitely.
 ///
 /// # Errors
 /// If the sync fails, or the load of the processors cannot be read.
@@ -167,7 +166,7 @@ pub struct GroupCommit<'a> {
 }
 
 impl GroupCommit<'_> {
-    /// Writes each piece to the next file. Returns the time until the last piece was durable.
+    /// Writes the pieces to the files in turn. Returns the time until the last piece was durable.
     ///
     /// # Errors
     /// If the file system returns an error.

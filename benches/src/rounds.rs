@@ -7,7 +7,7 @@ use crate::{Outcome, interrupt};
 /// One measurement of one system, including setup and cleanup. Returns the measured values.
 pub type Turn<'a> = dyn FnMut() -> Outcome<Vec<f64>> + 'a;
 
-/// A table column: its heading, and the function that computes its value from the measurements of one round.
+/// A table column: a heading, and a function that computes the column's value from one round's measurements.
 pub type Column = (&'static str, fn(&[f64]) -> f64);
 
 /// The results of all rounds. A round measures each compared system once.

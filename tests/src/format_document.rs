@@ -58,7 +58,7 @@ fn document() -> String {
     std::fs::read_to_string(path).expect("docs/FORMAT.md is there")
 }
 
-/// Extracts the hexadecimal block of a file from the document.
+/// Extracts the hex dump of `file` from the document.
 fn fixture(document: &str, file: &str) -> Vec<u8> {
     let start = document.find(&format!("```hex {file}\n")).unwrap_or_else(|| panic!("no block for {file}"));
     let block = &document[start..];

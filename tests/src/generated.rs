@@ -1,5 +1,4 @@
-//! Checks that the documents that are generated from the code are up to date. `TIDELOG_UPDATE_DOCUMENTS=1` updates
-//! them.
+//! Checks that the generated documents match the code. `TIDELOG_UPDATE_DOCUMENTS=1` updates them.
 
 mod configs;
 mod dashboard;

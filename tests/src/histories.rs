@@ -18,10 +18,10 @@ use tokio::time::{Instant, sleep};
 /// Time without faults at the start and at the end. Operations have to succeed then.
 const CALM: Duration = Duration::from_secs(7);
 
-/// Duration of a fault after its effect was observed.
+/// How long a fault continues after its effect is observed.
 const FAULT: Duration = Duration::from_secs(1);
 
-/// Rounds with one kill and one isolation each.
+/// Number of rounds. Each has one kill and one isolation.
 const ROUNDS: usize = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,8 +1,8 @@
 //! Sends invalid, oversized and malicious input to every call of a broker. Each test case is a row of one table.
 //!
-//! Each row defines a request and its expected result. After each row, the broker still serves a valid produce and
-//! fetch, and has stored no refused data. After all rows, the process has as many descriptors as before, and about the
-//! same memory.
+//! Each row defines a request and its expected result. After each row, the broker must still serve a valid produce and
+//! fetch, and must have stored no refused data. After all rows, the process must have as many descriptors as before,
+//! and use about as much memory.
 //!
 //! - `row.rs`, `seen.rs`: a row, and the possible results
 //! - `host.rs`: the broker under attack, and the checks after each row

@@ -1,6 +1,6 @@
-//! Counts the instructions of the hot paths, which shows regressions even on machines with unsteady clocks.
+//! Counts the instructions of the hot paths. The counts show regressions even on machines with unsteady clocks.
 //!
-//! Valgrind counts the instructions of [`take_path`], and runs this test program once per path. `instructions.txt`
+//! Valgrind runs this test program once per path, and counts the instructions of [`take_path`]. `instructions.txt`
 //! holds the expected counts; `TIDELOG_UPDATE_DOCUMENTS=1` updates them after an intended change.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
@@ -26,7 +26,7 @@ use crate::log_fixture::IDENTITY;
 /// The measured operations, counted per record of 1 KiB.
 const PATHS: [&str; 6] = ["build", "build-lz4", "read-records", "validate", "append", "read-log"];
 
-/// Environment variable that names the hot path that the process under valgrind runs.
+/// Environment variable that tells the process under valgrind which hot path to run.
 const VARIABLE: &str = "TIDELOG_COUNTED_PATH";
 
 /// How far an instruction count may exceed the expected one. Counts vary by processor, because memory copies and

@@ -1,7 +1,7 @@
 //! Checks that other libraries read our batches, and that we read theirs.
 //!
-//! Batches of kafka-python are checked in as files (`tests/interop/README.md`). The `kafka-protocol` crate is called
-//! directly. Both share only compression libraries with our code.
+//! Batches written by kafka-python are stored in the repository (`tests/interop/README.md`). The `kafka-protocol` crate
+//! is called directly. Apart from compression libraries, neither shares any code with ours.
 
 mod exported_log;
 mod manifest;

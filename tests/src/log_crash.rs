@@ -1,5 +1,5 @@
-//! Crashes and failures of the machine, at every operation and at random operations. Acknowledged entries survive,
-//! other entries are complete or absent, truncated entries do not return, and the log always opens.
+//! Injects crashes and failures, first at each operation in turn, then at random. Acknowledged entries survive, other
+//! entries are complete or absent, truncated entries do not return, and the log always opens.
 
 mod failed_operations;
 mod full_disk;

@@ -1,5 +1,5 @@
-//! Corrupt, truncated, swapped and missing files. The log returns exactly the written data, rebuilds an index, or fails
-//! with the position of the damage. It never returns wrong records, and never panics.
+//! Tests logs with corrupt, truncated, swapped or missing files. The log returns exactly the written data, rebuilds an
+//! index, or fails with the position of the damage. It never returns wrong records, and never panics.
 
 mod blocks;
 mod closed;

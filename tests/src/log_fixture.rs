@@ -29,7 +29,7 @@ pub(crate) const DIR: &str = "/log";
 /// The default start of a log.
 pub(crate) const ORIGIN: SegmentName = SegmentName { base_offset: Offset::new(0), base_index: RaftIndex::new(0) };
 
-/// Opens the log on a simulated machine. If there is none, creates one at the offset and Raft index of `start`.
+/// Opens the log on a simulated machine. If no log exists, creates one at the offset and Raft index of `start`.
 pub(crate) fn open(machine: &SimulatedEnvironment, config: &LogConfig, start: SegmentName) -> Result<Log, OpenError> {
     Log::open_at(Arc::new(machine.clone()), Path::new(DIR), IDENTITY, config.clone(), start)
 }

@@ -1,4 +1,4 @@
-//! Compares random operations on a log with a plain vector of entries.
+//! Applies random operations to a log and to its model, a plain vector of entries, and compares the results.
 //!
 //! `TIDELOG_CASES=100000 cargo test --release -p tidelog-tests log_model` sets the number of runs.
 

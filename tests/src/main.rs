@@ -1,6 +1,6 @@
 //! The integration tests of several crates, and the rules of the source tree.
 //!
-//! All tests are in one program, which has to be linked only once.
+//! All tests are in one binary, so that only one link step is needed.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Checks that released configs, metrics and calls of the network API still exist.
+//! Checks that all released configs, metrics and network API calls still exist.
 //!
 //! This test looks for the released names in the generated documents, which other tests keep in sync with the code.
 

@@ -90,8 +90,7 @@ pub(crate) async fn next(consumer: &mut Consumer) -> ConsumedRecord {
     next.expect("the stream has no end").expect("the record is readable")
 }
 
-/// Reads all committed records. Returns the values of each partition in order, after a check that their offsets have no
-/// gaps.
+/// Reads all committed records, and checks that their offsets have no gaps. Returns each partition's values in order.
 pub(crate) async fn read_all(client: &Client, topic: &str, partitions: u32) -> BTreeMap<u32, Vec<String>> {
     let mut values: BTreeMap<u32, Vec<String>> = (0..partitions).map(|partition| (partition, Vec::new())).collect();
     let mut builder = client.consumer();

@@ -47,7 +47,7 @@ rules! {
     NonmonotonicSend = "nonmonotonic-send",
     /// Records of one request that are stored out of order.
     InnerNonmonotonicSend = "inner-nonmonotonic-send",
-    /// A record that was sent after another record was acknowledged, but has a lower offset.
+    /// A record that has a lower offset than another, although it was sent after the other was acknowledged.
     OffsetRealtime = "offset-realtime",
     /// An offset that was acknowledged twice.
     OffsetReuse = "offset-reuse",
@@ -57,13 +57,13 @@ rules! {
     StartStale = "start-stale",
     /// A partition with two owners in one epoch of a group.
     DoubleOwner = "double-owner",
-    /// A member that received records of a partition that it no longer owned.
+    /// A member that received records from a partition after losing ownership of it.
     ZombieRead = "zombie-read",
     /// A commit by a member whose epoch is outdated for that partition.
     ZombieCommit = "zombie-commit",
     /// A fetched offset that is not the last committed one.
     LostCommit = "lost-commit",
-    /// A record before the committed offset that no member received.
+    /// A record that no member received, although it is before the committed offset.
     GroupSkip = "group-skip",
     /// A queue reported a record that is not in its topic: in a delivery, in a dead letter or in a status.
     QueuePhantom = "queue-phantom",
@@ -73,9 +73,9 @@ rules! {
     LostRecord = "lost-record",
     /// The queue confirmed an accept or a reject, but the record's final state does not reflect it.
     LostSettlement = "lost-settlement",
-    /// A record whose stored result differs from every result that a member sent when it accepted the record.
+    /// A record whose stored result matches none of the results that members sent with their accepts.
     WrongResult = "wrong-result",
-    /// A record that was delivered again while its lock was valid, and no fault occurred.
+    /// A record that was delivered again while its lock was valid, although no fault occurred.
     DoubleLock = "double-lock",
     /// Two deliveries of a partition with the same lock ID.
     LockReuse = "lock-reuse",
@@ -91,9 +91,9 @@ rules! {
     LostDeadLetter = "lost-dead-letter",
     /// A record that is in the dead-letter topic twice.
     DuplicateDeadLetter = "duplicate-dead-letter",
-    /// A dead letter whose key, value, timestamp or headers differ from its record.
+    /// A dead letter whose key, value, timestamp or headers differ from those of the original record.
     AlteredDeadLetter = "altered-dead-letter",
-    /// A dead letter that states a cause, such as a reject, for which the history has no evidence.
+    /// A dead letter whose stated cause, such as a reject, has no evidence in the history.
     UnfoundedDeadLetter = "unfounded-dead-letter",
     /// A record that was delivered before the end of its delay.
     EarlyDelivery = "early-delivery",
@@ -111,7 +111,7 @@ rules! {
     DivergentState = "divergent-state",
     /// Counts of a queue that contradict the states of its records.
     WrongCount = "wrong-count",
-    /// A queue whose state takes more bytes than are needed to track its records.
+    /// A queue whose state is larger than necessary to track its records.
     OversizedState = "oversized-state",
     /// A record whose fields changed between the producer and a queue member or a consumer.
     AlteredRecord = "altered-record",

@@ -64,7 +64,7 @@ fn check_acked(history: &History, partition: &str, log: &Log, anomalies: &mut An
     }
 }
 
-/// Finds brokers that, after all faults have healed, lack records that other brokers have.
+/// Finds brokers that still lack another broker's records after all faults have healed.
 fn check_brokers(history: &History, logs: &Logs<'_>, anomalies: &mut Anomalies) {
     let drains = history.operations.iter().filter_map(|operation| match &operation.action {
         Action::Drained { partitions } => Some((operation.process, operation.broker?, partitions)),
@@ -85,7 +85,7 @@ fn check_brokers(history: &History, logs: &Logs<'_>, anomalies: &mut Anomalies) 
         for partition in partitions.keys() {
             let Some(log) = logs.get(partition.as_str()) else { continue };
             let read = read.remove(&(process, partition)).unwrap_or_default();
-            // Records that no broker returned are reported by `check_acked`.
+            // `check_acked` reports the records that no broker returned.
             for (value, offset) in &log.acked {
                 if log.may_be_deleted(*offset) || !log.read.contains(value) || read.contains(value) {
                     continue;

@@ -13,8 +13,8 @@ struct Least {
 }
 
 pub(crate) fn check(history: &History, anomalies: &mut Anomalies) {
-    // Lower bounds for the offsets that a partition may report: `known` has the current bounds, and `asked` the bounds
-    // at the start of each `ListOffsets` request.
+    // Lower bounds for the offsets that a partition may report. `known` holds the current bounds. `asked` holds the
+    // bounds at the start of each `ListOffsets` request.
     let mut known: HashMap<&str, Least> = HashMap::new();
     let mut asked: HashMap<usize, Least> = HashMap::new();
     for moment in history.moments() {

@@ -11,7 +11,7 @@ const RECORDS_MIN: usize = 10;
 /// Percentage of operations that have to succeed while there is no fault.
 const CALM_SUCCESS_MIN: usize = 95;
 
-/// Time after a fault in which operations may still fail, in nanoseconds.
+/// How long operations may still fail after a fault, in nanoseconds.
 const SETTLING: u64 = 5_000_000_000;
 
 /// Lists the reasons why a history is inconclusive. `has_failover` is true if the members of a queue saw a leader
@@ -39,7 +39,7 @@ pub(crate) fn doubts(history: &History, logs: &Logs<'_>, has_failover: bool) -> 
     doubts
 }
 
-/// Lists faults that had no observed effect, and reports if no client noticed any fault.
+/// Returns a doubt for each fault that had no observed effect, and another if clients noticed no fault at all.
 fn faults(history: &History, has_failover: bool) -> Vec<String> {
     let mut acted: BTreeMap<&str, bool> = BTreeMap::new();
     for operation in &history.operations {

@@ -1,4 +1,4 @@
-//! Finds violations by consumer groups: partitions with two owners, lost and late commits, records that were skipped.
+//! Finds consumer group violations: partitions with two owners, lost and late commits, and skipped records.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -171,8 +171,8 @@ impl Commits {
                 _ if done == 0 && heard.is_start => true,
                 None => done == 0,
                 Some(offset) => {
-                    // Among the commits that ended before the request, find the last to start that wrote a different
-                    // offset. It has overwritten every commit of `offset` that ended before it started.
+                    // Consider the commits that ended before the request and wrote a different offset. Take the one
+                    // that started last: any commit of `offset` that had ended by then is overwritten.
                     let replaced = done.checked_sub(1).and_then(|last| {
                         latest[last].iter().flatten().find(|(_, other)| *other != offset).map(|(begun, _)| *begun)
                     });
@@ -194,9 +194,8 @@ impl Commits {
     }
 }
 
-/// Two commits out of those that have ended by some point. The first is the commit that started last. The second
-/// started last among the commits whose offset differs from the first's. Each is given as (history line of its start,
-/// offset).
+/// Two of the commits that have ended by some point, each as (history line of its start, offset). The first is the
+/// commit that started last. The second is chosen the same way from the commits with a different offset.
 type Latest = [Option<(usize, u64)>; 2];
 
 fn latest_begun(by_end: &[Written]) -> Vec<Latest> {

@@ -45,7 +45,7 @@ pub(crate) enum Kind {
 pub(crate) enum Action {
     /// Sends records to one partition. The offset of a record is `None` until it is known.
     Send { partition: String, records: Vec<(Value, Option<u64>)> },
-    /// Received records by partition, as value and offset, in the order of arrival.
+    /// The records that a poll returned, by partition. Each is a pair of value and offset, in order of arrival.
     Poll { records: BTreeMap<String, Vec<(Value, u64)>> },
     /// The process reads these partitions from now on: from an offset, or from its current position.
     Assign { partitions: BTreeMap<String, Option<u64>> },

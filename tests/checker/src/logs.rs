@@ -18,10 +18,10 @@ pub(crate) struct Log {
     pub(crate) read: BTreeSet<Value>,
     /// Each observed pair of offset and value, ordered by offset.
     pub(crate) places: Vec<(u64, Value)>,
-    /// The latest log start offset that a client fetched. Records before it were deleted.
+    /// The latest log start offset that a client fetched. All earlier records were deleted.
     pub(crate) start: u64,
-    /// The offset up to which the partition was read at the end of the run, and the history line that records this
-    /// read; `None` if there was no such read.
+    /// The offset at which the partition's final read ended, and the history line of that read; `None` without a final
+    /// read.
     pub(crate) drained: Option<(u64, usize)>,
     /// All offsets at which a record was observed, in ascending order. The index of an offset in this list is called
     /// its rank. Unlike offsets, ranks have no gaps.
@@ -46,7 +46,7 @@ impl Log {
         self.offsets.get(rank).copied()
     }
 
-    /// Returns whether an acknowledged record may have been deleted since.
+    /// Returns whether the record that was acknowledged at `offset` may have been deleted.
     pub(crate) fn may_be_deleted(&self, offset: Option<u64>) -> bool {
         offset.unwrap_or(0) < self.start
     }

@@ -2,7 +2,8 @@
 //!
 //! Rules that follow from the order of events and of lock IDs hold at all times. Rules that need a bound on latency
 //! hold while there is no fault; a planned leadership transfer is not a fault. The rules assume that each queue starts
-//! at offset 0, keeps its configs, and is changed by its members only: no seek, reset, cancellation or retention.
+//! at offset 0 and keeps its configs. Only its members may change it: there is no seek, reset, cancellation or
+//! retention.
 //!
 //! | File | What it does |
 //! |---|---|

@@ -53,8 +53,8 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Checks that the records of one poll continue after `last` without a skip or a step back. `last` and the returned
-    /// position of the last record are ranks: indexes into the partition's observed offsets.
+    /// Checks that the records of one poll continue after `last` without a skip or a step back. Returns the new `last`.
+    /// Both values are ranks: indexes into the partition's observed offsets.
     fn follow(&self, mut last: Option<usize>, records: &[(Value, u64)], anomalies: &mut Anomalies) -> Option<usize> {
         let mut is_first = true;
         for (value, offset) in records {

@@ -11,7 +11,7 @@ pub(crate) fn check(history: &History, logs: &Logs<'_>, anomalies: &mut Anomalie
     check_time(history, anomalies);
 }
 
-/// Checks that records of each process are stored in the order in which it sent them.
+/// Checks that each process's records are stored in the order in which they were sent.
 fn check_senders(history: &History, logs: &Logs<'_>, anomalies: &mut Anomalies) {
     let mut last: HashMap<(u64, &str), usize> = HashMap::new();
     for operation in history.operations.iter().filter(|operation| operation.outcome != Outcome::Fail) {

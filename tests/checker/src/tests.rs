@@ -1,4 +1,4 @@
-//! Tests with short histories: for each rule, one that violates it and a similar one that does not.
+//! Tests each rule with two short, similar histories: one violates the rule, and the other does not.
 
 use std::collections::BTreeMap;
 
@@ -188,7 +188,7 @@ fn three() -> Story {
 fn a_consumer_skips_no_record() {
     three().polled(3, &[(10, 0)]).polled(3, &[(12, 5)]).breaks(&[Rule::PollSkip]);
     three().polled(3, &[(10, 0), (12, 5)]).breaks(&[Rule::InnerPollSkip]);
-    // Moving from offset 0 to offset 4 is no skip, because there are no records in between.
+    // Moving from offset 0 to offset 4 skips nothing, because there are no records in between.
     three().polled(3, &[(10, 0)]).polled(3, &[(11, 4)]).polled(3, &[]).polled(3, &[(12, 5)]).breaks_nothing();
     // A new consumer may start at any offset. A consumer may also jump ahead if it is assigned an explicit offset.
     three().polled(3, &[(12, 5)]).breaks_nothing();
@@ -364,8 +364,8 @@ fn operations_succeed_while_there_is_no_fault() {
     assert_eq!(status(unsure(grounded())), Status::Unknown);
     let broken = grounded().fault(FaultState::Begun).fault(FaultState::Acted);
     assert_eq!(status(unsure(broken.clone())), Status::Valid);
-    // A few seconds after a fault has healed, operations must succeed again. These sends do not, so the history is
-    // inconclusive.
+    // A few seconds after a fault has healed, operations must succeed again. The sends below still do not succeed, so
+    // the history is inconclusive.
     let healed = broken.sent_and(1, 200, Kind::Info).fault(FaultState::Healed);
     assert_eq!(status(unsure(healed.polled(4, &[]).polled(4, &[]).polled(4, &[]))), Status::Unknown);
 }

@@ -52,8 +52,8 @@ fuzz_target!(|bytes: &[u8]| {
     }
 });
 
-/// Checks that our decoder turns `compressed` into `plain`, the output of a second decoder, if both decoders accept the
-/// input.
+/// Checks that our decoder turns `compressed` into `plain`, the output of a second decoder. Compares them only if both
+/// decoders accept the input.
 fn check_same(header: [u8; BATCH_HEADER_BYTES], codec: u8, compressed: &[u8], plain: Option<&[u8]>, choices: [u8; 8]) {
     let batch_of = |codec: u8, records: &[u8]| {
         let mut batch = [&header, records].concat();
@@ -80,8 +80,8 @@ fn check_same(header: [u8; BATCH_HEADER_BYTES], codec: u8, compressed: &[u8], pl
     check_batch(compressed.into_bytes(), choices);
 }
 
-/// Checks that our decoder has a valid reason to refuse bytes that another decoder accepts: their size, or a rule on
-/// LZ4 blocks that other decoders do not enforce.
+/// Checks why our decoder refused bytes that another decoder accepts. Two reasons are valid: the size, and an LZ4 block
+/// rule that other decoders do not enforce.
 fn check_refusal(error: DecompressError, plain: &[u8], codec: u8) {
     let is_large = matches!(error, DecompressError::OutputLimit { .. }) && !plain.is_empty();
     assert!(is_large || (codec == LZ4 && matches!(error, DecompressError::Lz4(_))), "{error}");

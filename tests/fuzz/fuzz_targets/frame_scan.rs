@@ -104,7 +104,7 @@ fn check_frame(bytes: &Bytes, change: u16) -> Option<usize> {
     Some(frame.frame_bytes())
 }
 
-/// Checks that the checksums and lengths that a decode error reports match the bytes.
+/// Checks a decode error: the checksums and lengths that it reports must match `bytes`.
 fn check_error(error: &FrameError, bytes: &[u8]) {
     assert!(!error.to_string().is_empty());
     match error {
@@ -153,7 +153,7 @@ fn check_sound(frame: &Frame, bytes: &Bytes, change: u16) {
     };
     assert_eq!(&made_again, frame);
     // Flip one bit, but not in the type (byte 4) or the length (bytes 8 to 11). Those fields decide which bytes the
-    // checksum covers, so it might match by chance.
+    // checksum covers, so after a flip there the checksum might match by chance.
     let at = usize::from(change) / 8 % bytes.len();
     if at != 4 && !(8..12).contains(&at) {
         encoded[at] ^= 1 << (change % 8);

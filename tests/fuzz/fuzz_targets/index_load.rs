@@ -92,8 +92,8 @@ fn state_of(sample: &SampleLog, machine: &SimulatedEnvironment) -> State {
         Some(image) if is_index(path) => index_state(&image, original),
         Some(image) => small_file_state(&image),
         None if is_index(path) => State::Sound,
-        // If the manifest is deleted, the log does not know that it has to swap in the compacted segment. It then keeps
-        // records that the expected contents lack.
+        // If the manifest is deleted, the log does not know that it has to swap in the compacted segment. The log then
+        // keeps records that the test expects to be gone.
         None if *path == manifest => State::Forged,
         None => State::Refused,
     });

@@ -1,4 +1,4 @@
-//! Treats the input as each request and response of the network API, for clients and between brokers.
+//! Decodes the input as every request and response type of the client API and the broker-to-broker API.
 
 #![no_main]
 #![forbid(unsafe_code)]

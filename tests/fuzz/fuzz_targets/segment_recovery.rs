@@ -1,9 +1,9 @@
-//! Damages a segment file of a log that was closed, or whose process crashed.
+//! Damages a segment file of a log after a clean shutdown or a crash.
 //!
-//! If the last segment is damaged after a crash, recovery must keep the intact frames before the damage, or refuse to
-//! open the log if a durable or committed entry would be lost. Reads of any other damaged segment return the original
-//! data or a refusal. If forged frames are valid, opening and reading have to terminate, and a second opening has to
-//! return the same data.
+//! If the last segment is damaged after a crash, recovery must keep the intact frames before the damage. It must
+//! instead refuse to open the log if a durable or committed entry would be lost. Reads of any other damaged segment
+//! return the original data or an error. If forged frames are valid, opening and reading have to terminate, and
+//! reopening has to return the same data.
 
 #![no_main]
 #![forbid(unsafe_code)]
@@ -31,7 +31,7 @@ fuzz_target!(|bytes: &[u8]| {
     machine.set_contents(&segment.path, &image);
     let outcome = sample.open(&machine);
     let is_read_whole = number + 1 == sample.segments.len() && sample.past != Past::Closed;
-    // Compaction leaves gaps, so a frame that a disk wrote to the wrong position may look like the next frame.
+    // Compaction leaves gaps, so a frame that the disk wrote to the wrong position may pass for the next frame.
     let is_compacted = matches!(sample.past, Past::Compacted | Past::Swapping) && !is_read_whole;
     if is_forged(sample, &image) || is_compacted && has_copies(segment, &image) {
         if let Ok(log) = outcome {
@@ -94,8 +94,8 @@ fn damaged(sample: &SampleLog, segment: &SegmentFile, input: &mut Input<'_>) -> 
     image
 }
 
-/// Returns whether the damaged file has a frame with a valid header that the original log does not have. Such a frame
-/// can claim any offset, so the contents of the log are then unpredictable.
+/// Returns whether the damaged file has a forged frame: its header is valid, but is not in the original log. Such a
+/// frame can claim any offset, so the contents of the log are then unpredictable.
 fn is_forged(sample: &SampleLog, image: &[u8]) -> bool {
     let own_frames = || sample.segments.iter().flat_map(|segment| segment.frames.iter().map(|(_, frame)| frame));
     let is_known = |view: &FrameView<'_>| {
@@ -114,7 +114,7 @@ fn looks_like_frame(image: &[u8], at: usize) -> bool {
     matches!(image[at + 4..at + 8], [1..=6, 1, 0, 0])
 }
 
-/// Returns whether a valid frame is at a position where the undamaged segment has no frame or another frame.
+/// Returns whether `image` has a valid frame that the undamaged segment does not have at that position.
 fn has_copies(segment: &SegmentFile, image: &[u8]) -> bool {
     frames_anywhere(image).iter().any(|placed| !segment.frames.contains(placed))
 }
@@ -140,8 +140,8 @@ struct Expected {
 }
 
 impl Expected {
-    /// Computes the expected result for a segment that opening does not read. Opening may still fail if the segment is
-    /// too short.
+    /// Computes the expected result for a segment that is not read when the log opens. Opening may still fail if the
+    /// segment is too short.
     fn left_alone(sample: &SampleLog, segment: &SegmentFile, image: &[u8]) -> Self {
         let sound = sound_frames(segment, image);
         let sound_end = segment.frames.get(sound).map(|(_, damaged)| damaged.stamp().index);

@@ -18,8 +18,8 @@ use tidelog_raft::coordinator::{CoordinatorCommand, CoordinatorState, GroupError
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataError, MetadataOutcome, MetadataState};
 use tidelog_raft::queues::{PartitionQueues, QueueChange};
 
-/// The maximum number of consecutive unsettled records that one run in a `QueueChange` may describe. Without a limit,
-/// which `unsettled_max` provides on a real leader, the state could outgrow the maximum snapshot size.
+/// The maximum number of consecutive unsettled records in one run of a `QueueChange`. On a real leader, `unsettled_max`
+/// sets this limit. Without one, the state could outgrow the maximum snapshot size.
 const RUN_RECORDS_MAX: u64 = 64;
 
 fuzz_target!(|bytes: &[u8]| {
@@ -44,7 +44,7 @@ fuzz_target!(|bytes: &[u8]| {
     }
 });
 
-/// A state that depends on its commands only.
+/// A state that depends only on the commands applied to it.
 trait StateMachine: Clone + Debug + PartialEq {
     type Command;
     type Answer: Debug + PartialEq;

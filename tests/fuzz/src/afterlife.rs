@@ -1,4 +1,4 @@
-//! Continues to use a log that was opened after damage: recovered data has to stay, and the log has to work.
+//! Continues to use a log that was opened after damage. The log must keep the recovered data, and must still work.
 
 use tidelog_log::environment::simulated::SimulatedEnvironment;
 use tidelog_log::{Log, OpenError};

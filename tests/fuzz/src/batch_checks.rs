@@ -87,7 +87,7 @@ pub fn check_batch(bytes: Bytes, choices: [u8; 8]) {
     }
 }
 
-/// Checks that tighter limits either refuse a batch for its size or change nothing.
+/// Checks that with tighter limits, a batch is either refused for its size or read as before.
 fn check_tight_limits(batch: &RecordBatch, choices: [u8; 8], wide: &(Vec<Record>, Option<BatchError>)) {
     let limits =
         DecodeLimits { decompressed_bytes_max: u32::from(choices[0]) * 16, ratio_max: u32::from(choices[1] % 32) };
@@ -179,8 +179,8 @@ fn check_emptied(batch: &RecordBatch) {
 fn check_same_place(batch: &RecordBatch, rewritten: &RecordBatch) {
     let (old, new) = (batch.header(), rewritten.header());
     assert_eq!(new.attributes().with_compression(old.compression()), old.attributes());
-    // The header bytes 0..8 hold the base offset, 12..17 the leader epoch and the magic byte, and 23..57 the fields
-    // from the last offset delta to the base sequence.
+    // Header bytes 0..8 hold the base offset. Bytes 12..17 hold the leader epoch and the magic byte. Bytes 23..57 hold
+    // the fields from the last offset delta to the base sequence.
     for range in [0..8, 12..17, 23..57] {
         assert_eq!(old.as_bytes()[range.clone()], new.as_bytes()[range]);
     }

@@ -35,7 +35,7 @@ pub fn seal_batch(batch: &mut [u8]) {
     batch[17..21].copy_from_slice(&crc.to_be_bytes());
 }
 
-/// Returns the correct checksum of a frame for its declared length; `None` if the bytes end earlier.
+/// Computes the checksum of a frame for its declared length; `None` if `frame` lacks some of the covered bytes.
 #[must_use]
 pub fn frame_crc(identity: LogIdentity, frame: &[u8]) -> Option<u32> {
     let body_bytes = u32::from_le_bytes(*frame.get(8..)?.first_chunk()?);

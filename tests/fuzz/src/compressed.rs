@@ -51,8 +51,8 @@ pub fn lz4(plain: &[u8], descriptor: u8) -> Vec<u8> {
     encoder.finish().expect("writing to memory never fails")
 }
 
-/// Adds a gzip header and a correct trailer to a raw deflate stream, and drops all bytes after its end. Also returns
-/// the decompressed bytes if they are complete and at most `bytes_max` long.
+/// Wraps a raw deflate stream in a gzip header and a correct trailer. Drops any bytes after the end of the stream. Also
+/// returns the decompressed bytes if they are complete and at most `bytes_max` long.
 #[must_use]
 pub fn deflate_stream(raw: &[u8], bytes_max: usize) -> (Vec<u8>, Option<Vec<u8>>) {
     let mut plain = Vec::new();

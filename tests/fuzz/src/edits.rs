@@ -1,4 +1,4 @@
-//! Damages a file like a disk error, a crash or a wrong copy would.
+//! Damages a file as a disk error, a crash or a faulty copy would.
 
 use crate::input::Input;
 

@@ -28,8 +28,8 @@ pub struct Content {
 pub enum Trust {
     /// The damage does not matter: all data is there.
     Exact,
-    /// Bytes changed, but their checksums are invalid: reads return the original data, or an error. The number counts
-    /// the entries between the Raft start index and the damage, which must be readable.
+    /// Bytes changed, and their checksums are invalid: reads return the original data, or an error. The value is the
+    /// number of entries from the Raft start index up to the damage. Those entries must be readable.
     Damaged(usize),
     /// Bytes changed and have valid checksums, so the contents are unknown. Reads only have to terminate and return
     /// whole batches.
@@ -153,7 +153,7 @@ pub fn check_all(reader: &LogReader, content: &Content, trust: Trust, step_bytes
     }
 }
 
-/// Checks some reads and searches that `input` determines.
+/// Runs and checks a few reads and searches, chosen by `input`.
 ///
 /// # Panics
 /// Like [`check_all`].

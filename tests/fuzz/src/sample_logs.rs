@@ -34,7 +34,7 @@ pub enum Past {
     Closed,
     /// The process crashed after a compaction of sealed segments.
     Compacted,
-    /// The process crashed while a compacted segment replaced others.
+    /// The process crashed while the log was replacing old segments with a compacted one.
     Swapping,
 }
 
@@ -137,8 +137,8 @@ impl SampleLog {
             compaction_buffer_bytes: 16 * 1024,
             ..LogConfig::default()
         };
-        // Each iteration cuts the power one disk operation later during the segment swap. The loop ends when the crash
-        // leaves the compaction manifest on disk.
+        // Each iteration cuts the power during the segment swap, one disk operation later than the previous iteration.
+        // The loop ends when the crash leaves the compaction manifest on disk.
         for operations in 0.. {
             let machine = SimulatedEnvironment::new(1);
             let mut log = open(&machine, &config).expect("a new log opens");

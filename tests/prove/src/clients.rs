@@ -27,7 +27,7 @@ pub const PARTITIONS: u32 = 4;
 const DELIVERY_TIMEOUTS: [Duration; 3] =
     [Duration::from_millis(400), Duration::from_millis(400), Duration::from_secs(20)];
 
-/// Number of brokers that are read directly through the gRPC API, without the client library.
+/// Number of brokers from which consumers read directly through the gRPC API, without the client library.
 const BROKERS_READ: usize = 3;
 
 /// How long a consumer waits for a record.
@@ -61,7 +61,7 @@ pub struct Clients {
     pub recorder: Arc<Recorder>,
     /// The client that is connected to the cluster.
     pub client: Client,
-    /// Opens connections for consumers that use the API without the client library; `None` starts no such consumers.
+    /// Opens connections for consumers that bypass the client library. With `None`, no such consumers start.
     pub connect: Option<Connect>,
     /// Pause between two operations of a client.
     pub pause: Duration,
@@ -166,7 +166,7 @@ impl Clients {
         *self.over.borrow()
     }
 
-    /// Commits the start of every partition for a group. Otherwise the first member of the group would commit these
+    /// Commits offset 0 of every partition for a group. Otherwise the first member of the group would commit these
     /// offsets implicitly, and that commit would be missing from the history.
     async fn begin_group(&self, group: &str) {
         let offsets: BTreeMap<String, u64> = (0..PARTITIONS).map(|partition| (name(partition), 0)).collect();
@@ -231,8 +231,8 @@ impl Clients {
         is_sure
     }
 
-    /// Reads all partitions from their start: from the leaders, or from the replicas in a rack. With a rack, the
-    /// consumer keeps reading from that replica even if the replica is cut off, lags or loses its leadership.
+    /// Reads all partitions from their start: from the leaders, or from the replicas in `rack`. With a rack, the
+    /// consumer stays with its replica even if that replica is cut off, lags or loses its leadership.
     pub(crate) async fn read(self, partitions: u32, rack: Option<String>) {
         let process = self.recorder.next();
         let start = (0..partitions).map(|partition| (TOPIC, partition, Position::Start));
@@ -339,8 +339,8 @@ impl Clients {
         }
     }
 
-    /// Reads every partition from its start to its end after all faults have healed. Before that it waits until new
-    /// groups can commit at every coordinator.
+    /// Waits until new groups can commit at every coordinator, then reads every partition from start to end. Call it
+    /// after all faults have healed.
     ///
     /// # Panics
     /// Panics if a partition does not return its end offset.

@@ -1,6 +1,6 @@
 //! Clients that use a cluster during faults, and record every operation and its outcome.
 //!
-//! `check-history` judges the recorded history, and uses nothing else. The brokers can run in this process, in other
+//! `check-history` bases its verdict on the recorded history alone. The brokers can run in this process, in other
 //! processes, or in a simulation.
 
 #![forbid(unsafe_code)]

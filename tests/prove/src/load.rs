@@ -66,7 +66,7 @@ fn sum(events: &[Events]) -> u64 {
 }
 
 impl Load {
-    /// Creates the topic, and sends a record to each partition after each `pause`.
+    /// Creates the topic. Then sends one record to each partition per `pause`.
     ///
     /// # Panics
     /// Panics if the topic exists, or the cluster does not respond.
@@ -112,8 +112,8 @@ impl Load {
         .await;
     }
 
-    /// Returns the longest pause between two acknowledgements and the longest pause between two reads, over all
-    /// partitions and since the previous call.
+    /// Returns the longest pause between two acknowledgements and the longest pause between two reads. Both cover all
+    /// partitions since the previous call.
     #[must_use]
     pub fn take_gaps(&self) -> (Duration, Duration) {
         let mut observed = lock(&self.observed);

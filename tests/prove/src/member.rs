@@ -13,7 +13,7 @@ use crate::clients::{Clients, POLL, Polled, SHARED, TOPIC, commit, name};
 /// The session timeout of group members. It is short enough for sessions to expire during a run.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// The range from which a member picks how many times it polls before it leaves the group.
+/// The range for the random number of polls that a member makes before it leaves the group.
 const TURNS: std::ops::Range<u32> = 20..300;
 
 /// The number of polls between two commits.
@@ -66,7 +66,7 @@ impl<'a> Member<'a> {
                     let offsets = self.read_of(revocation.partitions());
                     self.is_ahead = true;
                     self.commit(offsets, |offsets| revocation.commit(offsets)).await;
-                    // The member owns the partitions until the revocation is dropped.
+                    // The member owns the partitions until `revocation` is dropped.
                     self.lose(revocation.partitions());
                 }
                 Some(Rebalance::Lost(partitions)) => self.lose(&partitions),

@@ -1,4 +1,4 @@
-//! Producers, queue members and plain consumers of one topic, which record what they observe.
+//! Producers, queue members and plain consumers that share one topic and record what they observe.
 //!
 //! | File | What it does |
 //! |---|---|

@@ -1,5 +1,5 @@
-//! Kills broker processes and checks the guarantees. `cargo test --workspace` builds the broker program that this test
-//! runs.
+//! Kills broker processes and checks the guarantees. The test needs the broker binary, which `cargo test --workspace`
+//! builds.
 #![forbid(unsafe_code)]
 #![allow(clippy::unwrap_used, reason = "tests")]
 

@@ -28,7 +28,7 @@ const DISK_BYTES: u64 = 1 << 40;
 /// Maximum free bytes on a full disk.
 const LEFT_BYTES_MAX: u64 = 128 * 1024;
 
-/// Delay before the restart of a broker that found no disk space at its start.
+/// How long to wait before restarting a broker that failed to start on a full disk.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
 /// Largest jump of a wall clock. It is small because a jump backwards suspends time-based segment rolls until the clock
@@ -47,7 +47,7 @@ pub(crate) struct Cluster {
 
 /// The simulated machine of one broker. It persists across restarts of the broker.
 struct SimulatedMachine {
-    /// The simulated disk and clocks that the broker uses now or, if it is down, at its next start.
+    /// The broker's simulated disk and clocks. If the broker is down, it uses them at its next start.
     life: RefCell<SimulatedEnvironment>,
     slowness: Rc<Cell<Duration>>,
 }
@@ -82,8 +82,8 @@ impl Cluster {
         Ok(Self { machines, is_traced })
     }
 
-    /// Moves each machine's clock, which timestamps log entries, back to 1970, where the simulated system clock starts.
-    /// Queues compare the times in record headers with both clocks.
+    /// Sets each machine's clock back to 1970, where the simulated system clock starts. A machine's clock timestamps
+    /// its log entries. Queues compare the times in record headers with both clocks.
     pub(crate) fn align_clocks(&self) {
         // Start slightly after 1970, so that backward clock jumps cannot make the time negative.
         self.machines.iter().for_each(|machine| machine.life.borrow().set_now_ms(4 * CLOCK_JUMP_MS_MAX));
@@ -154,7 +154,7 @@ impl Cluster {
         self.machine(id).life.borrow().set_capacity_bytes(DISK_BYTES);
     }
 
-    /// Fails one of the next syncs.
+    /// Makes one of the next syncs fail.
     pub(crate) fn fail_sync(&self, id: u32) {
         let which = fastrand::u64(..10);
         self.machine(id).life.borrow().fail(FaultTarget::Sync, which..which + 1);
@@ -166,8 +166,8 @@ impl Cluster {
         life.set_now_ms(life.now_ms() + fastrand::i64(-CLOCK_JUMP_MS_MAX..CLOCK_JUMP_MS_MAX));
     }
 
-    /// Flips some bits in a sealed segment. Returns `false` if there is none. The last segment is left out: a broker
-    /// cannot distinguish damage at its end from an incomplete write.
+    /// Flips some bits in a sealed segment. Returns `false` if the broker has no sealed segment. The last segment is
+    /// left out: a broker cannot distinguish damage at the end of the log from an incomplete write.
     pub(crate) fn rot(&self, id: u32) -> bool {
         let life = self.machine(id).life.borrow();
         let logs: Vec<PathBuf> =

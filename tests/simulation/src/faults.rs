@@ -21,7 +21,7 @@ const SHORT_FAULTS: u32 = 3;
 /// The factor by which faults and the pauses between them are shortened in a short run.
 const SHORT_SPEEDUP: u32 = 2;
 
-/// How long a leader has to be isolated until the others replace it.
+/// How long a leader has to be isolated before the other replicas replace it.
 const ELECTION: Duration = Duration::from_millis(1500);
 
 /// How long a fault lasts, in milliseconds.
@@ -63,8 +63,8 @@ enum Fault {
     Missing(u32),
 }
 
-/// Two sets of broker IDs: the brokers that lost their disks, and those among them that the cluster has allowed to
-/// rejoin with an empty disk.
+/// Two sets of broker IDs. The first holds the brokers that lost their disks. The second holds those that the cluster
+/// has since allowed to rejoin with an empty disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replacements(Arc<Mutex<(BTreeSet<u32>, BTreeSet<u32>)>>);
 
@@ -99,7 +99,7 @@ pub(crate) struct Faults {
     left: u32,
     /// The factor by which faults and the pauses between them are shortened.
     speedup: u32,
-    /// The broker that must lose its leadership through the next fault. With `None`, the next fault is random.
+    /// The broker that the next fault must depose as leader. With `None`, the next fault is random.
     victim: Option<u32>,
     acting: Vec<(Duration, Fault)>,
     replacements: Replacements,
@@ -174,8 +174,8 @@ impl Fault {
         }
     }
 
-    /// Picks a duration. Isolation lasts longest, so that sessions of group members expire, and the other replicas
-    /// delete entries that the isolated replica lacks. In a short run, isolation lasts only a little longer than an
+    /// Picks a duration. Isolation lasts longest: long enough for group sessions to expire, and for the other replicas
+    /// to delete entries that the isolated replica lacks. In a short run, isolation lasts only a little longer than an
     /// election.
     fn lasts(&self, speedup: u32) -> Duration {
         let lasts = Duration::from_millis(fastrand::u64(DURATION_MS)) / speedup;
@@ -286,8 +286,8 @@ impl Faults {
         let is_free = |id: &u32| self.acting.iter().all(|(_, other)| !other.brokers().contains(id));
         let loses_a_copy = matches!(fault, Fault::Rot(_) | Fault::Replaced(_));
         let is_possible = fault.brokers().iter().all(is_free) && !(loses_a_copy && self.has_lost_a_copy);
-        // A short run ends with each replica as the leader. A corrupt one may never return: its quarantine moves files
-        // between directories, which the simulated disk does not support.
+        // At the end of a short run, each replica becomes the leader in turn. A corrupt replica may never recover: its
+        // quarantine moves files between directories, and the simulated disk does not support that.
         let is_wanted = self.speedup == 1 || !matches!(fault, Fault::Rot(_));
         if is_possible && is_wanted && fault.begin(sim, cluster) {
             self.has_lost_a_copy |= loses_a_copy;

@@ -1,4 +1,4 @@
-//! `simulate`: runs a cluster with its disks, network and clients in one thread, determined by a seed.
+//! `simulate`: runs a cluster with its disks, network and clients in one thread. A seed determines the whole run.
 //!
 //! The clients record a history, which is checked at the end. The same seed produces the same history and the same
 //! trace, byte for byte.
@@ -81,15 +81,15 @@ const PATIENCE: Duration = Duration::from_secs(300);
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if arguments.log {
-        // Sets up logging on a separate thread and before the simulation starts, so that a seed behaves the same with
-        // and without log lines.
+        // Set up logging on a separate thread before the simulation starts, so that a seed behaves the same with and
+        // without logging.
         let filter = || tracing_subscriber::EnvFilter::from_default_env();
         std::thread::spawn(move || tracing_subscriber::fmt().with_env_filter(filter()).init()).join().ok();
     }
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(arguments.seed));
     fastrand::seed(arguments.seed);
     let _clocks = SimClocksGuard::init();
-    // A panic in any task ends the process. Otherwise the run would continue without the task.
+    // Make a panic in any task end the process. Otherwise the run would continue without that task.
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);

@@ -13,7 +13,7 @@ use crate::network;
 /// The time before each planned transfer and before the first fault, in milliseconds.
 const PAUSE_MS: std::ops::Range<u64> = 100..1200;
 
-/// Requests of each producer before the first disturbance, so that each partition has enough records to judge.
+/// Requests that each producer sends before the first disturbance, so that every partition has enough records to check.
 const CALM_SENDS: u32 = 5;
 
 /// Runs the clients until the faults are over. Sets `victim` to a leader when the faults are to begin.

@@ -13,8 +13,7 @@ use crate::cluster::AnyError;
 /// The entries of all partitions, by log and index.
 type Entries = BTreeMap<(LogIdentity, u64), Frame>;
 
-/// Compares the replicas on these disks. Returns the number of entries that could be compared because more than one
-/// disk has them.
+/// Compares the replicas on these disks. Returns the number of compared entries: those found on more than one disk.
 pub(crate) fn compare(disks: &[SimulatedEnvironment]) -> Result<usize, AnyError> {
     let (mut known, mut compared) = (Entries::new(), 0);
     for disk in disks {

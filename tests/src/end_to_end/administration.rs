@@ -41,7 +41,7 @@ async fn a_topic_is_created_described_extended_and_deleted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitions_accept_records_as_soon_as_metadata_lists_them() {
     let (running, client) = Running::with_topic("wide", 60).await;
-    // Starts with the newest partition, which had the least time for its leader election.
+    // Start with the newest partition, which has had the least time to elect a leader.
     produce_once(&running, "wide", (0..60).rev()).await;
     client.admin().create_partitions("wide", 120).await.expect("the topic has more partitions");
     produce_once(&running, "wide", (60..120).rev()).await;

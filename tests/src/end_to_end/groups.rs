@@ -22,7 +22,7 @@ use crate::running::{PATIENCE, Running, create, next, send};
 
 const PARTITIONS: u32 = 6;
 
-/// Offsets of a partition, and the member that received each.
+/// The received offsets of one partition, each paired with the member that received it.
 type Given = Vec<(u64, u32)>;
 
 /// The records that the members of a group received, by partition.
@@ -71,7 +71,7 @@ async fn read(client: &Client, number: u32, seen: &Seen) -> (JoinHandle<()>, one
     (task, stop)
 }
 
-/// Sends records to the partitions in turns.
+/// Sends records to the partitions in turn.
 async fn produce(client: &Client, count: u32) {
     send(client, (0..count).map(|number| Record::to("orders").partition(number % PARTITIONS).value("v"))).await;
 }
@@ -189,8 +189,8 @@ async fn a_partition_moves_only_after_the_application_confirms_its_revocation() 
     running.stop().await;
 }
 
-/// An application that blocks its thread sends no heartbeats. Meanwhile the records of the first fetch wait in its
-/// buffer.
+/// An application that blocks its thread sends no heartbeats. Meanwhile the first fetched records wait in the
+/// consumer's buffer.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_was_silent_for_too_long_returns_no_buffered_records() {
     let (running, client) = Running::with_topic("orders", 1).await;
@@ -265,7 +265,7 @@ async fn new_topics_and_partitions_are_read_from_their_first_record() {
 }
 
 /// Regression test: a group that subscribed before its topic existed started at the end of the topic, and missed the
-/// records before its assignment.
+/// records that were produced before the assignment.
 #[tokio::test]
 async fn a_group_that_waits_for_its_topic_reads_it_from_the_first_record() {
     let running = Running::start(&[]).await;

@@ -1,4 +1,4 @@
-//! Traces that follow a batch through the brokers, sent to collectors that speak OTLP.
+//! Traces that follow a batch through the brokers and are exported to OTLP collectors.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

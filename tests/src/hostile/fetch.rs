@@ -98,7 +98,8 @@ fn against_the_rules() -> Vec<Row> {
     ]
 }
 
-/// Commands for a partition that is not open have no effect, and later commands are served.
+/// Returns test cases with commands for a partition that is not open. The broker must ignore them, and serve later
+/// commands.
 fn ignored() -> Vec<Row> {
     let commands = [
         ("a seek", Command::Seek(v1::FetchSeek::default())),

@@ -232,7 +232,7 @@ async fn connect(address: SocketAddr) -> Channel {
     endpoint.connect().await.expect("the port is open")
 }
 
-/// A `Fetch` stream that stays open until this is dropped.
+/// A `Fetch` stream that stays open until this value is dropped.
 pub(super) struct Pushed {
     responses: Streaming<v1::FetchResponse>,
     _hold: oneshot::Sender<()>,
@@ -245,8 +245,8 @@ impl Pushed {
 }
 
 /// Returns a stream that yields these requests and then stays open until the returned sender is dropped. An endless
-/// stream would leak the call: the gRPC client resets a call only when both directions are dropped, and it owns the
-/// request stream.
+/// stream would leak the call: the gRPC client owns the request stream, and resets a call only when both directions are
+/// dropped.
 pub(super) fn and_then_nothing<T: Send + 'static>(
     requests: Vec<T>,
 ) -> (impl Stream<Item = T> + Send + 'static, oneshot::Sender<()>) {

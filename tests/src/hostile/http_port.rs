@@ -1,4 +1,4 @@
-//! The HTTP port: it answers valid requests, and closes all other connections.
+//! Checks that the HTTP port answers valid requests, and closes connections that send anything else.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,8 +20,7 @@ const AT_ONCE: usize = 32;
 /// The paths that the broker serves.
 const PATHS: [&str; 3] = ["/metrics", "/health/live", "/health/ready"];
 
-/// Returns raw HTTP requests, each with whether the broker must serve it (`true`) or refuse it (`false`). `None` allows
-/// both.
+/// Returns raw HTTP requests, each with its expected outcome: served (`true`), refused (`false`) or either (`None`).
 fn inputs() -> Vec<(Vec<u8>, Option<bool>)> {
     let long = "a".repeat(20_000);
     let methods = ["GET", "get", "POST", "DELETE", "G\0T", "", "GET GET", &long];
@@ -62,7 +61,7 @@ fn inputs() -> Vec<(Vec<u8>, Option<bool>)> {
 async fn answer(address: SocketAddr, input: &[u8]) -> String {
     let exchange = async {
         let mut connection = TcpStream::connect(address).await.expect("the port is open");
-        // The broker may close the connection early, and reset it because of unread bytes.
+        // The broker may close the connection early. If bytes are still unread, that resets the connection.
         let _ = connection.write_all(input).await;
         let _ = connection.shutdown().await;
         let mut answer = Vec::new();

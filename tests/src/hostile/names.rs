@@ -16,7 +16,7 @@ const WITH_PARTITION: &str = "Produce Fetch ListOffsets ProduceRecords FetchReco
 /// Calls that name a topic, but no partition.
 const OF_TOPICS: &str = "Metadata DescribeTopics DeleteTopics AlterTopicConfigs CreatePartitions DescribeConfigs";
 
-/// Invalid topics, each with a description, its reference, the expected error, and the limit that it exceeds.
+/// Returns invalid topics as (description, topic reference, expected error, exceeded limit).
 fn bad_topics() -> Vec<(&'static str, v1::TopicRef, ErrorCode, Option<&'static str>)> {
     let id = |bytes: &'static [u8]| v1::TopicRef { by: Some(v1::topic_ref::By::Id(Bytes::from_static(bytes))) };
     vec![

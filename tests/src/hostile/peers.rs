@@ -1,5 +1,5 @@
-//! Messages of a client that claims to be a broker. Brokers trust valid messages of their peers; invalid ones must have
-//! no effect.
+//! Messages from a client that claims to be a broker. Brokers trust valid messages from their peers; invalid messages
+//! must have no effect.
 
 use bytes::Bytes;
 use futures_util::stream;

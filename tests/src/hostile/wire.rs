@@ -44,7 +44,7 @@ pub(super) fn rows() -> Vec<Row> {
 fn closes(what: &str, bytes: Vec<u8>) -> Row {
     Row::new(format!("a connection with {what}"), Seen::ConnectionEnds, async move |host: &Host| {
         let mut connection = TcpStream::connect(host.address()).await.expect("the port is open");
-        // The broker may close the connection early, and reset it because of unread bytes.
+        // The broker may close the connection early. If bytes are still unread, that resets the connection.
         let _ = connection.write_all(&bytes).await;
         let _ = connection.read_to_end(&mut Vec::new()).await;
         Ok(Seen::ConnectionEnds)
@@ -161,7 +161,7 @@ fn message(bytes: &[u8]) -> Vec<u8> {
     prefixed(0, u32::try_from(bytes.len()).expect("it is small"), bytes)
 }
 
-/// Prepends the gRPC message prefix to `bytes`: a compression flag and a length, which need not be the true length.
+/// Prepends the gRPC message prefix to `bytes`: a compression flag and a length. `length` may be deliberately wrong.
 fn prefixed(flag: u8, length: u32, bytes: &[u8]) -> Vec<u8> {
     [&[flag], &length.to_be_bytes()[..], bytes].concat()
 }

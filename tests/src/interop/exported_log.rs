@@ -1,4 +1,4 @@
-//! Checks that other libraries can read an export of `tidelog log export` as a Kafka log.
+//! Checks that other libraries can read the output of `tidelog log export` as a Kafka log.
 
 use std::ops::ControlFlow;
 use std::path::Path;

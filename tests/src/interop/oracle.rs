@@ -1,5 +1,5 @@
-//! Compares our batches with the `kafka-protocol` crate. The tests pass it pure Rust compression codecs instead of
-//! using its built-in ones.
+//! Compares our batch codec with the `kafka-protocol` crate. The tests give that crate pure Rust compression codecs in
+//! place of its built-in ones.
 
 use std::io::{Read, Write};
 
@@ -60,8 +60,8 @@ pub(super) fn rewrite(batch: &RecordBatch, codec: Compression) -> RecordBatch {
     RecordBatch::parse(bytes.freeze()).expect("the crate writes one batch")
 }
 
-/// Returns the batch as `kafka-protocol` reads it: that crate keeps headers in a map, so a repeated key has its first
-/// position and its last value.
+/// Returns the batch as `kafka-protocol` reads it. That crate keeps headers in a map, so a repeated key appears once:
+/// at its first position, with its last value.
 pub(super) fn without_repeated_headers(batch: &RecordBatch) -> RecordBatch {
     let mut builder = BatchBuilder::new(batch.header().compression());
     for record in records(batch) {

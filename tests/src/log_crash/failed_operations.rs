@@ -1,5 +1,5 @@
-//! Fails each operation of the machine once. Acknowledged entries are never lost. If a failure leaves the disk in an
-//! unknown state, the log refuses all writes until it is reopened.
+//! Injects a failure into each operation of the simulated machine in turn. Acknowledged entries are never lost. If a
+//! failure leaves the disk in an unknown state, the log refuses all writes until it is reopened.
 
 use std::io;
 
@@ -47,7 +47,8 @@ fn fail_one_after_another(target: FaultTarget) {
     }
 }
 
-/// Runs the steps and fails operation `number` of a kind. Returns whether the run had that many operations.
+/// Runs the steps, with a failure in operation `number` of kind `target`. Returns whether the run reached that
+/// operation.
 fn fail_one(segment_bytes: u64, target: FaultTarget, number: u64) -> bool {
     let mut tracked = prepare_run(segment_bytes);
     tracked.reads_may_fail = target == FaultTarget::Read;
@@ -60,8 +61,8 @@ fn fail_one(segment_bytes: u64, target: FaultTarget, number: u64) -> bool {
         assert!(!has_failed, "{number}: a step failed without a fault");
         return false;
     };
-    // The log must report every injected failure, except a failed read: it may then just return the data before the
-    // unreadable position.
+    // The log must report every injected failure, except a failed read. After a failed read, the log may just return
+    // the data before the unreadable position.
     assert!(has_failed || target == FaultTarget::Read, "{number}: the log ignored a failure: {fault}");
     check_refusals(&mut tracked);
     check_readers(&mut tracked);
@@ -91,7 +92,7 @@ fn run_to_failure(tracked: &mut TrackedLog, target: FaultTarget) -> bool {
             Some(_) => {
                 assert!(changes_nothing(step, target), "{step:?} failed, but the log accepts writes: {failure}");
                 tracked.check_ends();
-                // Repeats the step, because later steps depend on it.
+                // Repeat the step, because later steps depend on it.
                 tracked.take(step)
             }
             None if target == FaultTarget::Read => tracked.open(Ending::Killed),
@@ -121,7 +122,7 @@ fn check_failure(failure: &Failure) {
     assert_eq!(error.raw_os_error(), Some(5), "{error}");
 }
 
-/// Checks that a log that is poisoned by an I/O error refuses all writes, and does not touch the disk to do so.
+/// Checks that a log poisoned by an I/O error refuses all writes without touching the disk.
 fn check_refusals(tracked: &mut TrackedLog) {
     let operations = tracked.machine.operations();
     let end = tracked.model.end_index();

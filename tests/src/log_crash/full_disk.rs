@@ -1,5 +1,5 @@
-//! Fills the disk at every point of a run. The log reports this with a typed error, keeps no partial data, and works
-//! again once there is space.
+//! Fills the disk at every point of a run. The log must return a typed error, keep no partial data, and work again once
+//! there is space.
 
 use std::io;
 

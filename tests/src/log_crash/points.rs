@@ -1,5 +1,5 @@
 //! Crashes the machine at every disk operation of a run. By default each operation gets one crash: before, during or
-//! after it. `just crash-points` tests all three, with more power cuts.
+//! after it. `just crash-points` tests all three points, and simulates more power cuts.
 
 use tidelog_log::environment::simulated::CrashPoint;
 
@@ -16,7 +16,7 @@ const EVERY_POINT: &str = "TIDELOG_CRASH_POINTS";
 #[test]
 fn a_crash_before_in_and_after_every_operation_loses_nothing_acknowledged() {
     let is_every_point = std::env::var_os(EVERY_POINT).is_some();
-    // Each crash is checked once as a process kill, and this many times as a power cut with a different seed.
+    // Each crash is checked once as a process kill, and `power_cuts` times as a power cut, each with its own seed.
     let power_cuts: u64 = if is_every_point { 5 } else { 2 };
     let mut cases = Vec::new();
     for (life, segment_bytes) in (0..).zip(SEGMENT_BYTES) {
@@ -39,7 +39,8 @@ fn a_crash_before_in_and_after_every_operation_loses_nothing_acknowledged() {
         let endings = (0..=power_cuts).map(|seed| (if seed == 0 { Ending::Killed } else { Ending::PowerCut }, seed));
         for (ending, seed) in endings {
             let mut next = tracked.after_crash(ending, seed);
-            // Every crashed log is reopened, but only some are then written to, because that takes three times as long.
+            // Reopen every crashed log, but write to only some of them, because writing makes a check three times as
+            // slow.
             let goes_on = seed < 2 || (seed + number) % power_cuts == 0;
             let outcome = if goes_on { next.open_and_use(ending) } else { next.open(ending) };
             if let Err(failure) = outcome {

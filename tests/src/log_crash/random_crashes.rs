@@ -1,4 +1,4 @@
-//! Crashes random runs at random operations, and crashes some of them again during recovery.
+//! Runs random steps and crashes at a random operation. Some runs crash again during recovery.
 //!
 //! `TIDELOG_CRASH_SEEDS=100000 cargo test --release -p tidelog-tests crash_seeds` sets the number of runs.
 

@@ -1,4 +1,4 @@
-//! Disk blocks that return zeros, an old version or another block.
+//! Tests disk blocks that read back as zeros, as an older version of themselves, or as another block.
 
 use std::ops::Range;
 

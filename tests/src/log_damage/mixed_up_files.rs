@@ -21,7 +21,7 @@ fn refused(sample: &Sample, machine: &SimulatedEnvironment) -> Damage {
     }
 }
 
-/// Deletes each index file, or replaces it by a few bytes, the other index, or an index of another segment.
+/// Deletes each index file, or replaces it with an empty file or with an index of another kind, segment or partition.
 #[test]
 fn a_missing_or_foreign_index_is_rebuilt() {
     let sample = Sample::closed();
@@ -74,8 +74,8 @@ fn a_missing_segment_is_named() {
     for (number, segment) in segments.iter().enumerate() {
         let damage = refused(&sample, &sample.without([&path_of(*segment, "log")]));
         let (path, position_bytes) = match number {
-            // A missing first segment is reported at the start of the next segment, any other missing segment at the
-            // end of the segment before it.
+            // A missing first segment is reported at the start of the next segment. Any other missing segment is
+            // reported at the end of the previous one.
             0 => (path_of(segments[1], "log"), 0),
             _ => {
                 let before = path_of(segments[number - 1], "log");

@@ -1,5 +1,6 @@
-//! Damage to a log whose process crashed. If later entries or the checkpoint prove that the damaged data was durable,
-//! opening fails with its position. Otherwise the damage is a torn tail, and is truncated exactly there.
+//! Damages a log whose process crashed. If later entries or the checkpoint prove that the damaged data was durable,
+//! opening fails and reports the position. Otherwise the damage is a torn tail, and recovery truncates the log exactly
+//! there.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use crate::log_fixture::model::LogModel;
 use crate::log_fixture::seeds::for_each_seed;
 use crate::log_fixture::tracked_log::{Ending, Step};
 
-/// A log with a single segment that was not closed.
+/// A single-segment log that was not closed.
 struct Unclosed {
     sample: Sample,
     path: PathBuf,
@@ -51,8 +52,8 @@ impl Unclosed {
         Self { path: path_of(ORIGIN, "log"), frames, end_bytes, checkpointed_end, sample }
     }
 
-    /// Returns the index before which recovery can tell that entries were durable or committed, from the checkpoint or
-    /// from an intact frame after the damage.
+    /// Returns the index after the last entry that recovery knows to be durable or committed. The evidence is the
+    /// checkpoint, or an intact frame after the damage.
     fn known_end(&self, first_damaged: usize, is_sound: impl Fn(&FramePlace) -> bool) -> RaftIndex {
         let behind = self.frames[first_damaged..].iter().filter(|frame| is_sound(frame));
         let marks = behind.filter_map(|frame| {
@@ -175,7 +176,7 @@ fn every_length_of_an_unclosed_log_is_refused_below_the_checkpoint_and_truncated
     }
 }
 
-/// Opening does not scan sealed segments, even after a crash. Damage in one is reported when a read reaches it.
+/// Opening a log does not scan sealed segments, even after a crash. Their damage is reported when a read reaches it.
 #[test]
 fn every_damaged_byte_of_a_sealed_segment_of_an_unclosed_log_is_refused_at_its_place() {
     let mut tracked = create_log(4, config(1_500));

@@ -61,7 +61,7 @@ impl EntryMaker {
     }
 
     fn frame(&mut self, place: Place, committed_end: RaftIndex) -> Frame {
-        // The commit index in a frame may lag behind the true one, but never exceeds it.
+        // The commit index in a frame may lag behind the true commit index, but never exceeds it.
         let known = if self.rng.percent(80) { committed_end.get() } else { self.rng.below(committed_end.get() + 1) };
         let stamp = FrameStamp {
             term: place.term,

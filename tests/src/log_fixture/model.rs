@@ -45,7 +45,7 @@ pub(crate) fn records_of(batch: &RecordBatch) -> Vec<Record> {
 /// The expected state of a log.
 ///
 /// During an operation or after a failed one, the model holds all entries that *may* be in the log. `written_end` and
-/// `durable_end` define which of them have to be there.
+/// `durable_end` define which entries *must* be there.
 #[derive(Clone, Debug)]
 pub(crate) struct LogModel {
     pub(crate) config: LogConfig,
@@ -58,11 +58,10 @@ pub(crate) struct LogModel {
     pub(crate) log_start_offset: Offset,
     /// The first Raft index that can be read.
     pub(crate) raft_start: RaftIndex,
-    /// The log start offset and Raft start index that an operation in progress is setting. After a crash, the log may
+    /// The new log start offset and Raft start index, while an operation is changing them. After a crash, the log may
     /// have the old or the new values.
     pub(crate) coming_start: Option<(Offset, RaftIndex)>,
-    /// The position to which a reset in progress is moving the log. After a crash, the reset may or may not have taken
-    /// effect.
+    /// The target position of a reset that is in progress. After a crash, the reset may or may not have taken effect.
     pub(crate) coming_reset: Option<SegmentName>,
     /// Entries before this index were appended, and survive a crash of the process.
     pub(crate) written_end: RaftIndex,
@@ -107,7 +106,7 @@ impl LogModel {
         self.entries.last().map_or(self.created_at.base_offset, |entry| entry.frame.next_offset())
     }
 
-    /// Returns the position of entry `index` in `entries`. It may be one past the last.
+    /// Returns the position of entry `index` in `entries`. The result may be `entries.len()`.
     pub(crate) fn number_of(&self, index: RaftIndex) -> usize {
         let distance = index.distance_from(self.created_at.base_index).unwrap_or(0);
         usize::try_from(distance).unwrap_or(usize::MAX).min(self.entries.len())
@@ -155,7 +154,7 @@ impl LogModel {
         bytes + frame_bytes(next) > self.config.segment_bytes || age_ms >= self.config.segment_ms
     }
 
-    /// Removes the entry at index `from` and all later entries, and the segments that start after it.
+    /// Removes all entries from index `from` on, and the segments that start after `from`.
     pub(crate) fn cut(&mut self, from: RaftIndex) {
         self.entries.truncate(self.number_of(from));
         let end_index = self.end_index();
@@ -197,8 +196,8 @@ impl LogModel {
         up_to(self.batches_between(from, limit), max_bytes, batch_frame_bytes)
     }
 
-    /// Returns the valid values of `next_offset` for a read that has returned `read` batches. There is more than one
-    /// only if compaction left a gap after those batches.
+    /// Returns the valid values of `next_offset` after a read. `read` is the number of batches that it returned.
+    /// Several values are valid only if compaction left a gap after those batches.
     pub(crate) fn next_offsets(&self, from: Offset, limit: Offset, read: usize) -> RangeInclusive<Offset> {
         let limit = limit.min(self.end_offset()).max(from);
         let all: Vec<RecordBatch> = self.batches_between(from, limit).collect();
@@ -219,7 +218,7 @@ impl LogModel {
         self.entries.iter().filter_map(|entry| entry.batch.as_ref()).filter(is_between).cloned()
     }
 
-    /// Returns the first record between the log start and `limit` with at least this timestamp.
+    /// Returns the first record whose timestamp is at least `timestamp`. Searches from the log start to `limit`.
     pub(crate) fn first_since(&self, timestamp: i64, limit: Offset) -> Option<TimestampOffset> {
         let mut records = self.entries.iter().flat_map(|entry| &entry.records);
         let served = self.log_start_offset..limit;

@@ -51,7 +51,7 @@ fn parse_seeds(text: &str) -> Option<Range<u64>> {
     }
 }
 
-/// Prints the command that reproduces a case if it panics.
+/// If a case panics, prints the command that reproduces it.
 struct PrintedOnPanic<'a> {
     test: &'a str,
     seed: u64,

@@ -1,5 +1,5 @@
-//! A log on a simulated machine, with its model. Each change applies to both. The results of the log, and its contents
-//! after a shutdown, a crash or a power cut, have to match the model.
+//! A log on a simulated machine, with its model. Each change applies to both. The log's results have to match the
+//! model. So do its contents after a shutdown, a crash or a power cut.
 
 mod changes;
 mod compacting;
@@ -62,8 +62,8 @@ pub(crate) struct TrackedLog {
     pub(crate) log: Option<Log>,
     pub(crate) rng: Rng,
     pub(crate) maker: EntryMaker,
-    /// Bytes that reads returned, kept alive to simulate a slow reader. Each is paired with a copy of its original
-    /// contents. The simulated machine panics if the log overwrites them.
+    /// Buffers that reads returned, kept alive to simulate a slow reader. Each is paired with a copy of its original
+    /// contents. The simulated machine panics if the log overwrites such a buffer.
     held: VecDeque<(Bytes, Vec<u8>)>,
     /// Whether the test injects read failures. A read may then return only the data before the failure.
     pub(crate) reads_may_fail: bool,
@@ -93,7 +93,7 @@ impl TrackedLog {
         self.log.as_mut().expect("the log is open")
     }
 
-    /// Drops the log, and then simulates the process kill or the power cut if `ending` is one.
+    /// Drops the log. Then simulates a process kill or a power cut, if `ending` calls for one.
     pub(crate) fn end_run(&mut self, ending: Ending) {
         self.log = None;
         self.held.clear();

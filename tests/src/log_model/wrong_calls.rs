@@ -1,4 +1,4 @@
-//! Invalid calls. Each has its own error, and changes neither memory nor disk.
+//! Tests invalid calls. Each must return its own error, and change neither memory nor disk.
 
 use tidelog_log::environment::Environment;
 use tidelog_log::environment::simulated::Rng;

@@ -5,10 +5,10 @@ use super::source::{Source, contains_words};
 /// Start of an invariant in `docs/ARCHITECTURE.md`.
 const INVARIANT: &str = "**Invariant:**";
 
-/// In an invariant, this text introduces the names of the code that enforces it.
+/// In an invariant, this text precedes the names of the types, assertions or tests that enforce the invariant.
 const KEPT_BY: &str = "Kept by";
 
-/// Finds relative links, and paths in backticks, that point to files that do not exist.
+/// Finds references to missing files, both in relative links and in backticked paths.
 pub(super) fn dead_paths<'a>(
     documents: impl IntoIterator<Item = &'a (String, String)>,
     paths: &[String],
@@ -29,7 +29,7 @@ pub(super) fn dead_paths<'a>(
     complaints
 }
 
-/// Finds documented invariants that do not name the code that enforces them, or that name code that does not exist.
+/// Finds documented invariants that name no enforcing code, or name code that does not exist.
 pub(super) fn unkept(architecture: &str, sources: &[Source]) -> Vec<String> {
     let mut complaints = Vec::new();
     // Joins wrapped lines of a list item.

@@ -3,8 +3,8 @@
 
 use super::tree::Manifest;
 
-/// Folder and package of each crate, and what it may depend on: our packages, and libraries that only some layers may
-/// use. The two lowest layers use no network and no runtime, and only `raft` uses the consensus library.
+/// Each crate's folder, package name and allowed dependencies (among our packages and the `CONFINED` libraries). The
+/// two lowest layers use no network and no runtime, and only `raft` uses the consensus library.
 const LAYERS: [(&str, &str, &str); 13] = [
     ("proto", "tidelog-proto", "tonic prost"),
     ("proto/generator", "tidelog-proto-generator", "tonic"),
@@ -20,7 +20,7 @@ const LAYERS: [(&str, &str, &str); 13] = [
         "tidelog-proto tidelog-log tidelog-raft tidelog-server tidelog-client tidelog-prove tokio tonic",
     ),
     ("tests", "tidelog-tests", EVERYTHING),
-    // The checker depends on none of our crates, so that it does not share the bugs of the code that it checks.
+    // The checker depends on none of our crates, so that it does not share their bugs.
     ("tests/checker", "tidelog-checker", ""),
     ("tests/prove", "tidelog-prove", "tidelog-checker tidelog-client tidelog-proto tokio tonic"),
     ("tests/simulation", "tidelog-simulation", EVERYTHING),

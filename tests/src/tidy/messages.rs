@@ -2,8 +2,8 @@
 
 use super::source::contains_words;
 
-/// Finds request and response types in the `.proto` files that `fuzzed`, the fuzz target's list of messages, does not
-/// name.
+/// Finds request and response types that are in the `.proto` files but not in `fuzzed`, the fuzz target's list of
+/// messages.
 pub(super) fn not_fuzzed<'a>(protos: impl IntoIterator<Item = &'a str>, fuzzed: &str) -> Vec<String> {
     let calls = protos.into_iter().flat_map(str::lines).filter_map(|line| line.trim().strip_prefix("rpc "));
     let sent = calls.flat_map(|call| call.split(['(', ')']).skip(1).step_by(2));

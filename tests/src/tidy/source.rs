@@ -107,7 +107,7 @@ impl Reader<'_> {
     }
 }
 
-/// Returns whether a line contains `words`, not as a part of longer words.
+/// Returns whether a line contains `words` as whole words.
 pub(super) fn contains_words(line: &str, words: &str) -> bool {
     let part_of_word = |c: char| c.is_alphanumeric() || c == '_';
     line.match_indices(words).any(|(at, found)| {

@@ -24,7 +24,7 @@ pub(super) struct Tree {
     pub(super) sources: Vec<Source>,
 }
 
-/// The manifest of a crate and its folder.
+/// A crate's folder and its manifest.
 pub(super) struct Manifest {
     pub(super) folder: String,
     pub(super) table: toml::Table,
@@ -36,7 +36,7 @@ impl Manifest {
         Self { folder: folder.to_owned(), table }
     }
 
-    /// Returns the dependencies of all sections as key and value.
+    /// Returns the dependencies from all sections of the manifest, as key-value pairs.
     pub(super) fn dependencies(&self) -> impl Iterator<Item = (&str, &toml::Value)> {
         let targets = self.table.get("target").and_then(toml::Value::as_table);
         let per_target = targets.into_iter().flat_map(|targets| targets.values().filter_map(toml::Value::as_table));

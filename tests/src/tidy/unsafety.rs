@@ -30,7 +30,7 @@ pub(super) fn complaints(sources: &[Source]) -> Vec<String> {
 }
 
 /// Returns whether a file is the root of a library, a binary, a benchmark or an example. Fuzz targets are left out: the
-/// macro of the fuzzing engine exports a symbol, which counts as unsafe.
+/// fuzzing engine's macro exports a symbol, and exporting one counts as unsafe.
 fn is_crate_root(path: &str) -> bool {
     let in_root_folder = path
         .rsplit_once('/')

@@ -135,7 +135,7 @@ impl<'a> Durable<'a> {
     }
 }
 
-/// Number of finished appends. The submitting thread waits for them.
+/// Counts of finished appends, for which the submitting thread waits.
 struct Progress {
     completed: AtomicU64,
     failed: AtomicU64,

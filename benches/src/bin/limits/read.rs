@@ -85,7 +85,7 @@ pub(crate) fn read_seconds(reader: &LogReader) -> Outcome<f64> {
     Ok(start.elapsed().as_secs_f64())
 }
 
-/// Copies `source` in pieces. Starts again at the beginning of `target` when that is full.
+/// Copies `source` to `target` in pieces. Wraps around whenever `target` is full.
 fn copy_seconds(source: &[u8], target: &mut [u8]) -> f64 {
     let start = Instant::now();
     let pieces = target.len() / FETCH_BYTES;

@@ -9,7 +9,7 @@ use tidelog_log::{Log, LogConfig};
 
 use tidelog_benches::Outcome;
 
-/// Frames that are generated and appended together.
+/// Number of frames that are generated and appended together.
 const FRAMES_AT_ONCE: usize = 256;
 
 /// A closed log on disk.
@@ -24,8 +24,8 @@ pub(crate) fn open(dir: &Path, partition: u32) -> Outcome<Log> {
     Ok(Log::open(environment, dir, identity(partition), LogConfig::default())?)
 }
 
-/// Writes and closes a log of almost `log_bytes`. `log_bytes` has to be a multiple of the segment size, or less than
-/// one segment, so that the last segment is almost full.
+/// Writes and closes a log whose size is just below `log_bytes`. For the last segment to be almost full, `log_bytes`
+/// must be a multiple of the segment size, or less than one segment.
 pub(crate) fn write(dir: &Path, log_bytes: u64, batch_bytes: usize) -> Outcome<SampleLog> {
     let mut log = open(dir, 0)?;
     let segments = log_bytes.div_ceil(log.writer.config().segment_bytes);

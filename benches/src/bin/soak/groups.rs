@@ -24,8 +24,8 @@ const GROUPS_PER_CLIENT: usize = 20;
 /// Timeout of each step.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Commits each assigned partition in turn while `commits` is set, and counts the commits. Sends the number of assigned
-/// partitions to `count`.
+/// While `commits` is set, commits an offset for each assigned partition in turn. Counts the commits in `committed`,
+/// and sends the number of assigned partitions to `count`.
 async fn run(
     mut consumer: Consumer,
     mut commits: watch::Receiver<bool>,

@@ -16,8 +16,7 @@ const CLIENTS: u32 = 50;
 /// Warm-up time: long enough for every Raft group to fill its ring buffers once, which raises memory use.
 const WARM_UP_SECONDS: u64 = 150;
 
-/// Duration of an idle measurement in seconds. Before it, the benchmark waits `SETTLE_SECONDS` for start-up work to
-/// finish.
+/// Duration of an idle measurement, in seconds. The benchmark first waits `SETTLE_SECONDS` for start-up work to finish.
 const IDLE_SECONDS: u64 = 20;
 const SETTLE_SECONDS: u64 = 5;
 

@@ -1,4 +1,4 @@
-//! Runs brokers for a long time under load and idle, and checks records, memory, CPU time and consumer groups.
+//! Runs brokers for a long time, both loaded and idle. Checks records, memory, CPU time and consumer groups.
 //!
 //! `benches/README.md` describes the results.
 
@@ -33,9 +33,9 @@ enum Part {
     Load,
     /// A broker with many unused partitions.
     Idle,
-    /// Many consumer groups that commit, on three brokers.
+    /// Many consumer groups that commit offsets to a cluster of three brokers.
     Groups,
-    /// An idle consumer group that receives a record now and then, on three brokers.
+    /// A mostly idle consumer group that receives occasional records from a cluster of three brokers.
     Members,
 }
 

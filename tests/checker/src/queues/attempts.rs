@@ -32,7 +32,7 @@ pub(super) fn check(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut 
     }
 }
 
-/// Returns whether a member answered `first` with a retry, and the leader that sent `second` must have known that.
+/// Returns whether a member answered `first` with a retry that the leader must have known of when it sent `second`.
 fn is_retried(queue: &Queue<'_>, record: &Record<'_>, first: &Delivery<'_>, second: &Delivery<'_>) -> bool {
     let confirmed = first.settlement.filter(|it| it.event.verb == Verb::Retry).and_then(|it| it.confirmed);
     // A confirmation alone does not prove that the retry took effect. The queue also confirms a retry if the record is
@@ -47,7 +47,7 @@ fn is_lost(queue: &Queue<'_>, first: &Delivery<'_>, second: &Delivery<'_>) -> bo
     let has_left = !member.has_crashed && member.ended.is_some_and(|at| at < second.received);
     match first.settlement.filter(|it| it.begun < second.received).map(|it| it.event.verb) {
         _ if has_left => false,
-        // A new leader releases each record whose lock no member reports to it, and does not count that as a failure.
+        // A new leader releases a record if no member reports holding its lock. That does not count as a failure.
         _ if first.event.epoch != second.event.epoch && queue.timely_settlement(first).is_none() => false,
         Some(verb) => verb == Verb::Retry,
         None => second.received.ms >= queue.locked_until_ms(first),

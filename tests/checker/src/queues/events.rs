@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-/// An event of a queue, named by its field `event`. Only `settle` and `transfer` have a duration.
+/// A queue event. The JSON field `event` names the variant. Only `settle` and `transfer` have a duration.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(tag = "event", rename_all = "kebab-case")]
 pub(crate) enum QueueEvent {
@@ -59,7 +59,7 @@ pub(crate) struct Policy {
     pub(crate) dead_letters_block: bool,
     /// Whether expired records are dropped instead of dead-lettered (`on_expiry = drop`).
     pub(crate) drops_expired: bool,
-    /// The name and the value of the header that a record needs to pass the queue's filter; `None` without a filter.
+    /// The header (name and value) that a record must have to pass the queue's filter; `None` without a filter.
     pub(crate) filter: Option<(String, String)>,
     /// How long a delivery or a settlement may take while there is no fault. This describes the test environment, and
     /// is not a queue config.
@@ -154,6 +154,6 @@ pub(crate) struct Status {
 pub(crate) struct Description {
     pub(crate) queue: String,
     pub(crate) partition: String,
-    /// The fields of `DescribeQueue` that depend on replicated state only.
+    /// Those fields of `DescribeQueue` that depend only on replicated state.
     pub(crate) counts: BTreeMap<String, u64>,
 }

@@ -14,8 +14,8 @@ use super::timeline::Timeline;
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Failovers(BTreeMap<String, Cost>);
 
-/// The delivery pauses and repeated deliveries that one kind of fault caused. Each is attributed to the last fault that
-/// began before it.
+/// The delivery pauses and repeated deliveries that one kind of fault caused. A pause or a repeat is attributed to the
+/// most recent fault.
 #[derive(Debug, Default, Serialize)]
 struct Cost {
     count: usize,

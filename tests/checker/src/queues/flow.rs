@@ -59,8 +59,8 @@ fn check_stalls(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut Anom
     let latency_ms = queue.policy.latency_max_ms;
     let possibly_held = loads(queue, |delivery| delivery.settlement.map_or(u64::MAX, |it| it.begun.ms + 1));
     let partitions = queue.records.keys().map(|(partition, _)| partition).collect::<BTreeSet<_>>().len();
-    // A member divides its prefetch among the partition leaders. Only if most of the prefetch is unused is it certain
-    // that every leader may deliver to the member.
+    // A member divides its prefetch among the partition leaders. So a given leader is certain to have a free share only
+    // if most of the prefetch is unused.
     let has_room = |from_ms: u64, to_ms: u64| {
         queue.members.iter().any(|(process, member)| {
             let steps = possibly_held.get(process).map_or(&[][..], Vec::as_slice);
@@ -74,7 +74,7 @@ fn check_stalls(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut Anom
     let mut check = |record: &Record<'_>, from_ms: u64, next: &Delivery<'_>| {
         let to_ms = from_ms + latency_ms;
         // A member that leaves or crashes in this period may have received the record without writing the delivery to
-        // the history. The wait is then no stall.
+        // the history. In that case the wait does not count as a stall.
         let may_be_taken = from_ms.saturating_sub(queue.policy.backoff_max_ms + 2 * latency_ms)..=to_ms;
         if next.received.ms > to_ms
             && timeline.is_calm(record.partition, from_ms, to_ms)

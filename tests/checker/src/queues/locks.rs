@@ -49,11 +49,11 @@ pub(super) fn keeps_locks(timeline: &Timeline<'_>, first: &Delivery<'_>, second:
 /// order of the deliveries.
 fn check_settled(queue: &Queue<'_>, record: &Record<'_>, timeline: &Timeline<'_>, anomalies: &mut Anomalies) {
     let Some(finished) = record.finished() else { return };
-    // Once a record is settled, the queue confirms further answers too. So any accept or reject that started before the
-    // first confirmation may be the one that took effect. Assume the one with the highest lock ID.
+    // Once a record is settled, the queue confirms further answers too. So the answer that took effect may be any
+    // accept or reject that started before the first confirmation. Assume the one with the highest lock ID.
     let lock = record.final_settlements().filter(|it| it.begun < finished).map(|it| it.event.lock).max();
-    // A confirmed reject may have had no effect: the queue also confirms it if the record has already expired or used
-    // up its attempts.
+    // A confirmed reject may have had no effect: the queue confirms a reject even if the record has already expired or
+    // used up its attempts.
     let had_effect = record.is_confirmed(Verb::Accept) || record.cause().is_none_or(|cause| cause == "rejected");
     for (previous, delivery) in record.redeliveries().filter(|(_, it)| Some(it.event.lock) > lock) {
         // After a failover, the new leader may apply a late accept without knowing that the old leader had already

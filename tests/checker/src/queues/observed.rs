@@ -17,10 +17,10 @@ pub(super) struct Queue<'a> {
     pub(super) records: BTreeMap<(&'a str, u64), Record<'a>>,
     /// The members of the queue, by process ID.
     pub(super) members: BTreeMap<u64, Member>,
-    /// The counts that the queue reported for its partitions, each with the broker that was the leader at the time.
+    /// The counts that the queue reported for its partitions, each paired with the leader that reported them.
     pub(super) descriptions: Vec<(Option<u32>, &'a Description)>,
-    /// For each partition and leader epoch, a point at which that leader was certainly not replaced yet: when the
-    /// producer sent the newest record that the leader delivered.
+    /// For each partition and leader epoch, a point at which that leader had certainly not been replaced yet. It is the
+    /// send time of the newest record that the leader delivered.
     led_until: HashMap<(&'a str, u64), Point>,
 }
 
@@ -140,11 +140,11 @@ impl<'a> Queue<'a> {
         !self.descriptions.is_empty()
     }
 
-    /// Returns whether a delivery arrived after `point`, from a leader that knew all that was committed by then.
+    /// Returns whether a delivery arrived after `point`, from a leader that knew of every commit up to `point`.
     ///
-    /// The arrival time alone does not prove this, because a deposed leader may still deliver. The leader must also
-    /// have delivered a record that was produced after `point`, which a leader deposed by then could not have
-    /// committed.
+    /// The arrival time alone does not prove this, because a deposed leader may still deliver. So the leader must also
+    /// have delivered a record that was produced after `point`. A leader that was deposed before `point` could not have
+    /// committed such a record.
     pub(super) fn follows(&self, delivery: &Delivery<'a>, point: Point) -> bool {
         let led_until = self.led_until.get(&(delivery.event.partition.as_str(), delivery.event.epoch));
         delivery.received > point && led_until.is_some_and(|until| *until > point)

@@ -1,4 +1,4 @@
-//! Finds records that are delivered altered, too early, too late, out of order or to the wrong queue.
+//! Finds deliveries that are altered, too early, too late, out of order or from the wrong queue.
 
 use super::events::{QueueEvent, Verb};
 use super::locks::keeps_locks;
@@ -81,7 +81,7 @@ fn check_times(queue: &Queue<'_>, record: &Record<'_>, timeline: &Timeline<'_>, 
     }
 }
 
-/// Returns whether `later`, a delivery of a later record with the same key, certainly should have waited for `record`.
+/// Returns whether `record` should certainly have blocked `later`, the delivery of a later record with the same key.
 fn blocks(queue: &Queue<'_>, record: &Record<'_>, later: &Delivery<'_>) -> bool {
     let is_open = |verb| record.settlements(verb).all(|it| it.begun > later.received);
     record.deliveries.last().is_some_and(|last| last.event.lock > later.event.lock)

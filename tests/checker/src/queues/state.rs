@@ -56,8 +56,8 @@ fn counted_as<'a>(record: &Record<'a>) -> &'a str {
     }
 }
 
-/// Counts the items that the queue has to store for a record: its state and its message ID. A record that was skipped
-/// or accepted without a result needs no state.
+/// Counts the items that the queue has to store for a record: its state and its message ID. No state is needed if the
+/// record was skipped, or was accepted without a result.
 fn facts(record: &Record<'_>) -> u64 {
     let has_result = record.status.is_some_and(|status| status.result.is_some());
     let has_state = has_result || !matches!(record.state(), "done" | "skipped");

@@ -1,4 +1,4 @@
-//! Tests with short queue histories: for each rule, one that violates it and a similar one that does not.
+//! Tests each rule with two short, similar queue histories: one violates the rule, and the other does not.
 
 use serde_json::{Value, json};
 
@@ -298,7 +298,7 @@ fn an_available_record_reaches_a_member_with_room() {
     plain().sent(&[]).transferred().wait(150).delivered(0, 101, 1).breaks_nothing();
     plain().sent(&[("tidelog-deliver-at", "1500")]).wait(650).delivered(0, 1, 1).breaks(&[Rule::Stall]);
     held().settled("retry", 1).wait(200).delivered(0, 2, 2).breaks(&[Rule::Stall]);
-    // The late delivery is no stall: the member already holds a record, so it may have had no room for another.
+    // The late delivery is not a stall: the member already holds a record, so it may have had no room for another.
     held().sent(&[]).wait(150).delivered(1, 2, 1).breaks_nothing();
 }
 

@@ -6,7 +6,7 @@ use crate::history::{Action, FaultState, History, Operation, Outcome};
 /// How long a fault may have effects after it has healed: a client needs 7 s to detect a silent connection.
 const RECOVERY_MS: u64 = 10_000;
 
-/// How long a transfer may delay deliveries after it has ended, until all members have found the new leader.
+/// How long deliveries may still be delayed after a transfer has ended, while members look for the new leader.
 const REROUTING_MS: u64 = 1_000;
 
 /// A point in a history. The line number defines the order of events, because several events can have the same time.

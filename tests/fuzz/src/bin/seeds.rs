@@ -14,7 +14,7 @@ use tidelog_fuzz::sample_logs::{SAMPLES, pick, sample_batch, sample_frame};
 use tidelog_proto::batch::Compression;
 use tidelog_proto::ids::{Offset, RaftIndex};
 
-/// Folders with batches of kafka-python and of Tidelog, in every codec.
+/// Folders with sample batches in every codec, written by kafka-python and by Tidelog.
 const VECTORS: [&str; 2] = ["../interop/from-kafka-python", "../interop/from-tidelog"];
 
 /// Size limit for the sample batches that are copied into the corpus, to keep the fuzzer's inputs small.
@@ -149,8 +149,8 @@ impl Seeds {
         Ok(())
     }
 
-    /// Writes inputs for the metadata and the consumer group state machines: one with all sample commands, and one for
-    /// each intermediate snapshot, followed by the remaining commands.
+    /// Writes the inputs for each state machine. One input holds all sample commands. Each of the others holds an
+    /// intermediate snapshot and the commands after it.
     fn write_commands(&self) -> Result<(), Box<dyn Error>> {
         // Strip the snapshot's header: the format, the checksum, and a length of one or two bytes.
         let content = |snapshot: &[u8]| snapshot[if snapshot[9] < 0x80 { 10 } else { 11 }..].to_vec();

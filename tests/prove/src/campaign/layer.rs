@@ -26,15 +26,15 @@ pub(crate) enum Layer {
     Cuts,
     /// Adds, replaces and removes brokers, and changes their addresses. Also reassigns and recovers partitions.
     Membership,
-    /// Simulates clusters, each determined by its seed.
+    /// Simulates clusters, one per seed.
     ClusterSeeds,
-    /// Transfers leaderships, and kills, pauses and isolates leaders, while members of queues fail, hang and crash.
+    /// Transfers leaderships. Also kills, pauses and isolates leaders. Meanwhile queue members fail, hang and crash.
     Queues,
-    /// Simulates clusters with queues, each determined by its seed.
+    /// Simulates clusters with queues, one per seed.
     QueueSeeds,
-    /// Crashes a single log on a simulated disk, in runs that are each determined by a seed.
+    /// Crashes a single log on a simulated disk, with one run per seed.
     StorageSeeds,
-    /// Fuzzes all code that parses untrusted bytes, guided by coverage.
+    /// Runs coverage-guided fuzzing on all code that parses untrusted bytes.
     Fuzz,
     /// Fuzzes the fastest targets without AddressSanitizer and with less coverage data, to try more inputs in the same
     /// time.

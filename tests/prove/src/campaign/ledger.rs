@@ -1,5 +1,5 @@
-//! The ledger: a Markdown table of past campaigns (long randomized test runs), with a row for each test method that a
-//! campaign ran.
+//! The ledger: a Markdown table of past campaigns (long randomized test runs), with one row per campaign and test
+//! method.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -21,8 +21,8 @@ use crate::ledger::{Entry, Ledger};
 
 /// Searches for violated guarantees with each test method, and adds the results to target/campaign/ledger.md.
 ///
-/// Run it from the top of the source tree. Exit status: 0 if all guarantees hold, 1 if one was violated. The ledger
-/// then lists a command that reproduces the violation.
+/// Run it from the top of the source tree. Exit status: 0 if all guarantees hold, 1 if one was violated. For each
+/// violation, the ledger lists a command that reproduces it.
 #[derive(Parser)]
 #[command(name = "campaign")]
 struct Arguments {

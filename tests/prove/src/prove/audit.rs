@@ -1,5 +1,4 @@
-//! Checks that acknowledgements, commits and votes wait for a sync: if syncs are delayed, each of them must take
-//! longer.
+//! Checks that acknowledgements, commits and votes wait for a sync: delaying the syncs must delay all three.
 
 use std::error::Error;
 use std::time::Duration;

@@ -8,7 +8,7 @@ use std::process::Command;
 /// Size of a file system: enough for a run, and small enough to fill quickly.
 const IMAGE_BYTES: &str = "400M";
 
-/// A Python script that simulates a power cut. It shuts down the file system that holds a directory without flushing
+/// A Python script that simulates a power cut. It shuts down the file system of a given directory, and does not flush
 /// the journal (`FS_IOC_SHUTDOWN` with `NOLOGFLUSH`).
 const SHUT_DOWN: &str = "import fcntl,os,struct,sys
 fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, struct.pack('I', 2))";
@@ -68,7 +68,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Only unmounts and deletes the image. The caller deletes the mount directory.
+        // This only unmounts the file system and deletes the image. The caller deletes the mount directory.
         run("umount", &["-l".as_ref(), self.path.as_ref()]).ok();
         fs::remove_file(&self.image).ok();
     }

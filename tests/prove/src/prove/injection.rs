@@ -1,4 +1,4 @@
-//! Injects failures and delays into the system calls of a broker, with `strace`.
+//! Uses `strace` to inject failures and delays into a broker's system calls.
 
 use std::fs;
 use std::io;
@@ -11,14 +11,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::process::Broker;
 
-/// How long to wait until `strace` has failed or delayed a first system call. A broker under load makes these calls
-/// often.
+/// How long to wait for `strace` to inject its first failure or delay. A broker under load makes the affected system
+/// calls often.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// All system calls that make data durable. A broker uses `syncfs` when it has many dirty files.
 pub(crate) const SYNCS: &str = "fdatasync,fsync,syncfs";
 
-/// The markers that `strace` prints after a system call that it has failed or delayed.
+/// The markers that `strace` prints after injecting a failure or a delay into a system call.
 const ACTED: [&str; 2] = ["(INJECTED)", "(DELAYED)"];
 
 /// A running `strace` process. Dropping this value detaches `strace` from the broker.
@@ -43,7 +43,7 @@ impl Injection {
         let mut command = Command::new("strace");
         command.args(["-qq", "-e", "trace=none", "-p", &sleeper_id]);
         let mut injection = Self { tracer: command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()? };
-        // Wait until `strace` has attached to the `sleep` process, or has exited because it is not permitted to.
+        // Wait until `strace` has attached to the `sleep` process, or has exited for lack of permission.
         let mut attached = false;
         while !attached && injection.tracer.try_wait()?.is_none() {
             attached = !fs::read_to_string(format!("/proc/{sleeper_id}/status"))?.contains("TracerPid:\t0\n");
@@ -54,8 +54,8 @@ impl Injection {
         Ok(attached)
     }
 
-    /// Attaches `strace` to a broker, and waits until it has failed or delayed a first system call. `call` names the
-    /// system calls, and `how` is the effect in the syntax of `strace`.
+    /// Attaches `strace` to a broker, and waits for the first injected failure or delay. `call` names the system calls,
+    /// and `how` is the effect in the syntax of `strace`.
     pub(crate) async fn begin(broker: &Broker, call: &str, how: &str) -> io::Result<Self> {
         let traced = NamedTempFile::new()?;
         let mut command = Command::new("strace");

@@ -66,7 +66,7 @@ struct Arguments {
     /// exactly.
     #[arg(long)]
     seed: Option<u64>,
-    /// Injects no faults. Instead delays every sync, and checks that acknowledgements, commits and votes wait for their
+    /// Delays every sync instead of injecting faults. Checks that acknowledgements, commits and votes wait for their
     /// sync.
     #[arg(long)]
     audit: bool,
@@ -75,7 +75,7 @@ struct Arguments {
     /// The broker program [default: `tidelog` in the directory of this program].
     #[arg(long)]
     tidelog: Option<PathBuf>,
-    /// Directory for the history and the broker logs. Keeps them even if all guarantees hold.
+    /// Directory for the history and the broker logs. These files are kept even if all guarantees hold.
     #[arg(long)]
     keep: Option<PathBuf>,
 }
@@ -86,7 +86,7 @@ const HISTORY: &str = "history.jsonl";
 /// Time without faults at the start and at the end. Operations have to succeed then.
 const CALM: Duration = Duration::from_secs(7);
 
-/// A run times out after `PATIENCE` plus `PATIENCE_PER_FAULT` for each fault. Both allow for a busy machine.
+/// A run's timeout is `PATIENCE` + `PATIENCE_PER_FAULT` x the number of faults. Both values allow for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(300);
 const PATIENCE_PER_FAULT: Duration = Duration::from_secs(30);
 
@@ -248,7 +248,7 @@ async fn end(over: &watch::Sender<bool>, tasks: &mut Vec<JoinHandle<()>>) -> Res
     Ok(())
 }
 
-/// Lists the requested faults that this machine supports, and prints why it does not support the others.
+/// Lists the requested faults that this machine supports. For each unsupported fault, prints the reason.
 async fn possible_kinds(arguments: &Arguments, no_disks: Option<String>) -> Vec<Fault> {
     let mut kinds = arguments.kinds.clone();
     if kinds.is_empty() {

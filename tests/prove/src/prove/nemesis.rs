@@ -49,7 +49,7 @@ pub(crate) enum Fault {
     FullDisk,
     /// Delays every sync of a broker.
     SlowDisk,
-    /// Fails a sync of a broker.
+    /// Makes a sync fail on one broker.
     FailedSync,
     /// Resets connections of a broker.
     Resets,
@@ -61,7 +61,7 @@ pub(crate) enum Fault {
     Reassign,
     /// Restarts all brokers at once, at new addresses.
     NewAddresses,
-    /// Deletes the data directories of all brokers but one, and recovers every partition from that one.
+    /// Deletes the data directories of all brokers but one, and recovers every partition from the survivor.
     LostMajority,
 }
 
@@ -71,13 +71,13 @@ impl Fault {
         self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
     }
 
-    /// Returns whether the clients must stop before this fault, because it destroys records that have not yet reached
+    /// Returns whether the clients must stop before this fault. Such a fault destroys records that have not yet reached
     /// the surviving broker.
     pub(crate) const fn needs_stopped_clients(self) -> bool {
         matches!(self, Self::LostMajority)
     }
 
-    /// Returns whether the fault involves the coordinators of consumer groups, which a run with queues lacks.
+    /// Returns whether the fault involves consumer group coordinators. A run with queues has none.
     pub(crate) const fn needs_groups(self) -> bool {
         matches!(self, Self::Replace | Self::Exchange | Self::Reassign | Self::LostMajority)
     }
@@ -159,7 +159,7 @@ impl Cluster {
             Fault::OneWayCut => self.cut(victim, &[self.id(other)]).await,
             Fault::PowerCut => self.cut_power(victim)?,
             Fault::PowerCutAll => {
-                // Pauses all brokers first, because a file system may return wrong results during its shutdown. All
+                // Pause all brokers first, because a file system may return wrong results while it shuts down. All
                 // disks lose power before the first process is killed.
                 self.brokers.iter().try_for_each(Broker::pause)?;
                 self.disks.iter().try_for_each(Disk::cut_power)?;
@@ -274,7 +274,7 @@ impl Cluster {
         self.operate(&["cluster", "reassign", &partition, &ids.join(",")]).await
     }
 
-    /// Deletes the data directories of all brokers but one, after that one has caught up.
+    /// Waits until `survivor` has caught up, then deletes the data directories of all other brokers.
     async fn lose_all_but(&mut self, survivor: usize) -> io::Result<()> {
         let (admin, begun) = (self.client.admin(), Instant::now());
         for partition in partitions() {

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use tidelog_prove::rack;
 
-/// A broker across restarts. Dropping it kills the process.
+/// A broker whose process can be restarted. Dropping this value kills the process.
 #[derive(Debug)]
 pub(crate) struct Broker {
     pub(crate) id: u32,

@@ -1,4 +1,4 @@
-//! Runs members of queues through planned leadership transfers, and then through faults.
+//! Tests queue members first with planned leadership transfers, and then with faults.
 
 use std::error::Error;
 use std::time::Duration;
@@ -54,8 +54,8 @@ impl QueueRun {
             replicas: u32::try_from(cluster.brokers.len().min(3))?,
             is_compacted: false,
             prefetch: 512,
-            // With members that never fail (`Steady`), locks last longer than any fault, so that no lock expires
-            // because of one.
+            // Members that never fail (`Steady`) get locks that outlast any fault, so that no fault makes a lock
+            // expire.
             lock_ms: if workers == Workers::Steady { 10_000 } else { 3_000 },
             // A busy machine can stall a process or a sync for more than a second.
             latency_max_ms: 2_000,

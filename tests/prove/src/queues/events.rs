@@ -9,7 +9,7 @@ use tidelog_client::ConsumedRecord;
 use crate::Recorder;
 use crate::clients::name;
 
-/// Runs an operation that transfers the leadership of these partitions, and records its start and end.
+/// Runs an operation that transfers the leadership of these partitions. Records when the operation starts and ends.
 ///
 /// # Errors
 /// Returns the error of the operation.

@@ -23,10 +23,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(40);
 /// How often a queue is polled to see whether it has become idle.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The maximum number of concurrent requests for the results that members stored with their accepts.
+/// The maximum number of concurrent requests for stored results. A member stores a result when it accepts a record.
 const REQUESTS_MAX: usize = 64;
 
-/// Waits until only records remain that are delayed beyond the run, or blocked, and the counts no longer change.
+/// Waits until the counts stop changing, and every remaining record is either blocked or delayed beyond the run.
 pub(super) async fn wait_until_idle(queues: &[Queue], partitions: u32) {
     let is_idle = |it: &QueuePartition| {
         it.undelivered + it.available + it.acquired + it.backoff + it.dead == 0
@@ -52,7 +52,7 @@ pub(super) async fn wait_until_idle(queues: &[Queue], partitions: u32) {
     }
 }
 
-/// Makes each replica the leader in turn, the current leader first. Returns the counts that each reports, as events.
+/// Makes each replica the leader in turn, starting with the current leader. Returns each leader's counts as events.
 pub(super) async fn describe_under_each_leader(
     clients: &Clients,
     queues: &[Queue],
@@ -79,7 +79,7 @@ pub(super) async fn describe_under_each_leader(
     Ok(join_all(described).await.concat())
 }
 
-/// Returns the counts that depend on replicated state only.
+/// Returns those counts that depend only on replicated state.
 fn counts(it: &QueuePartition) -> Value {
     json!({
         "available": it.available, "acquired": it.acquired, "backoff": it.backoff, "dead": it.dead,

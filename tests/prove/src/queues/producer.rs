@@ -12,8 +12,8 @@ use super::events::{clock_ms, event, text};
 use super::workload::{DAY_MS, FILTER, QUEUES, Workload};
 use crate::clients::{Clients, TOPIC, name};
 
-/// The producer's delivery timeout. It outlasts any fault, so the producer never abandons a record that might still be
-/// stored after the final read.
+/// The producer's delivery timeout. It outlasts any fault, so the producer never abandons a record. An abandoned record
+/// might still be stored after the final read.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The longest delivery delay or time to expiry of a record. A few records are exempt: they are deliberately scheduled
@@ -38,7 +38,7 @@ pub(super) async fn send(clients: Clients, workload: Arc<Workload>, partition: u
 /// Builds a record whose value is its number within the partition, and writes all its fields to the history.
 fn submit(clients: &Clients, workload: &Workload, partition: u32, value: u64) -> Record {
     let now_ms = clock_ms();
-    // Keys change over time, so that a blocked key holds back a few records only.
+    // Keys change over time, so that a blocked key holds back only a few records.
     let key = match workload.is_compacted {
         true => Some(format!("key-{value}")),
         false => (fastrand::u8(..8) > 0).then(|| format!("key-{}", value / 3 + fastrand::u64(..3))),
@@ -72,7 +72,7 @@ fn headers(value: u64, now_ms: i64) -> Vec<(&'static str, String)> {
         22..34 => vec![message_id()],
         34..37 => vec![message_id(), (DELIVER_AT, soon())],
         37..39 => vec![(ONLY_FOR_QUEUE, QUEUES[fastrand::usize(..QUEUES.len())].to_owned())],
-        // Records that are delayed by a day stay in the queue's state, so the replicas have some state to compare at
+        // A record that is delayed by a day stays in the queue's state, so the replicas have some state to compare at
         // the end.
         39..41 => vec![(DELIVER_AT, (now_ms + DAY_MS).to_string())],
         41 => vec![(DELIVER_AT, "soon".to_owned())],

@@ -15,7 +15,7 @@ use super::link::Link;
 use super::workload::{BACKOFF_MAX_MS, Workers, Workload};
 use crate::clients::{Clients, POLL, name};
 
-/// The number of bits by which a lock ID is shifted right to get its leader epoch.
+/// Shifting a lock ID right by this many bits yields its leader epoch.
 const EPOCH_SHIFT: u32 = 32;
 
 /// One in every `POISON_INTERVAL` records is a poison record, which fails on every attempt.

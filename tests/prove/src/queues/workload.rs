@@ -11,7 +11,7 @@ use crate::clients::{Clients, TOPIC};
 /// The names of the queues.
 pub(super) const QUEUES: [&str; 2] = ["a", "b"];
 
-/// The name and the value of the header that a record needs to pass a queue's filter.
+/// The header (name and value) that a record must have to pass a queue's filter.
 pub(super) const FILTER: (&str, &str) = ("colour", "red");
 
 /// One day. A record that is delayed this long is never delivered during a run.
@@ -38,10 +38,10 @@ pub struct Workload {
     pub partitions: u32,
     /// Number of replicas of each partition.
     pub replicas: u32,
-    /// Whether the topic is compacted, so that replicas that lag receive the state of the queues as a snapshot. Each
-    /// record then has its own key. Members store no results, because stored results would hold back compaction.
+    /// Whether the topic is compacted, so that lagging replicas receive the queue state as a snapshot. Each record then
+    /// has its own key. Members store no results, because stored results would hold back compaction.
     pub is_compacted: bool,
-    /// The prefetch of the one member of each queue that never leaves. The other members use a small prefetch.
+    /// The prefetch of each queue's permanent member. The other members come and go, and use a small prefetch.
     pub prefetch: usize,
     /// How long a delivered record stays locked without a renewal (the queue config `lock_ms`).
     pub lock_ms: u64,
@@ -88,8 +88,8 @@ impl Policy {
     /// Chooses the configs of each queue. One is ordered by key, and the other is not.
     pub(super) fn choose(workload: &Workload) -> [Self; 2] {
         let is_erratic = workload.workers == Workers::Erratic;
-        // Sometimes use a low `unsettled_max`, with two exceptions. Under a high load, it would only build a backlog.
-        // In the ordered queue, records that block their keys forever would use up the limit.
+        // Sometimes use a low `unsettled_max`, but never under a high load, where it would only build a backlog. Never
+        // use it in the ordered queue either, where records that block their keys forever would use up the limit.
         let is_limited = workload.prefetch < 100 && fastrand::u8(..5) == 0;
         QUEUES.map(|name| Self {
             name,

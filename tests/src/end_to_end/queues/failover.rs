@@ -79,7 +79,7 @@ async fn a_planned_transfer_repeats_no_record_and_an_isolated_leader_revokes_no_
     cluster.stop().await.unwrap();
 }
 
-/// Workers accept records of three partitions on three brokers, while each broker is killed once.
+/// Workers accept records from three partitions while each of the three brokers is killed once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn accepted_records_stay_accepted_when_leaders_fail() {
     let mut cluster = TestCluster::start(3).await.expect("three brokers");

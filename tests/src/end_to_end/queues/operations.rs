@@ -108,7 +108,7 @@ async fn consumers_end_when_their_queue_or_their_topic_is_deleted() {
     assert_eq!((error.code(), held.interruption()), (Some(ErrorCode::GroupIdNotFound), Some(Interruption::Revoked)));
     assert!(consumer.next().await.is_none() && client.queues().await.unwrap().is_empty());
 
-    // Regression test: a consumer that was created after its topic was deleted waited forever instead of failing.
+    // Regression test: if the topic was already deleted, a new consumer waited forever instead of failing.
     let queue = open(&client, "audit", &[]).await;
     client.admin().delete_topic("orders").await.unwrap();
     until("the client knows of the deletion", async || queue.describe().await.is_err()).await;

@@ -1,7 +1,7 @@
 //! Changes of a log.
 //!
 //! Before each change, the model is widened to allow every possible outcome, in case the change fails midway. When the
-//! log returns, the model is narrowed to the actual outcome.
+//! call returns, the model is narrowed to the actual outcome.
 
 use tidelog_log::environment::Environment;
 use tidelog_log::{AppendError, LogWriter, SegmentName, WriteError, retention};
@@ -151,7 +151,7 @@ impl TrackedLog {
         self.open(ending)
     }
 
-    /// Changes the log. After a full disk or a failed read, also checks that the log is unchanged.
+    /// Applies `change` to the log. If it fails on a full disk or a read error, checks that the log is unchanged.
     fn change(&mut self, change: impl FnOnce(&mut LogWriter) -> Result<(), WriteError>) -> Result<(), Failure> {
         let segments = self.model.segments.take();
         let outcome = change(&mut self.log().writer);

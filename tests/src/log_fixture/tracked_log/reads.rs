@@ -137,7 +137,7 @@ impl TrackedLog {
         some
     }
 
-    /// Keeps bytes that a read returned alive for a while, as a slow reader would.
+    /// Keeps the result of a read alive for a while, as a slow reader would.
     fn hold(&mut self, bytes: bytes::Bytes, copy: Vec<u8>) {
         self.held.push_back((bytes, copy));
         if self.held.len() > HELD_MAX {
