@@ -1,7 +1,7 @@
 //! Passes orders through payment, stock and notification: `order_pipeline shop [HOST:PORT]`.
 //!
 //! The stages are queues on one topic, each with a filter. One payment succeeds at the second attempt. One order is out
-//! of stock, becomes a dead letter, and is redriven after a delivery of goods.
+//! of stock, becomes a dead letter, and is redriven after restocking.
 
 #![forbid(unsafe_code)]
 

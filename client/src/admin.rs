@@ -47,8 +47,8 @@ impl Admin {
         Self { cluster }
     }
 
-    /// Sends a request about one topic, partition, broker or group, or about the cluster. Retries after retriable
-    /// errors, including those in the response body. `read` parses the response.
+    /// Sends a request about one topic, partition, broker or group, or about the cluster. Retries on any retriable
+    /// error, even one in the response body. `read` parses the response.
     async fn about<S: Stub, Q: Clone, T, A>(
         &self,
         subject: Subject,
@@ -133,7 +133,7 @@ fn done(error: Option<v1::Error>) -> Result<(), Refusal> {
     error.map_or(Ok(()), |error| Err(error.into()))
 }
 
-/// Returns the single result in the response to a request with a single item.
+/// Returns the only result of a single-item request.
 fn only<T>(results: Vec<T>) -> Result<T, FieldError> {
     results.into_iter().next().ok_or(FieldError::Missing { field: "results" })
 }

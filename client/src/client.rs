@@ -81,7 +81,7 @@ impl Client {
         QueueBuilder::new(Arc::clone(&self.cluster), name.into())
     }
 
-    /// Lists all queues by name.
+    /// Lists all queues, ordered by name.
     ///
     /// # Errors
     /// If the call fails.
@@ -131,7 +131,7 @@ impl ClientBuilder {
         /// Sets the age at which metadata (brokers, topics and leaders) is refreshed even without an error. Default: 5
         /// min.
         metadata_age_max(metadata.age_max: Duration);
-        /// Sets whether brokers may create missing topics that a producer or consumer names. Default: `true`.
+        /// Sets whether brokers may create a missing topic when a producer or consumer asks for it. Default: `true`.
         ///
         /// The broker's config `auto_create_topics` must allow it too. Requests of [`Admin`] never create missing
         /// topics automatically.

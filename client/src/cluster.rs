@@ -16,7 +16,7 @@ use crate::metadata::Metadata;
 use crate::metadata::cache::{MetadataCache, MetadataError};
 use crate::{BrokerError, CallError};
 
-/// The maximum number of concurrent long polls: half of the calls that a broker allows on one connection by default.
+/// The maximum number of concurrent long polls: half of a broker's default limit on calls per connection.
 pub(crate) const LONG_POLLS_MAX: usize = 64;
 
 /// State that a client shares with its producers, consumers and admins.

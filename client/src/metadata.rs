@@ -117,7 +117,7 @@ impl Metadata {
         self.replaced.is_none().then(replaced)
     }
 
-    /// Returns the error that showed that another cluster has replaced this one, if any.
+    /// If another cluster has replaced this one, returns the error that revealed the replacement.
     pub(crate) const fn replacement(&self) -> Option<&CallError> {
         self.replaced.as_ref()
     }

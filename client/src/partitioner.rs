@@ -29,7 +29,7 @@ pub struct PartitionRequest<'a> {
 
 /// Chooses a partition for every record that does not name one.
 ///
-/// The producer calls it under its lock, so the partitioner must not block.
+/// The partitioner must not block, because it runs under the producer's lock.
 pub trait Partitioner: Debug + Send + 'static {
     /// Returns a partition below `partition_count`. With a higher number, `send` fails.
     fn partition(&mut self, request: &PartitionRequest<'_>) -> PartitionId;

@@ -1,4 +1,4 @@
-//! Tests of producer and consumer with real servers that break their streams as scripted.
+//! Tests of the producer and the consumer against real servers, which break streams according to a script.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

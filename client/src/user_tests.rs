@@ -1,4 +1,4 @@
-//! Tests of common mistakes of applications, of idle connections, and of error messages.
+//! Tests of idle connections, error messages, and common mistakes in applications.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

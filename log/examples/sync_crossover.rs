@@ -5,9 +5,9 @@
 //! cargo run --release -p tidelog-log --example sync_crossover -- DIRECTORY [ROUNDS]
 //! ```
 //!
-//! The directory must be on the file system to measure, on an otherwise idle machine, because `syncfs` also writes the
-//! dirty pages of other processes. Each round writes 16 KiB to each of K preallocated files and syncs them, with every
-//! method in turn. The table shows the median, smallest and largest time of a round in microseconds.
+//! The directory must be on the file system under test. The machine must be otherwise idle, because `syncfs` also
+//! writes the dirty pages of other processes. Each round writes 16 KiB to each of K preallocated files and syncs them,
+//! with every method in turn. The table shows the median, smallest and largest time of a round in microseconds.
 
 #![forbid(unsafe_code)]
 
@@ -23,7 +23,7 @@ use tidelog_log::environment::{Environment, Filesystem, OpenMode, RealEnvironmen
 const WRITE_BYTES: u64 = 16 * 1024;
 const FILE_COUNTS: [usize; 9] = [1, 2, 4, 8, 16, 32, 64, 128, 256];
 const ROUNDS_DEFAULT: u64 = 21;
-/// Fewer rounds give no reliable median.
+/// The minimum number of rounds for a reliable median.
 const ROUNDS_MIN: u64 = 15;
 
 /// How the files of a round are synced.

@@ -17,14 +17,14 @@ const HAS_CLEAN_END: u8 = 1;
 const STARTS_ANEW: u8 = 2;
 const PAYLOAD_BYTES: usize = 16 + 4 + 7 * 8 + 1;
 
-/// The checkpoint of a log. The log is synced before its checkpoint is written, so every entry that the checkpoint
-/// calls durable is on disk.
+/// The checkpoint of a log. The log is synced before its checkpoint is written, so every entry below `durable_end` is
+/// on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     /// The partition that the log belongs to.
     pub identity: LogIdentity,
-    /// Every entry below this index is durable. Before the writer truncates entries below it, the writer must store a
-    /// checkpoint with a lower value.
+    /// Every entry below this index is durable. To truncate such entries, the writer must first store a checkpoint with
+    /// a lower value.
     pub durable_end: RaftIndex,
     /// First offset that is kept. It never decreases, and a new value is durable before any record below it is deleted.
     pub log_start_offset: Offset,

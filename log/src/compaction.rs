@@ -76,8 +76,8 @@ impl LogWriter {
     /// than `min_compaction_lag_ms`.
     ///
     /// A round is due when the uncompacted share of the eligible bytes reaches `min_cleanable_dirty_ratio`, or when an
-    /// uncompacted record is `segment_ms` old. Only one round can exist at a time: the next one is planned after the
-    /// previous plan or its result was installed or dropped. The caller must check the clean-up policy.
+    /// uncompacted record is `segment_ms` old. Only one round can exist at a time: no new round is planned until the
+    /// previous one is installed or dropped. The caller must check the clean-up policy.
     #[must_use]
     pub fn plan_compaction(&mut self, now_ms: i64, decode_limits: DecodeLimits) -> Option<CompactionPlan> {
         let turn = self.compaction_turns.start()?;
@@ -112,8 +112,9 @@ fn is_late(since_ms: i64, now_ms: i64, all_bytes: u64, config: &LogConfig) -> bo
 }
 
 impl CompactionPlan {
-    /// Reads the segments and writes the remaining records to new files. Needs memory for one decompressed batch and
-    /// `compaction_buffer_bytes` for the key table, more only if a single batch has more keys than fit.
+    /// Reads the segments and writes the remaining records to new files. Needs memory for one decompressed batch, plus
+    /// `compaction_buffer_bytes` for the key table. The table grows beyond that only if the keys of a single batch do
+    /// not fit.
     ///
     /// # Errors
     /// Damage, an unreadable batch, or a file that could not be written. The log is unchanged. The new files are
@@ -139,8 +140,8 @@ impl CompactionPlan {
         Ok(Compaction { outputs, compacted_to: covered_to, stats, turn: self.turn.clone() })
     }
 
-    /// Records the last offset of every key in the dirty segments until the table is full. Returns the offset up to
-    /// which keys were recorded, exclusive.
+    /// Stores the last offset of every key in the dirty segments in `table`, until it is full. Returns the offset up to
+    /// which keys were stored, exclusive.
     fn read_keys(&self, table: &mut KeyTable) -> Result<Offset, CompactionError> {
         let mut covered_to = self.compacted_to;
         for segment in &self.segments {
@@ -156,7 +157,7 @@ impl CompactionPlan {
                 };
                 let unreadable =
                     |error| CompactionError::Batch { position_bytes, base_offset: meta.base_offset, error };
-                // `records` checks the record count against the size of the batch. It must come first, so that a false
+                // `batch.records` checks the record count against the size of the batch. Call it first, so that a wrong
                 // count cannot make `make_room` allocate a huge table.
                 let records = batch.records(self.decode_limits).map_err(unreadable)?;
                 if !table.make_room(batch.header().record_count()) {

@@ -3,8 +3,8 @@
 /// Bytes in a mebibyte.
 const MIB: u64 = 1024 * 1024;
 
-/// Largest `segment_bytes`. The index stores file positions as `u32`, and this limit leaves enough of that range for a
-/// frame that ends beyond `segment_bytes`.
+/// Largest `segment_bytes`. The index stores file positions as `u32`. With this limit, a position fits even if a frame
+/// ends beyond `segment_bytes`.
 pub const SEGMENT_BYTES_MAX: u64 = 2048 * MIB;
 
 /// Smallest `segment_bytes`: the segment header and one small frame.
@@ -18,10 +18,9 @@ pub(crate) const ALLOCATION_BYTES_MIN: u64 = 64 * 1024;
 pub struct LogConfig {
     /// A segment rolls before it would exceed this size. A larger frame gets its own segment.
     pub segment_bytes: u64,
-    /// A segment rolls when a new entry's append time is this much later than the append time of the segment's first
-    /// entry.
+    /// A segment rolls when a new entry is this much newer than the segment's first entry, by append time.
     pub segment_ms: u64,
-    /// Log bytes between two index entries.
+    /// The number of log bytes between two index entries.
     pub index_interval_bytes: u32,
     /// Maximum number of bytes that are preallocated for a segment file at a time. The amount starts at 64 KiB and
     /// doubles up to this limit.
@@ -38,7 +37,7 @@ pub struct LogConfig {
     pub min_cleanable_dirty_ratio: f64,
     /// Compaction skips segments whose last entry is younger than this.
     pub min_compaction_lag_ms: u64,
-    /// Memory for the key table of one compaction. More keys take more rounds.
+    /// Memory for the key table of one compaction. If the keys do not all fit, compaction takes several rounds.
     pub compaction_buffer_bytes: usize,
 }
 

@@ -34,7 +34,7 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
     /// Returns 64 random bits.
     fn random_u64(&self) -> u64;
 
-    /// Starts a thread that steps `task` until it returns [`Step::Done`].
+    /// Starts a thread that calls [`Task::step`] on `task` until it returns [`Step::Done`].
     ///
     /// # Errors
     /// The thread could not be started.
@@ -92,8 +92,8 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
     /// `WouldBlock` if the file is already locked.
     fn lock_file(&self, path: &Path) -> io::Result<Box<dyn FileLock>>;
 
-    /// Returns when the content or length of the file at `path` last changed, by the wall clock, in milliseconds since
-    /// the Unix epoch. `None` if that is unknown.
+    /// Returns the wall-clock time of the last change to the content or length of the file at `path`, in milliseconds
+    /// since the Unix epoch. `None` if that is unknown.
     fn modified_ms(&self, path: &Path) -> Option<i64>;
 
     /// Returns how many bytes an unprivileged process can still allocate on the file system of `path`.
@@ -108,8 +108,8 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
     /// I/O errors.
     fn total_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Opens the file system that holds `dir`, for use with [`Filesystem::sync_all`]. Write failures from before this
-    /// call are not reported by `sync_all`.
+    /// Opens the file system that holds `dir`, for use with [`Filesystem::sync_all`]. `sync_all` does not report writes
+    /// that failed before this call.
     ///
     /// # Errors
     /// I/O errors.

@@ -8,7 +8,8 @@ use tidelog_proto::frame::FrameSeed;
 use tidelog_proto::ids::{Offset, PartitionId, RaftIndex, TopicId};
 use tidelog_proto::segment_header::SegmentHeader;
 
-/// The partition that a log belongs to. Every file stores it, so that a file of another partition is detected.
+/// The partition that a log belongs to. Every file stores this identity, so that a file of another partition is
+/// detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogIdentity {
     /// The id of the topic. A topic created again under the same name has another id, so it never reads the old files.

@@ -135,15 +135,15 @@ pub(crate) fn write_out(file: &File, range: &Range<u64>) -> io::Result<()> {
 /// Takes an exclusive lease on a file. Returns `false` if the file is also open or mapped elsewhere, in this or another
 /// process.
 ///
-/// While the lease is held, opening the file blocks until the file is closed or the kernel breaks the lease, after 45 s
-/// by default. The kernel grants a write lease only for a file without other users. On overlayfs, however, it does not
-/// count mappings as users.
+/// While the lease is held, any attempt to open the file waits until the holder closes it or the kernel breaks the
+/// lease (after 45 s by default). The kernel grants a write lease only for a file without other users. On overlayfs,
+/// however, it does not count mappings as users.
 ///
 /// # Errors
 /// I/O errors, also if the file system does not support leases.
 pub(crate) fn take_alone(file: &File) -> io::Result<bool> {
-    // The Linux `fcntl` command that selects the signal a lease holder receives when the file is opened. The default
-    // signal, SIGIO, would kill this process.
+    // The Linux `fcntl` command that selects which signal is sent to a lease holder when the file is opened. The
+    // default signal, SIGIO, would kill this process.
     const F_SETSIG: libc::c_int = 10;
     control(file, F_SETSIG, libc::SIGURG)?;
     match control(file, libc::F_SETLEASE, libc::F_WRLCK) {

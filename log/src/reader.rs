@@ -125,8 +125,8 @@ impl LogReader {
         self.shared.listener.get_or_init(|| DamageListener(Box::new(listen)));
     }
 
-    /// Reports damage that was found outside of a reader, for example by a compaction, to the listener of
-    /// [`LogReader::on_damage`].
+    /// Reports damage to the listener of [`LogReader::on_damage`]. Use it for damage found outside of a reader, for
+    /// example by a compaction.
     pub fn report_damage(&self, damage: &Damage) {
         self.shared.report(damage);
     }
@@ -294,9 +294,9 @@ impl LogReader {
         })
     }
 
-    /// Returns when the first record at or after `offset` was appended, by the clock of its leader, in milliseconds
-    /// since the epoch. Returns `None` if there is no record below `limit`. An offset below the log start counts as the
-    /// log start. A time in the future, from a leader whose clock was ahead, is replaced by an estimate.
+    /// Returns the append time of the first record at or after `offset`, by the leader's clock, in milliseconds since
+    /// the epoch. Returns `None` if there is no record below `limit`. An offset below the log start counts as the log
+    /// start. A time in the future, from a leader whose clock was ahead, is replaced by an estimate.
     ///
     /// # Errors
     /// Damage and I/O errors.

@@ -1,5 +1,5 @@
-//! Opening a log. A sealed segment is not read if its index header has a valid summary of it. Other segments are read
-//! and checked completely.
+//! Opening a log. A sealed segment is not read if its index header holds a valid summary. Other segments are read and
+//! checked completely.
 
 mod active_segment;
 mod error;
@@ -63,8 +63,8 @@ impl Log {
     ///
     /// # Errors
     /// A configuration value out of bounds, damage below the durable end, or an I/O error. No record is truncated,
-    /// deleted or overwritten in these cases. A compaction with a durable manifest may have been installed, and indexes
-    /// rebuilt.
+    /// deleted or overwritten in these cases. Recovery may, however, have rebuilt indexes, or installed a compaction
+    /// whose manifest was durable.
     pub fn open(
         environment: Arc<dyn Environment>,
         dir: &Path,
@@ -143,8 +143,8 @@ impl Opening {
         };
         self.remove_left_over(&names)?;
         segments.push(active.for_readers(&self.context, last, &config));
-        // Only entries below the Raft start index are known to be committed, until the caller calls
-        // `advance_committed`.
+        // Until the caller calls `advance_committed`, only entries below the Raft start index are known to be
+        // committed.
         let before_start = names.iter().rev().find(|name| name.base_index <= checkpoint.raft_start);
         let stable = CommittedEnd {
             index: checkpoint.raft_start,

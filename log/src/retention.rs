@@ -1,7 +1,7 @@
 //! Retention by age and size, and rolling of idle active segments for clean-up.
 //!
-//! Age counts from the leader's append time, not from the timestamps of records: replayed old records must not expire
-//! at once, and all replicas must agree.
+//! Age is measured from the leader's append time, not from the timestamps of records: replayed old records must not
+//! expire at once, and all replicas must agree.
 
 pub(crate) mod append_times;
 
@@ -54,8 +54,7 @@ pub fn new_start(
 }
 
 impl ActiveSegment {
-    /// Returns whether the active segment must roll at `now_ms`, so that clean-up, which only handles sealed segments,
-    /// can process it.
+    /// Returns whether the active segment must roll at `now_ms`. Clean-up can process a segment only once it is sealed.
     ///
     /// It must roll if all of its records are deleted, or if it alone exceeds `retention_bytes`. It must also roll
     /// after `segment_ms` if the log is compacted or its append times are in the future. A segment without records

@@ -152,7 +152,7 @@ pub(crate) struct Segment {
     /// The open file of the active segment. A sealed segment is read through its mapping, and keeps its file open only
     /// if it must stay readable after another file is renamed over it.
     file: OnceLock<Arc<dyn StorageFile>>,
-    /// The memory mapping of the segment file. The first read creates it, and it is replaced when the active segment
+    /// The memory mapping of the segment file. It is created by the first read, and replaced when the active segment
     /// outgrows it.
     mapping: RwLock<Option<Arc<dyn Mapping>>>,
     /// The segment's indexes. The lock is held while the index files are checked and rebuilt, so that concurrent
@@ -232,8 +232,8 @@ impl Segment {
         self.mapping(range.end).is_ok_and(|mapping| mapping.is_in_memory(range))
     }
 
-    /// Copies a range of the segment that may be uncommitted. A concurrent truncation can change such bytes, so the
-    /// caller must check afterwards that none happened.
+    /// Copies a possibly uncommitted range of the segment. A concurrent truncation can change such bytes, so the caller
+    /// must check afterwards that no truncation happened.
     pub(crate) fn copy(&self, range: Range<u64>) -> io::Result<Bytes> {
         let len = usize::try_from(range.end - range.start).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let mut bytes = vec![0; len];
@@ -241,7 +241,7 @@ impl Segment {
         Ok(bytes.into())
     }
 
-    /// Opens all files, so that a sealed segment stays readable when they are replaced.
+    /// Opens all files of a sealed segment, so that it stays readable after its files are replaced.
     pub(crate) fn pin(&self) -> Result<(), scan::ScanError> {
         let log_bytes = self.summary.map_or(0, |summary| summary.log_bytes);
         self.file()

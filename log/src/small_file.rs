@@ -26,7 +26,7 @@ pub const PAYLOAD_BYTES_MAX: usize = 48 * 1024 * 1024;
 pub enum SmallFileKind {
     /// The durable end and the start of a log.
     Checkpoint = 1,
-    /// The segments that a compaction replaces, and their replacements.
+    /// The source segments of a compaction, and their replacements.
     CompactionManifest = 2,
     /// The applied state of a Raft group up to an entry.
     GroupState = 3,

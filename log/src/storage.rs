@@ -103,7 +103,7 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Starts the tasks for logs with files in `dir`, which must all be on one file system.
+    /// Starts the storage tasks for the logs in `dir`. All of their files must be on one file system.
     ///
     /// # Errors
     /// A configuration value out of bounds, a directory that cannot be opened, or a thread that cannot be started.
@@ -152,7 +152,7 @@ impl Storage {
         Ok(LogHandle::new(Arc::clone(&self.shared), key, identity))
     }
 
-    /// Starts checkpoints that are due. Call it every few seconds: without appends, nothing else starts them.
+    /// Starts the checkpoints that are due. Call it every few seconds: without appends, nothing else starts them.
     pub fn tick(&self) {
         self.shared.announce(self.shared.lock());
     }

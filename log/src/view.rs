@@ -20,7 +20,7 @@ pub(crate) struct LogView {
     pub(crate) raft_start: RaftIndex,
     /// The end of the written part, which may not be durable yet.
     pub(crate) end: LogEnd,
-    /// Counts truncations, so that a reader can detect that bytes were truncated while it copied them.
+    /// The number of truncations. A reader uses it to detect a truncation that happened while it was copying bytes.
     pub(crate) truncations: u64,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct CommittedEnd {
 }
 
 impl CommittedEnd {
-    /// Returns whether bytes of `segment` that end at `end_bytes` are committed.
+    /// Returns whether `segment` is committed up to position `end_bytes`.
     pub(crate) fn covers(&self, segment: &Segment, end_bytes: u64) -> bool {
         let base_index = segment.base_index();
         base_index < self.segment_base_index

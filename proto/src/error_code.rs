@@ -280,7 +280,7 @@ impl ErrorCode {
         }
     }
 
-    /// Returns whether this error leaves it unknown if a produced batch is stored.
+    /// Returns whether the outcome of a produced batch is unknown after this error: it may or may not be stored.
     #[must_use]
     pub const fn leaves_open(self) -> bool {
         matches!(self.stored(), Stored::Unknown)

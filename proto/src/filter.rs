@@ -122,8 +122,8 @@ impl Number {
 }
 
 impl Filter {
-    /// Parses an expression. [`Filter::as_str`] then contains its times as milliseconds since 1970, so relative times
-    /// do not change their meaning later.
+    /// Parses an expression. Times are converted to milliseconds since 1970, also in [`Filter::as_str`], so that a
+    /// relative time does not change its meaning later.
     ///
     /// # Errors
     ///
@@ -146,7 +146,7 @@ impl Filter {
     }
 
     /// Parses what a user typed into a search box. A valid filter expression is used as it is. Other input without
-    /// operators or quotes matches the records that contain it in their key or value.
+    /// operators or quotes is a search text: it matches records whose key or value contains it.
     ///
     /// # Errors
     ///

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use crate::ids::PartitionId;
 use crate::key_hash::partition_for_key;
 
-/// The topic that stores the consumer groups. The leader of a group's partition is its coordinator.
+/// The topic that stores the consumer groups. A group's coordinator is the leader of the partition that stores the
+/// group.
 pub const COORDINATOR_TOPIC: &str = "__coordinator";
 
 /// The maximum length of a name, the same as for topics.
@@ -56,8 +57,8 @@ macro_rules! name {
 }
 
 name! {
-    /// The name of a consumer group. Its members share the partitions of the subscribed topics and the committed
-    /// offsets.
+    /// The name of a consumer group. Its members share committed offsets, and divide the partitions of the subscribed
+    /// topics among themselves.
     GroupId
 }
 

@@ -89,8 +89,7 @@ macro_rules! place {
 }
 
 number! {
-    /// The offset of a record in its partition. Batches store offsets as signed numbers, so they cannot exceed
-    /// `i64::MAX` there.
+    /// The offset of a record in its partition. In a batch, an offset is a signed number and cannot exceed `i64::MAX`.
     Offset(u64)
 }
 place!(Offset);
@@ -161,7 +160,7 @@ impl Sequence {
     }
 }
 
-/// The id of a topic. A topic that is created again with the same name gets another one.
+/// The id of a topic. A topic that is created again with the same name gets a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicId([u8; 16]);
 
@@ -194,7 +193,7 @@ impl fmt::Display for TopicId {
     }
 }
 
-/// A text is not a topic id: 32 hexadecimal digits in the form 8-4-4-4-12.
+/// A text is not a topic id. A valid id has 32 hexadecimal digits in the form 8-4-4-4-12.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("topic id is not a hyphenated UUID of 36 characters")]
 pub struct TopicIdError;

@@ -17,8 +17,8 @@ pub const ONLY_FOR_QUEUE: &str = "tidelog-only-for-queue";
 pub const DLQ_PREFIX: &str = "tidelog-dlq-";
 /// Header of a dead letter: the queue in which the record failed.
 pub const DLQ_QUEUE: &str = "tidelog-dlq-queue";
-/// Header of a dead letter: the original record, as `TOPIC/PARTITION@OFFSET`. Queues ignore the delivery headers of a
-/// record that has this header.
+/// Header of a dead letter: the original record, as `TOPIC/PARTITION@OFFSET`. If a record has this header, queues
+/// ignore its delivery headers.
 pub const DLQ_SOURCE: &str = "tidelog-dlq-source";
 /// Header of a dead letter: the ID of the original topic. A topic that is created again has another ID.
 pub const DLQ_TOPIC_ID: &str = "tidelog-dlq-topic-id";

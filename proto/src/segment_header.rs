@@ -123,7 +123,7 @@ pub enum SegmentHeaderError {
     /// This version of Tidelog does not know the version of the header.
     #[error("segment version {0} is unknown")]
     UnknownVersion(u16),
-    /// Flags or reserved bytes are set, which must be zero in this version.
+    /// Flags or reserved bytes are set. They must be zero in this version.
     #[error("reserved bytes of the segment header are set")]
     Reserved,
     /// The base offset exceeds [`Offset::MAX`].

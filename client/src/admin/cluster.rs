@@ -65,7 +65,7 @@ pub struct BrokerStatus {
     pub alerts_left_out: u32,
     /// The latest elections that the broker won, newest first.
     pub elections: Vec<Election>,
-    /// Partitions with a replica on the broker that are offline or under-replicated.
+    /// The offline or under-replicated partitions that have a replica on the broker.
     pub troubled_partitions: Vec<TroubledPartition>,
     /// The number of offline or under-replicated partitions that were left out of `troubled_partitions`.
     pub troubled_partitions_left_out: u32,
@@ -172,7 +172,8 @@ impl Admin {
         .await
     }
 
-    /// Raises the cluster version to the newest that the brokers support, which enables its features. Cannot be undone.
+    /// Raises the cluster version to the newest that the brokers support, enabling that version's features. Cannot be
+    /// undone.
     ///
     /// # Errors
     /// If a registered broker does not support that version (the error names it), or no broker answers.
@@ -268,8 +269,8 @@ impl Admin {
         self.about(Subject::Broker(broker), Target::Any, AdminClient::replace_broker, request, read).await
     }
 
-    /// Takes the next step of removing a broker: moves its replicas to other brokers in the background, and removes the
-    /// broker when it has none.
+    /// Takes the next step of removing a broker. Its replicas move to other brokers in the background. Once no replica
+    /// is left, the broker is removed.
     ///
     /// Call it again until it returns [`BrokerRemoval::Done`]. An interrupted removal can be resumed at any time.
     ///
@@ -285,8 +286,8 @@ impl Admin {
         .await
     }
 
-    /// Moves replicas so that all brokers hold about the same amount. Returns the number of moves, which run in the
-    /// background as with [`Admin::assign_replicas`].
+    /// Moves replicas so that they are spread about evenly over the brokers. Returns the number of moves, which run in
+    /// the background as with [`Admin::assign_replicas`].
     ///
     /// # Errors
     /// If no broker answers, or some of the moves could not be committed.
@@ -296,8 +297,8 @@ impl Admin {
             .await
     }
 
-    /// Returns the leader epoch of a replica's last entry and its log end offset, which includes uncommitted records.
-    /// Of two replicas, the one with the newer epoch has all acknowledged records.
+    /// Returns a replica's last leader epoch and log end offset. Both take uncommitted entries into account. Of two
+    /// replicas, the one with the newer epoch has all acknowledged records.
     ///
     /// # Errors
     /// If the broker does not answer, or has no replica of the partition.
@@ -340,7 +341,7 @@ impl Admin {
     }
 
     /// Simulates a one-way network partition for tests: `broker` can no longer send to the brokers in `to`, but still
-    /// receives their messages. Its links to all other brokers are restored.
+    /// receives their messages. Its links to brokers not in `to` are restored.
     ///
     /// # Errors
     /// If the broker does not answer, or does not allow link cuts. Only brokers of a development cluster allow them.

@@ -103,7 +103,7 @@ impl Admin {
     /// Lists the consumer groups of the cluster, ordered by name.
     ///
     /// # Errors
-    /// If a coordinator is offline or does not answer, because its groups would be missing.
+    /// If a coordinator is offline or does not answer. The list would otherwise lack that coordinator's groups.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>, AdminError> {
         let mut coordinators = self.coordinators().await?;
         loop {
@@ -119,8 +119,8 @@ impl Admin {
                     (group.group_id, listing)
                 }));
             }
-            // List again if the coordinators have changed meanwhile. A group that moved to a broker that had already
-            // answered would be missing from the list.
+            // List again if the coordinators have changed meanwhile. A group would be missing from the list if it moved
+            // to a broker after that broker had answered.
             let now = self.coordinators().await?;
             if now == coordinators {
                 return Ok(listed.into_values().collect());
@@ -157,8 +157,8 @@ impl Admin {
         self.at_coordinator(group_id, GroupsClient::describe_group, request, |answer| Ok(described(answer)?)).await
     }
 
-    /// Sets committed offsets of a group without members, and creates the group if it does not exist. Offsets below the
-    /// log start offset are raised to it.
+    /// Sets committed offsets of a group that has no members. Creates the group if it does not exist. An offset below
+    /// the log start is replaced by the log start offset.
     ///
     /// # Errors
     /// If the group has members, a partition does not exist, or an offset is beyond the log end. Nothing is changed
@@ -187,7 +187,7 @@ impl Admin {
         self.at_coordinator(group_id, GroupsClient::commit_offsets, request, |_| Ok(())).await
     }
 
-    /// Deletes a group without members, and its committed offsets.
+    /// Deletes a group and its committed offsets. The group must have no members.
     ///
     /// # Errors
     /// If the group does not exist or has members.

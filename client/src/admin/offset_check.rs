@@ -32,7 +32,7 @@ impl OffsetRange {
         }
     }
 
-    /// Returns the lag of a consumer at `offset`, without deleted records; `None` beyond the log end.
+    /// Returns the lag of a consumer at `offset`, not counting deleted records; `None` beyond the log end.
     #[must_use]
     pub fn lag(self, offset: Offset) -> Option<u64> {
         let next = offset.max(self.log_start_offset);

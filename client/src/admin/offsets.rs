@@ -48,7 +48,7 @@ pub struct CheckedOffset {
 }
 
 impl Admin {
-    /// Returns the readable offsets of a partition from its leader.
+    /// Asks the leader of a partition for the range of readable offsets.
     ///
     /// # Errors
     /// If the partition does not exist, or its leader does not answer.
@@ -66,7 +66,7 @@ impl Admin {
         Ok(ReaderPlace { log, check: log.check(offset), lag })
     }
 
-    /// Returns the lag of a consumer at `offset`, from the partition's leader.
+    /// Asks the partition's leader for the lag of a consumer at `offset`.
     ///
     /// # Errors
     /// If the partition does not exist, the offset is beyond the log end, or the leader does not answer.
@@ -78,8 +78,8 @@ impl Admin {
         }
     }
 
-    /// Checks that a group can resume at these offsets, and returns them in the same order. Offsets below the log start
-    /// offset are raised to it.
+    /// Checks that a group can resume at these offsets, and returns them in the same order. An offset below the log
+    /// start is replaced by the log start offset.
     ///
     /// `topic_ids` maps each topic name to the id that the topic had when the offsets were saved, if known. It is used
     /// to detect topics that were deleted and created again.

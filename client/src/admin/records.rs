@@ -120,7 +120,7 @@ impl Admin {
         by_number.into_values().collect()
     }
 
-    /// Deletes the records of a partition below `before` for good. Returns the new log start offset.
+    /// Permanently deletes a partition's records below the offset `before`. Returns the new log start offset.
     ///
     /// # Errors
     /// If the partition does not exist, `before` is above the high watermark, or the leader does not answer.

@@ -39,10 +39,10 @@ impl Backoff {
         exact.mul_f64(1.0 - SPREAD + 2.0 * SPREAD * spread.clamp(0.0, 1.0))
     }
 
-    /// Returns the wait that a broker requested, capped at `REQUESTED_MAX`. Without a request, returns the usual
+    /// Returns the wait that a broker requested, capped at `REQUESTED_MAX`. If `requested` is `None`, returns the usual
     /// backoff after `failures` consecutive failures.
     ///
-    /// A broker requests the same wait of all clients. The random number `spread` in `0..1` adds up to 40 % to that
+    /// A broker tells all clients to wait equally long. The random number `spread` in `0..1` adds up to 40 % to that
     /// wait, so that the clients do not retry together.
     #[must_use]
     pub(crate) fn delay_as_requested(self, requested: Option<Duration>, failures: u32, spread: f64) -> Duration {

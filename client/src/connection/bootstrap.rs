@@ -2,7 +2,7 @@
 
 use crate::CallError;
 
-/// The port of addresses without one.
+/// The port that is used if an address has none.
 const DEFAULT_PORT: u16 = 7420;
 
 /// The reason why an address is invalid.
@@ -35,7 +35,7 @@ pub(crate) fn parse(addresses: &str) -> Result<Vec<String>, CallError> {
     if parsed.is_empty() { Err(refused(addresses)) } else { Ok(parsed) }
 }
 
-/// Returns why an address that [`parse`] refused is invalid.
+/// Returns the reason why [`parse`] refuses an address.
 pub(crate) fn fault(address: &str) -> Option<AddressFault> {
     normal(address.trim_matches([',', ' '])).err()
 }

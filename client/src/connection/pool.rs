@@ -156,8 +156,9 @@ impl Connections {
 
     /// Waits for the next message of a stream. Meanwhile, periodically sends a small keep-alive call to the broker.
     ///
-    /// The calls keep the connection from being silent, so the client sends a ping only if the broker does not answer.
-    /// gRPC servers and proxies close connections that ping more than once in 5 minutes without a call (gRFC A8).
+    /// The client pings only a silent connection, so no ping is sent while the broker answers these calls. This matters
+    /// because gRPC servers and proxies close connections that ping more than once in 5 minutes without a call (gRFC
+    /// A8).
     pub(crate) async fn awaited<T>(&self, address: &str, message: impl Future<Output = T>) -> T {
         let mut message = pin!(message);
         loop {
@@ -168,7 +169,7 @@ impl Connections {
         }
     }
 
-    /// Sends a minimal call in the background. The answer shows the transport that the connection is alive.
+    /// Sends a minimal call in the background. From the answer, the transport learns that the connection is alive.
     fn send_keep_alive_call(&self, address: &str) {
         let Ok(mut stub) = self.broker(address) else { return };
         tokio::spawn(async move {

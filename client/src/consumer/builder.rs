@@ -69,7 +69,7 @@ impl ConsumerBuilder {
         }
     }
 
-    /// Returns only records that match an expression over their keys, headers and timestamps, such as
+    /// Limits the consumer to records that match an expression over their keys, headers and timestamps, such as
     /// `header.region == "eu"`. Brokers skip batches without a match. See [`Filter`] for the syntax.
     pub fn filter(mut self, filter: impl Into<String>) -> Self {
         self.filter = Some(filter.into());
@@ -118,19 +118,19 @@ impl ConsumerBuilder {
     }
 
     setters! {
-        /// Sets the assignor, which distributes the partitions. The group uses the one that most members set. Default:
-        /// sticky.
+        /// Sets the assignor, which distributes the partitions. Default: sticky. If the members disagree, the group
+        /// uses the most common choice.
         assignor(assignor: Assignor);
-        /// Sets how long the member may be silent before the group reassigns its partitions, 1 s to 30 min. Default: 10
-        /// s.
+        /// Sets how long the member may be silent before the group reassigns its partitions. Range: 1 s to 30 min.
+        /// Default: 10 s.
         session_timeout(session_timeout: Duration);
         /// Sets how long the application may keep processing its current record after the record's partition is
         /// revoked. If it takes longer, the group removes the member. Range: 1 s to 30 min. Default: 60 s.
         rebalance_timeout(rebalance_timeout: Duration);
     }
 
-    /// Sets what is committed automatically, and how often. Default: `AutoCommit::Taken` (a record counts as processed
-    /// once the application asks for the next one), every second.
+    /// Sets what is committed automatically, and how often. Default: `AutoCommit::Taken`, every second. With `Taken`, a
+    /// record counts as processed once the application asks for the next one.
     pub const fn auto_commit(mut self, auto_commit: AutoCommit, interval: Duration) -> Self {
         (self.auto_commit, self.auto_commit_interval) = (auto_commit, interval);
         self
@@ -156,14 +156,14 @@ impl ConsumerBuilder {
         /// Sets what happens if a position is not in the log. Default: an error.
         out_of_range(fetch.out_of_range: OutOfRange);
         /// Sets the maximum size of buffered and requested batches over all partitions. Default: 16 MiB. Each broker
-        /// may exceed it by one batch.
+        /// may exceed the limit by one batch.
         buffer_bytes(fetch.buffer_bytes: u32);
         /// Sets the limits for decompressing a batch. Default: 64 MiB and a ratio of 1000:1.
         decode_limits(fetch.decode_limits: DecodeLimits);
     }
 
-    /// Reads from replicas in this rack, zone or room if there are any, and from the leaders otherwise. Default: from
-    /// the leaders.
+    /// Sets the consumer's rack, zone or room. A partition with a replica there is read from that replica. By default,
+    /// and for all other partitions, the consumer reads from the leader.
     ///
     /// Replicas may lag slightly. The racks of the brokers are set by their config `rack`.
     pub fn rack(mut self, rack: impl Into<Arc<str>>) -> Self {

@@ -16,9 +16,9 @@ pub struct BrokerError {
     pub code_number: i32,
     /// A human-readable description. Its text may change between versions.
     pub message: String,
-    /// The wait before the next try that the broker requests, if any.
+    /// How long the broker asks the client to wait before the next try, if at all.
     pub retry_after: Option<Duration>,
-    /// Whether the broker calls the error retriable. Used for codes that this version does not know.
+    /// Whether the broker marked the error as retriable. Used for codes that this version does not know.
     retriable_by_sender: bool,
     /// Additional fields of the error. They are boxed to keep `Result`s small, as few errors have any.
     details: Option<Box<Details>>,
@@ -67,7 +67,7 @@ pub struct OffsetRange {
     pub high_watermark: Offset,
 }
 
-/// A limit and the value that exceeded it. The name of the limit states their unit, as in `batch_bytes_max`.
+/// A limit and the value that exceeded it. The limit's name states the unit of both, as in `batch_bytes_max`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExceededLimit {
     /// The name of the limit, such as `batch_bytes_max`.
@@ -93,9 +93,9 @@ impl BrokerError {
         self.details.as_ref()?.leader.as_ref()
     }
 
-    /// Returns the wait before a retry, if the error implies one. A wait that the broker requested comes first.
-    /// Otherwise, if the error names a new leader, returns a short wait that grows with `failures`, because that leader
-    /// may not be ready yet.
+    /// Returns the wait before a retry, if the error implies one. A wait that the broker requested takes precedence.
+    /// Otherwise, an error that names a new leader implies a short wait, because that leader may not be ready yet. This
+    /// wait grows with `failures`.
     pub(crate) fn requested_delay(&self, failures: u32) -> Option<Duration> {
         let moved = || self.leader().map(|_| LEADER_MOVED * 2_u32.saturating_pow(failures.saturating_sub(1).min(6)));
         self.retry_after.or_else(moved)
@@ -119,7 +119,7 @@ impl BrokerError {
         self.details.as_ref()?.config.as_ref()
     }
 
-    /// Returns the next sequence that the broker expects of an idempotent producer, if the error is about sequences.
+    /// For a sequence error, returns the next sequence that the broker expects from the idempotent producer.
     #[must_use]
     pub fn next_sequence(&self) -> Option<Sequence> {
         self.details.as_ref()?.next_sequence

@@ -123,7 +123,7 @@ impl CallError {
         }
     }
 
-    /// Returns the wait before a retry that a broker's error implies, if any. `failures` is the number of consecutive
+    /// Returns the wait before a retry, if a broker's error implies one. `failures` is the number of consecutive
     /// failures.
     pub(crate) fn requested_delay(&self, failures: u32) -> Option<Duration> {
         match self {
@@ -133,7 +133,7 @@ impl CallError {
     }
 }
 
-/// Returns the end of the error message for an invalid address, which says what is wrong with it.
+/// Returns the end of the error message, which says why the address is invalid.
 fn address_fault(address: &str) -> String {
     fault(address).map_or_else(|| " is not host:port".to_owned(), |fault| format!(": {fault}"))
 }

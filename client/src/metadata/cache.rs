@@ -16,16 +16,16 @@ use crate::connection::pool::Connections;
 use crate::metadata::{Errors, Metadata, Topic};
 use crate::{BrokerError, CallError, Leader};
 
-/// The length of the queue of refresh requests. If it is full, callers that need the result wait for room. Other
-/// requests are dropped, because a refresh is coming anyway.
+/// The capacity of the queue of refresh requests. If it is full, a caller waits for room only if it needs the result.
+/// Other requests are dropped, because a refresh is coming anyway.
 const REQUESTS_MAX: usize = 256;
 
 /// The minimum interval between two refreshes, so that many simultaneous failures cost one refresh. Requests for a new
 /// topic do not wait for it.
 pub(crate) const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
-/// The longest wait for one broker's answer before the next broker is tried. Brokers answer from memory, and one that
-/// hangs must not delay the refresh.
+/// The longest wait for one broker's answer before the next broker is tried. Brokers answer from memory, and a hung
+/// broker must not delay the refresh.
 const BROKER_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// The longest wait for a metadata response if the broker may first have to create the topic and wait for leader
@@ -112,8 +112,8 @@ impl MetadataCache {
     /// Requests a refresh without waiting for it. If `is_urgent`, unknown topics are looked up at once, ignoring the
     /// minimum interval between refreshes.
     pub(crate) fn hint(&self, topics: Vec<TopicName>, is_urgent: bool) {
-        // The error can be ignored: a full queue means that a refresh is coming anyway, and a closed one that the
-        // client is closed.
+        // The error can be ignored: a full queue means that a refresh is coming anyway, and a closed queue means that
+        // the client is closed.
         let _ = self.requests.try_send(RefreshRequest { topics, is_urgent, ..RefreshRequest::default() });
     }
 

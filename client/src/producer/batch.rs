@@ -34,7 +34,7 @@ pub(super) struct Batch<T> {
     pub(super) sent_at: Duration,
     /// The correlation id of the last try.
     pub(super) correlation: u64,
-    /// Whether an earlier try without an answer may have been appended.
+    /// Whether the broker may have appended the batch in an earlier, unanswered try.
     pub(super) may_be_stored: bool,
     /// Whether a timeout was already reported for the batch's records. The producer then waits for the ack only to keep
     /// later batches in order.

@@ -27,14 +27,14 @@ const IN_FLIGHT: usize = 8;
 /// The size at which a request is full: large enough that its overhead is negligible, small enough for frequent acks.
 const REQUEST_BYTES: usize = 1024 * 1024;
 
-/// How long after the request timeout the producer still waits for an ack before it treats the stream as stuck.
+/// How long the producer waits for an ack beyond the request timeout. After that, the stream counts as stuck.
 const ACK_GRACE: Duration = Duration::from_secs(5);
 
 /// An upper bound for the bytes that a request adds around a single batch. The batch size limit leaves this much room,
 /// so that every batch fits into a gRPC message.
 const REQUEST_OVERHEAD_BYTES: usize = 1024;
 
-/// Determines the partition of records that do not name one.
+/// Determines the partition of each record that does not specify its partition.
 #[derive(Debug)]
 pub enum Partitioning {
     /// Uses [`KeyHash`]: by the hash of the key, like Kafka's Java client. Records without a key go to [`Sticky`].

@@ -88,7 +88,7 @@ impl<T: Default> Dispatcher<T> {
         }
     }
 
-    /// Removes the batches that can be sent now from the accumulator. The caller encodes them and passes them to
+    /// Takes from the accumulator the batches that can be sent now. The caller encodes them and passes them to
     /// [`Dispatcher::send`] in the same order.
     pub(super) fn gather(
         &mut self,
@@ -229,7 +229,7 @@ impl<T: Default> Dispatcher<T> {
         }
     }
 
-    /// Handles the loss of a stream. Returns the topics with batches in flight on it.
+    /// Handles the loss of a stream. Returns the topics that had batches in flight on that stream.
     pub(super) fn stream_lost(
         &mut self,
         stream: StreamId,

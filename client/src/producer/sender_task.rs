@@ -146,7 +146,7 @@ impl SenderTask {
         self.dispatcher.oldest(&self.gathering.state.lock().accumulator).is_none()
     }
 
-    /// Does all work that is due. Returns when the next step is due.
+    /// Does all work that is due. Returns the time of the next step.
     async fn step(&mut self) -> Option<Duration> {
         let metadata = Arc::clone(&self.changes.borrow_and_update());
         if let Some(error) = metadata.replacement() {
@@ -277,8 +277,8 @@ impl SenderTask {
         self.identity.get_or_insert_with(|| tokio::spawn(init_producer_id(Arc::clone(cluster))));
     }
 
-    /// Handles the response to the request for a producer id. After a retriable error, the next step requests an id
-    /// again, until the records time out.
+    /// Handles the response to the request for a producer id. After a retriable error, the next step repeats the
+    /// request. Retries end when the records time out.
     fn take_identity(&mut self, answer: Identity) {
         self.identity = None;
         match answer {

@@ -17,7 +17,7 @@ use crate::{BrokerError, CallError, ProduceError};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Reset {
     No,
-    /// Continue with sequence 0 of the next producer epoch, because a batch that is missing from the log has left a gap
+    /// Continue with sequence 0 of the next producer epoch, because a batch is missing from the log and has left a gap
     /// in the sequences.
     Epoch,
     /// Continue with another producer id.
@@ -38,8 +38,8 @@ pub(super) struct Window<T> {
     /// The producer id, epoch and sequence of the next batch. `None` without idempotence, or before they are assigned.
     place: Option<(ProducerId, ProducerEpoch, Sequence)>,
     /// Whether the broker has acknowledged a batch with the current producer id and epoch. Until it has, only one batch
-    /// may be in flight. A broker accepts any sequence from a producer that it does not know, so if it refused the
-    /// first batch, it could append the second one out of order.
+    /// may be in flight. A broker accepts any sequence from an unknown producer. If it refused the first batch, it
+    /// could therefore append the second one out of order.
     is_known: bool,
     to_send: VecDeque<Batch<T>>,
     in_flight: VecDeque<Batch<T>>,
@@ -137,7 +137,7 @@ impl<T: Default> Window<T> {
 
     /// Assigns a sequence to the next batch and marks it as in flight.
     ///
-    /// The caller has checked `may_send`, and that all batches in flight are on `stream`.
+    /// The caller must ensure that `may_send` is true and that all batches in flight are on `stream`.
     pub(super) fn send(&mut self, now: Duration, stream: StreamId, correlation: u64) -> Option<&Batch<T>> {
         let mut batch = self.to_send.pop_front()?;
         if batch.stamp.is_none()
@@ -253,8 +253,7 @@ impl<T: Default> Window<T> {
         None
     }
 
-    /// Schedules a new producer epoch, because a batch that has a sequence is given up and leaves a gap in the
-    /// sequences.
+    /// Schedules a new producer epoch. Giving up a batch that already has a sequence leaves a gap in the sequences.
     fn skip_sequence(&mut self) {
         if self.is_idempotent {
             self.reset = self.reset.max(Reset::Epoch);

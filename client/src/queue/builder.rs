@@ -85,7 +85,7 @@ impl QueueBuilder {
         self
     }
 
-    /// Sets a config, such as `lock_ms` to `2m`. If the queue already exists, opening it updates the config.
+    /// Sets a config, for example `lock_ms` to `2m`. If the queue already exists, opening it updates the config.
     #[must_use]
     pub fn config(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.request.configs.push(v1::ConfigChange { key: key.into(), value: Some(value.into()) });
@@ -109,7 +109,7 @@ impl QueueBuilder {
         if self.filter.is_none() { self.default_config("filter") } else { self }
     }
 
-    /// Adds a pattern for the key, as for a topic exchange of RabbitMQ: in `order.*.#`, `*` matches one word and `#`
+    /// Adds a key pattern, like a binding of a RabbitMQ topic exchange. In `order.*.#`, `*` matches one word and `#`
     /// any number of words. The queue delivers the records that match one of its patterns.
     #[must_use]
     pub fn binding(mut self, pattern: impl Into<String>) -> Self {

@@ -15,8 +15,8 @@ use super::member::command::Command;
 use super::member::task::{MemberSettings, MemberTask};
 use crate::CallError;
 
-/// The maximum prefetch. A consumer reports all records that it holds when it reconnects, and that report is limited to
-/// this many.
+/// The maximum prefetch. On reconnecting, a consumer reports all records that it holds, and the report is limited to
+/// this many records.
 const PREFETCH_MAX: usize = 100_000;
 
 /// Configures a [`QueueConsumer`].
@@ -36,8 +36,8 @@ pub struct QueueConsumerBuilder {
 pub struct QueueConsumer {
     member_id: String,
     prefetch: usize,
-    /// The jobs from the background task. The channel needs no bound, because the prefetch limits the jobs in it and in
-    /// `received`.
+    /// The jobs from the background task. The channel can be unbounded, because the prefetch limits the jobs here and
+    /// in `received`.
     deliveries: mpsc::UnboundedReceiver<Result<Vec<Job>, QueueError>>,
     received: VecDeque<Job>,
     commands: mpsc::UnboundedSender<Command>,
@@ -109,8 +109,8 @@ impl QueueConsumer {
     /// Waits for the next record. Skips prefetched records that were revoked or cancelled. Cancel-safe.
     ///
     /// # Errors
-    /// If the consumer has ended for good, such as after the deletion of the queue. Later calls return `None`. Other
-    /// errors are retried.
+    /// If the consumer has ended for good, such as after the deletion of the queue. Later calls return `None`. The
+    /// consumer retries after all other errors instead of returning them.
     pub async fn next(&mut self) -> Option<Result<Job, QueueError>> {
         loop {
             if let Some(job) = self.start_job() {

@@ -46,8 +46,7 @@ impl Queue {
         Ok(Self { cluster, topic: Arc::new(topic), producer: Arc::default(), listing: Arc::new(listing) })
     }
 
-    /// Creates the handle of a queue, and waits for the metadata of its topic, which takes a moment if the topic is
-    /// new.
+    /// Creates the handle of a queue. Waits for the topic's metadata, which takes a moment if the topic is new.
     pub(super) async fn new(cluster: Arc<Cluster>, listing: QueueListing) -> Result<Self, QueueError> {
         let queue = Self::listed(cluster, listing)?;
         match queue.cluster.metadata.topic(&queue.topic, Instant::now() + queue.cluster.request_timeout).await {
@@ -160,7 +159,7 @@ impl From<v1::QueueListing> for QueueListing {
     }
 }
 
-/// Lists all queues by name.
+/// Lists all queues, ordered by name.
 pub(crate) async fn list_queues(cluster: &Cluster) -> Result<Vec<QueueListing>, CallError> {
     let list = |tries| cluster.call_once(Target::Any, tries, &QueuesClient::list_queues, v1::ListQueuesRequest {});
     Ok(cluster.retried(list).await?.queues.into_iter().map(QueueListing::from).collect())

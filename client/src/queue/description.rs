@@ -13,7 +13,7 @@ use super::error::QueueError;
 use crate::cluster::Target;
 use crate::{BrokerId, CallError};
 
-/// How long a description waits for partitions whose leader is changing.
+/// How long `Queue::describe` waits for partitions whose leader is changing.
 const LEADER_WAIT: Duration = Duration::from_millis(500);
 
 /// The delivery state of a queue.
@@ -30,7 +30,8 @@ pub struct QueueDescription {
 pub struct QueuePartition {
     /// The partition.
     pub partition: u32,
-    /// Records that were never delivered. Includes unread records that may turn out to be delayed or filtered out.
+    /// The number of records that were never delivered. Includes unread records that may turn out to be delayed or
+    /// filtered out.
     pub undelivered: u64,
     /// Records that are ready for redelivery as soon as a consumer has room for them.
     pub available: u64,
@@ -42,7 +43,7 @@ pub struct QueuePartition {
     pub dead: u64,
     /// Records that were moved to the dead-letter topic since the queue was created.
     pub dead_letters: u64,
-    /// Records that wait for the time in their `tidelog-deliver-at` header.
+    /// Records that are not due until the time in their `tidelog-deliver-at` header.
     pub delayed: u64,
     /// Records that wait until an earlier record with the same key is settled.
     pub blocked: u64,

@@ -43,7 +43,7 @@ pub enum QueueError {
     /// The producer for tasks cannot be started.
     #[error(transparent)]
     Producer(#[from] ProducerConfigError),
-    /// The task is stored and will be delivered. Its ID is unknown, because the ID contains the record's offset and the
+    /// The task is stored and will be delivered. Its ID is unknown: the ID contains the record's offset, and the
     /// response with that offset was lost.
     #[error("the task is stored in partition {partition}, but the response with its offset was lost")]
     UnknownOffset {

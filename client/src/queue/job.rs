@@ -19,8 +19,8 @@ use super::member::command::{Command, Reply, Settlement};
 /// A delivered record that the application must settle: accept, retry, release or reject. The record is locked for this
 /// consumer, which by default renews the lock until the job is settled.
 ///
-/// The methods that settle a job return once a majority of the replicas has synced the outcome. While the partition has
-/// no leader, they wait. A dropped job is released: the queue delivers the record again, at once.
+/// Each settling method returns once a majority of the replicas has synced the outcome. It waits while the partition
+/// has no leader. A dropped job is released: the queue delivers the record again, at once.
 #[derive(Debug)]
 pub struct Job {
     context: JobContext,
@@ -56,8 +56,8 @@ impl Job {
         self.send(ACCEPT, Reply::None);
     }
 
-    /// Reports a failure: the queue delivers the record again after a delay, until its attempts are exhausted. The
-    /// first 256 bytes of `reason` are stored with the record.
+    /// Reports a failure: the queue delivers the record again after a delay, unless the record has no attempts left.
+    /// The first 256 bytes of `reason` are stored with the record.
     ///
     /// # Errors
     /// See [`Job::accept`].
@@ -110,8 +110,8 @@ impl Job {
         renewed.await.unwrap_or(Err(SettleError::Closed))
     }
 
-    /// Sends an outcome without waiting for confirmation. If `checked` is an error, reports a failed attempt instead.
-    /// Releasing the record would redeliver it at once, and repeat the same error without a backoff.
+    /// Sends an outcome without waiting for confirmation. If `checked` is an error, reports a failed attempt instead. A
+    /// release would cause an immediate redelivery, and the same error would repeat without a backoff.
     pub(super) fn settle_nowait(mut self, checked: Result<Outcome, SettleError>) {
         self.send(checked.unwrap_or_else(|error| outcome::retry(error.to_string(), None)), Reply::None);
     }

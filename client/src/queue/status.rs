@@ -80,7 +80,7 @@ pub enum RecordState {
     /// Not meant for this queue, for example because of its filter.
     Skipped,
     /// The record counts as settled, but the queue does not know its outcome. Either the record is too old, or it
-    /// precedes the offset at which the queue started or to which a seek moved it.
+    /// precedes the queue's start offset or the target of a seek.
     Forgotten,
 }
 

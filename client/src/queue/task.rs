@@ -1,4 +1,4 @@
-//! Tasks: records whose sender follows their status, waits for their result, or cancels them.
+//! Tasks: records that the sender can track. It can check a task's status, wait for the result, or cancel the task.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::records::change::RecordAction;
 use super::status::{RecordState, RecordStatus, TaskId, TaskStatus};
 use crate::{Delivery, ProducerBuilder, Record};
 
-/// The longest delay of a task. A queue would dead-letter a record with a longer one.
+/// The longest delay of a task. A queue would dead-letter a record with a longer delay.
 const DELAY_MAX: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 
 /// The longest wait in one call.
@@ -32,7 +32,7 @@ pub struct Task {
 }
 
 impl Queue {
-    /// Appends a record to the queue's topic, ignoring the topic that is set in the record. Returns once the record is
+    /// Appends a record to the queue's topic, even if the record names another topic. Returns once the record is
     /// committed.
     ///
     /// Other queues on the topic receive the record too. Concurrent calls share batches.

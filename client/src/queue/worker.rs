@@ -41,8 +41,8 @@ impl Worker {
         self
     }
 
-    /// Sets how many records the worker holds, including the running ones. Default: a quarter more than the
-    /// concurrency, rounded up, so that the next record is there when a handler ends.
+    /// Sets how many records the worker holds, including those being processed. Default: 1.25 times the concurrency,
+    /// rounded up, so that the next record is ready when a handler ends.
     #[must_use]
     pub const fn prefetch(mut self, records: usize) -> Self {
         self.prefetch = Some(records);
@@ -63,9 +63,10 @@ impl Worker {
         self
     }
 
-    /// Sets whether the future of a handler is dropped when its task is cancelled or its lock is lost. Default: `true`.
+    /// Sets whether a handler's future is dropped when the task is cancelled or the record's lock is lost.
+    /// Default: `true`.
     ///
-    /// Otherwise, the handler continues, and can watch [`JobContext::interrupted`] to stop in its own way.
+    /// With `false`, the handler continues, and can watch [`JobContext::interrupted`] to stop in its own way.
     #[must_use]
     pub const fn abort_interrupted(mut self, aborts: bool) -> Self {
         self.aborts = aborts;

@@ -77,8 +77,8 @@ fn compact(log: &mut Log, machine: &SimulatedEnvironment) -> Option<CompactionSt
     sample_log::compact(log, machine).unwrap()
 }
 
-/// Checks a log against everything that was appended: it must have the last record of every key (unless it is a
-/// tombstone), every record without a key, and no record that was never appended.
+/// Checks a log against everything that was appended. The log must hold every record without a key and, except for
+/// tombstones, the last record of every key. It may hold only records that were appended.
 fn check(found: &Records, model: &Records) {
     let mut last = BTreeMap::new();
     for (offset, (key, value)) in model {

@@ -30,8 +30,8 @@ impl LogWriter {
     /// Replaces the source segments by the rewritten ones (the outputs). Reads in progress continue on the old files.
     ///
     /// An output is discarded if retention has deleted any of its sources meanwhile. If some of those sources remain,
-    /// they may hold a value whose tombstone is missing from a later output. To keep that value deleted, all later
-    /// outputs are then discarded too, and the round counts as not done.
+    /// they may hold a deleted value, and a later output may have dropped its tombstone. To keep that value deleted,
+    /// all later outputs are then discarded too, and the round counts as not done.
     ///
     /// # Errors
     /// If the disk is full or a source is unreadable, the remaining outputs are discarded, and the log stays usable. If
@@ -129,7 +129,7 @@ fn outputs_left(output: Output, rest: impl Iterator<Item = Output>) -> impl Iter
     iter::once(output).chain(rest).map(|output| output.name)
 }
 
-/// Which of the segments that a rewritten segment replaces are still in the log.
+/// Which sources of a rewritten segment are still in the log.
 enum Sources {
     /// All sources are still in the log, starting with this segment number.
     InPlace(usize),
@@ -163,7 +163,7 @@ pub(crate) fn finish_install(context: &SegmentContext) -> Result<(), OpenError> 
 }
 
 /// Checks that the rewritten segment, if not installed yet, has the length recorded in the manifest. This runs before
-/// the segments that it replaces are deleted.
+/// the source segments are deleted.
 fn check_waiting(context: &SegmentContext, manifest: &Manifest) -> Result<(), OpenError> {
     let name = manifest.sources[0];
     let path = context.path(name, COMPACTED_ENDING);

@@ -7,7 +7,7 @@ use tidelog_proto::ids::Offset;
 
 use crate::environment::Environment;
 
-/// Maximum share of used slots, in percent. Above it, probe sequences get long.
+/// Maximum share of used slots, in percent. In a fuller table, probe sequences get long.
 const FILL_PERCENT_MAX: usize = 75;
 
 /// Marks a free slot. No record has this offset.
@@ -56,7 +56,7 @@ impl KeyTable {
         true
     }
 
-    /// Records that `key` has a record at `offset`. Offsets must be passed in rising order.
+    /// Stores `offset` as the last offset of `key`. Offsets must be passed in rising order.
     pub(super) fn note(&mut self, key: &[u8], offset: Offset) {
         let hash = self.hash(key);
         let at = self.slot_of(hash);

@@ -56,8 +56,8 @@ pub(super) fn cursor(segment: &Segment) -> FrameCursor<'_> {
     FrameCursor::new(segment, committed, end_bytes, (SEGMENT_HEADER_BYTES as u64, chain), READ_BYTES)
 }
 
-/// Returns whether compaction may remove records of a batch. Control records are always kept, and so are records of
-/// transactions, which may have been aborted.
+/// Returns whether compaction may remove records of a batch. Control records are always kept. So are transactional
+/// records, because their transaction may have been aborted.
 pub(super) fn is_compactable(header: &BatchHeader<'_>) -> bool {
     !header.is_control() && !header.is_transactional()
 }
@@ -122,8 +122,9 @@ impl<'a> Rewrite<'a> {
         Ok(sources)
     }
 
-    /// Returns whether `segment` can be merged with `sources` into one rewritten segment. It must fit, and the
-    /// tombstones of all these segments must have expired: a merged segment could not keep their separate expiry times.
+    /// Returns whether `segment` can be merged with `sources` into one rewritten segment. The result must fit in one
+    /// segment, and the tombstones of all merged segments must have expired: a single segment could not keep their
+    /// separate expiry times.
     fn joins(&self, writing: &Writing, sources: &[Arc<Segment>], segment: &Arc<Segment>) -> bool {
         let Some(summary) = segment.summary else { return false };
         let fits = writing.segment.end_bytes() + summary.log_bytes <= self.config.segment_bytes

@@ -29,7 +29,8 @@ use thread::TaskThread;
 pub struct RealEnvironment {
     /// Start of [`Environment::monotonic`].
     start: Instant,
-    /// Frees the blocks of removed files. Shared by clones, so that they use a single background thread.
+    /// Frees the blocks of removed files. All clones of the environment share it, so that they use a single background
+    /// thread.
     removal: Arc<Removal>,
 }
 
@@ -183,12 +184,12 @@ const EXT4_SUPER_MAGIC: i64 = 0xef53;
 const BTRFS_SUPER_MAGIC: i64 = 0x9123_683e;
 const XFS_SUPER_MAGIC: i64 = 0x5846_5342;
 
-/// A file system, accessed through a descriptor of one of its directories. The kernel reports only write-back errors
-/// that occur after the descriptor was opened, and reports each only once.
+/// A file system, accessed through a descriptor of one of its directories. The kernel reports each write-back error
+/// once, and only if it occurred after the descriptor was opened.
 #[derive(Debug)]
 struct RealFilesystem {
     dir: File,
-    /// The last number of dirty bytes, and when it was read.
+    /// The cached number of dirty bytes, and when it was read.
     dirty_bytes: Mutex<Option<(Instant, u64)>>,
 }
 
@@ -205,8 +206,8 @@ fn dirty_bytes_of_all() -> Option<u64> {
 
 impl Filesystem for RealFilesystem {
     fn flushes_drive(&self) -> bool {
-        // Only on these file systems is `syncfs` known to flush the drive's cache. XFS, for example, flushes it only
-        // when it writes its journal, and overwriting existing blocks needs no journal write.
+        // Only on these file systems is `syncfs` known to flush the drive's cache. XFS, for example, flushes the cache
+        // only on a journal write, and overwriting existing blocks needs no journal write.
         const FLUSHING: [i64; 2] = [EXT4_SUPER_MAGIC, BTRFS_SUPER_MAGIC];
         rustix::fs::fstatfs(&self.dir).is_ok_and(|found| FLUSHING.contains(&found.f_type))
     }

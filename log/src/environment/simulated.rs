@@ -1,9 +1,9 @@
 //! A simulated machine in memory. All of its random choices follow from one seed.
 //!
 //! Its disk keeps two versions of each file: the *live* one, which programs read, and the *durable* one, which a sync
-//! updates. [`SimulatedEnvironment::crash`] returns the machine after a power loss. Of everything that was not synced,
-//! each page, length and sequence of name changes independently survives or is lost, and pages may be torn between
-//! sectors. The environment is cheap: a short test takes microseconds.
+//! updates. [`SimulatedEnvironment::crash`] returns the machine after a power loss. Each unsynced page, file length and
+//! sequence of name changes survives or is lost independently. Pages may be torn between sectors. The environment is
+//! cheap: a short test takes microseconds.
 //!
 //! | File | Responsibility |
 //! |---|---|
@@ -144,7 +144,7 @@ impl SimulatedEnvironment {
 
     // Methods that run tasks. Tasks run only inside these methods and `TaskHandle::join`, on the caller's thread.
 
-    /// Steps one ready task. Returns `false` if no task is ready.
+    /// Runs one step of a ready task. Returns `false` if no task is ready.
     pub fn run_one(&self) -> bool {
         self.machine.run_one()
     }
@@ -154,7 +154,7 @@ impl SimulatedEnvironment {
         self.machine.scheduler.poll_ready(context)
     }
 
-    /// Steps tasks until none is ready.
+    /// Runs task steps until no task is ready.
     ///
     /// # Panics
     /// If tasks are still ready after ten million steps.
@@ -169,7 +169,7 @@ impl SimulatedEnvironment {
         self.machine.lock().faults.operations
     }
 
-    /// Plans a power loss during the operation with this number. That operation and every later request fail.
+    /// Schedules a power loss during the operation with this number. That operation and every later request fail.
     ///
     /// # Panics
     /// If that operation has already run.

@@ -122,7 +122,8 @@ impl IndexHeader {
         header
     }
 
-    /// Decodes a header. Returns `None` for an invalid one: an index is a cache, so it is rebuilt instead of reported.
+    /// Decodes a header. Returns `None` for an invalid one: an index is a cache, so damage causes a rebuild, not an
+    /// error.
     pub(crate) fn decode(kind: IndexKind, bytes: &[u8; INDEX_HEADER_BYTES]) -> Option<Self> {
         let (covered, crc) = bytes.split_last_chunk::<4>()?;
         let (magic, mut fields) = covered.split_first_chunk::<8>()?;

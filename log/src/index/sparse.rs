@@ -5,9 +5,9 @@
 //! guess costs time, never correctness.
 //!
 //! Every segment has two sparse indexes: one maps offsets and Raft indexes to positions, the other timestamps to
-//! offsets. The newest entries of an active segment are buffered in memory until they fill a page. An index is a cache:
-//! after a crash, the index of an active segment is never trusted, and the index of a sealed segment only with a valid
-//! header.
+//! offsets. The newest entries of an active segment are buffered in memory until they fill a page. An index is a cache.
+//! After a crash, an active segment's index is never trusted. A sealed segment's index is trusted only if its header is
+//! valid.
 
 use std::io;
 use std::path::Path;
@@ -124,7 +124,7 @@ pub(crate) struct SparseIndex<E> {
     /// The file that entries are written to. Unset before [`SparseIndex::create_file`], and for a read-only index,
     /// which needs only its mapping.
     file: OnceLock<Arc<dyn StorageFile>>,
-    /// Locked by readers for a binary search, never during their I/O.
+    /// Readers hold the lock for a binary search, but never during I/O.
     entries: RwLock<Entries<E>>,
 }
 
@@ -151,7 +151,7 @@ impl<E: IndexEntry> SparseIndex<E> {
         Self { file: OnceLock::new(), entries: RwLock::new(entries) }
     }
 
-    /// Creates an empty index in the file at `path` and replaces an existing file.
+    /// Creates an empty index in the file at `path`, replacing any existing file.
     ///
     /// # Errors
     /// The file could not be created.
@@ -358,8 +358,8 @@ fn file_bytes(count: usize) -> u64 {
     (INDEX_HEADER_BYTES + count * ENTRY_BYTES) as u64
 }
 
-/// Opens an index file and reads its header. Returns `None` if the file is missing, damaged, of another segment, or has
-/// another length than its header implies.
+/// Opens an index file and reads its header. Returns `None` if the file is missing or damaged, belongs to another
+/// segment, or does not have the length that its header implies.
 pub(crate) fn open_header(
     environment: &dyn Environment,
     path: &Path,

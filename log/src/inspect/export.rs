@@ -39,13 +39,13 @@ pub struct Exported {
     pub offsets: Option<(Offset, Offset)>,
 }
 
-/// Writes the batches of the log in `dir` to the file `target`, starting at the log start offset, in offset order and
-/// byte for byte. This includes transaction markers, but no frame headers and no internal entries. A torn tail is left
-/// out. Uncommitted batches are included, because they cannot be recognized offline.
+/// Copies the batches of the log in `dir` byte for byte to the file `target`. They are written in offset order, from
+/// the log start offset on. The export includes transaction markers, but no frame headers and no internal entries. A
+/// torn tail is left out. Uncommitted batches are included, because they cannot be recognized offline.
 ///
-/// The log is verified during the export. A damaged log is not exported, unless only its indexes are damaged. The file
-/// is written under a temporary name, synced, and renamed. The callback `read_bytes` receives the number of segment
-/// bytes read since its previous call, and may stop the export.
+/// The log is verified during the export. Any damage outside the indexes fails the export. The file is written under a
+/// temporary name, synced, and renamed. The callback `read_bytes` receives the number of segment bytes read since its
+/// previous call, and may stop the export.
 ///
 /// # Errors
 /// The target exists and must not be replaced, or is in the log's directory; the log is damaged; an I/O error; the

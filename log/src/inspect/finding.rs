@@ -81,7 +81,7 @@ pub enum Reason {
         /// First index that is kept, according to the checkpoint.
         raft_start: RaftIndex,
     },
-    /// The length of a compacted segment that awaits installation differs from the length recorded in its manifest.
+    /// A compacted segment awaits installation, but its length differs from the length in its manifest.
     #[error("the compacted segment has {file_bytes} bytes but its manifest says {log_bytes}")]
     WaitingLength {
         /// Length according to the manifest.
@@ -115,7 +115,7 @@ pub enum Reason {
     #[error("unknown file, left alone")]
     UnknownFile,
     /// An interrupted installation of compacted segments. Opening the log finishes it. The inspection covers the
-    /// segments as they will be then.
+    /// segments as they will be after the installation.
     #[error("an interrupted compaction, finished when the log is opened")]
     SwapPending,
     /// The file was removed during the inspection: the log is in use.

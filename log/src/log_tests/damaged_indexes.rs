@@ -32,7 +32,7 @@ fn offset_at(log: &Log, timestamp: u64) -> Result<u64, ReadError> {
     Ok(found.map_or(u64::MAX, |found| found.offset.get()))
 }
 
-/// Flips the bits of some index entries one by one. Reads must return the right record nevertheless, and the index must
+/// Flips the bits of some index entries one by one. Every read must still return the right record, and the index must
 /// be rebuilt when a read detects the damage.
 fn flip_bits(ending: &str, find: fn(&Log, u64) -> Result<u64, ReadError>) {
     let machine = SimulatedEnvironment::new(1);

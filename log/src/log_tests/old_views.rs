@@ -54,7 +54,7 @@ fn readers_do_not_rebuild_the_index_of_a_deleted_segment() {
     assert_eq!(machine.files(), files);
 }
 
-/// Returns a log whose first segment was sealed with 1000 entries and then truncated to 10, and a reader's view from
+/// Seals a log's first segment with 1000 entries, then truncates it to 10. Returns the log and a reader's view from
 /// before the truncation.
 fn truncated(machine: &SimulatedEnvironment) -> (Log, Arc<LogView>) {
     let mut log = open_large(machine);

@@ -12,7 +12,7 @@ use crate::segment::continuity::{FrameChain, FrameMeta};
 use crate::segment::cursor::{FrameCursor, SEEK_BYTES};
 use crate::view::{CommittedEnd, LogView};
 
-/// Bytes that are read to learn the length of a frame.
+/// How many bytes must be read to learn the length of a frame.
 const HEADERS_BYTES: u64 = (FRAME_HEADER_BYTES + BATCH_HEADER_BYTES) as u64;
 
 /// The position of a sequential reader, for [`LogReader::read_on`](crate::LogReader::read_on). It is an offset with a

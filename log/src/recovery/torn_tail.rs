@@ -1,4 +1,4 @@
-//! Searching for frames after damage: they show whether the damaged entries were committed.
+//! Searches for frames that follow damage. These frames show whether the damaged entries were committed.
 
 use std::io;
 
@@ -55,7 +55,7 @@ pub(crate) struct LaterFrames<'a, B> {
     density: Density,
     /// Where the search continues.
     at_bytes: u64,
-    /// Body bytes of frames without a batch that the search has checksummed so far. Limited by `CHECKED_PER_BYTE`.
+    /// How many body bytes the search has checksummed so far in frames without a batch. Limited by `CHECKED_PER_BYTE`.
     checked_bytes: u64,
 }
 
@@ -170,9 +170,8 @@ pub(crate) fn is_about_body(error: &FrameError) -> bool {
     matches!(error, FrameError::Batch(_) | FrameError::LengthMismatch { .. } | FrameError::BaseOffset(_))
 }
 
-/// Returns the largest committed end recorded in any intact frame after `position_bytes`, or `None` if there is none.
-/// The committed end of a frame is the first index that the leader did not know to be committed when it wrote the
-/// frame.
+/// Returns the largest committed end recorded in any intact frame after `position_bytes`, or `None` if there is none. A
+/// frame's committed end is the first index not known to be committed when the frame was written.
 ///
 /// `next_index` is the index expected at the damaged position.
 ///

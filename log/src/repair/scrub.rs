@@ -22,7 +22,7 @@ use crate::view::SharedLog;
 /// including the checksum over each whole segment. The log stays fully usable meanwhile.
 ///
 /// Only segments below the committed end are read, because the others may still change. They are read by system calls
-/// instead of a mapping, so that a bad sector causes an error here instead of a signal elsewhere. The reads go through
+/// instead of a mapping, so that a bad sector causes an error here instead of a signal elsewhere. The system calls use
 /// the page cache, so corruption on disk is found only after the affected page has been evicted.
 #[derive(Debug)]
 pub struct Scrubber {
@@ -82,7 +82,7 @@ impl LogReader {
 }
 
 impl Scrubber {
-    /// Reads up to `max_bytes` of frames, but at least one frame. Reads ahead by up to a mebibyte.
+    /// Checks up to `max_bytes` of frames, and at least one frame. May prefetch up to 1 MiB more.
     ///
     /// # Errors
     /// A segment could not be read. The next step continues with the segment after it.

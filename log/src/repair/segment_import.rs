@@ -2,8 +2,8 @@
 //! contain the records.
 //!
 //! The segments are written to the log's directory under temporary names. When all are durable, their names are written
-//! to the file `takeover`. A reset of the log then installs them in front of its new active segment, even if the
-//! process crashes in between.
+//! to the file `takeover`. A reset of the log then installs the segments in front of the new active segment, even if
+//! the process crashes in between.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ pub struct ImportGuard {
 }
 
 impl LogWriter {
-    /// Starts to import a log from another replica that starts at `log_start_offset`. Discards an earlier import.
+    /// Begins to import another replica's log, which starts at `log_start_offset`. Discards an earlier import.
     ///
     /// # Errors
     /// The log is being compacted, or a file could not be removed.

@@ -27,14 +27,14 @@ pub struct ActiveSegment {
 }
 
 impl SegmentContext {
-    /// Returns the modification time of a segment's file, unless it is in the future.
+    /// Returns the modification time of a segment's file, unless that time is in the future.
     fn modified_ms(&self, name: SegmentName, now_ms: i64) -> Option<i64> {
         self.environment.modified_ms(&self.path(name, LOG_ENDING)).filter(|modified_ms| *modified_ms <= now_ms)
     }
 
-    /// Replaces each segment's last append time by an estimate if it is in the future. If the local clock is correct,
-    /// the estimate is never earlier than the real time of the append. `segments` are the sealed segments of a log,
-    /// oldest first.
+    /// If a segment's last append time is in the future, replaces it by an estimate. If the local clock is correct, the
+    /// estimate is never earlier than the real time of the append. `segments` are the sealed segments of a log, oldest
+    /// first.
     pub(crate) fn correct_append_times(&self, segments: &mut [SegmentInfo], now_ms: i64) {
         // If a file has no usable modification time, use the time of the next segment, which was written later.
         let mut later_ms = now_ms;
@@ -95,8 +95,9 @@ impl LogReader {
         active.and_then(|name| self.shared.context.modified_ms(name, now_ms)).unwrap_or(now_ms)
     }
 
-    /// Returns when `frame` was appended. If its stored append time is in the future, the time is estimated from the
-    /// timestamps of its records. The estimate is good enough for lag metrics, but not for retention.
+    /// Returns the time at which `frame` was appended. If its stored append time is in the future, the time is
+    /// estimated from the timestamps of its records. The estimate is good enough for lag metrics, but not for
+    /// retention.
     pub(crate) fn estimated_append_time_ms(&self, frame: &FrameMeta) -> i64 {
         let now_ms = self.shared.context.environment.now_ms();
         if frame.stamp.append_time_ms <= now_ms {

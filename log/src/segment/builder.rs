@@ -21,7 +21,7 @@ const WAITING_OFFSET_INDEX_ENDING: &str = "compacted-index";
 const WAITING_TIME_INDEX_ENDING: &str = "compacted-timeindex";
 
 /// Pairs of temporary and final extension, in the order of renaming. The `.log` file can be renamed before its indexes,
-/// because an old index that does not match it is ignored.
+/// because an old index is ignored if it does not match the new file.
 const RENAMES: [(&str, &str); 3] = [
     (COMPACTED_ENDING, LOG_ENDING),
     (WAITING_OFFSET_INDEX_ENDING, OFFSET_INDEX_ENDING),

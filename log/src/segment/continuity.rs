@@ -4,7 +4,7 @@ use tidelog_proto::frame::{Frame, FrameStamp, FrameType, FrameView};
 use tidelog_proto::ids::{Offset, RaftIndex, RaftTerm};
 
 /// Payload of a no-op that always starts a new segment. Clean-up seals the active segment this way, so that every
-/// replica seals it at the same entry. Releases that do not know the payload append it like any other no-op.
+/// replica seals it at the same entry. A release that does not know this payload treats the frame like any other no-op.
 pub const SEAL_PAYLOAD: &[u8] = b"seal";
 
 /// The metadata of a frame, for writing and for reading.

@@ -23,7 +23,7 @@ pub(crate) struct FrameCursor<'a> {
     end_bytes: u64,
     position_bytes: u64,
     chain: FrameChain,
-    /// Whether compaction may have left gaps between frames. If it cannot have, the cursor reports a gap as damage.
+    /// Whether compaction may have left gaps between frames. If not, the cursor reports a gap as damage.
     density: Density,
     /// Whether the position comes from an index entry and has not been checked against the frame there yet.
     is_from_index: bool,
@@ -56,8 +56,8 @@ impl<'a> FrameCursor<'a> {
         }
     }
 
-    /// Records that the cursor's position came from an index entry. The frame at that position must then match the
-    /// entry exactly.
+    /// Marks the cursor's position as coming from an index entry. The frame at that position must then match the entry
+    /// exactly.
     pub(crate) fn at_index_entry(mut self) -> Self {
         self.is_from_index = true;
         self
@@ -147,10 +147,11 @@ impl<'a> FrameCursor<'a> {
         self.chain.advance(meta);
     }
 
-    /// Skips frames while `passed` returns true. Returns the first frame that is not skipped, or `None` at the end.
+    /// Skips frames as long as the predicate `passed` returns true. Returns the first frame that is not skipped, or
+    /// `None` at the end.
     ///
     /// The batch checksum is verified before a frame is skipped, because `passed` may rely on the last offset and the
-    /// largest timestamp, which the frame's header checksum does not cover.
+    /// largest timestamp. The frame's header checksum covers neither.
     ///
     /// # Errors
     /// See [`FrameCursor::peek`].

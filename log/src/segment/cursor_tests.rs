@@ -1,5 +1,5 @@
-//! Tests that reads detect damage that a frame's header checksum does not cover. The logs are shut down cleanly, so
-//! that recovery does not scan them and find the damage first.
+//! Tests that a read detects damage in bytes outside a frame's header checksum. The logs are shut down cleanly, so that
+//! recovery does not scan them and find the damage first.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
@@ -18,8 +18,8 @@ const LAST_OFFSET_DELTA_AT: usize = 23;
 const RECORD_COUNT_AT: usize = 57;
 const MAX_TIMESTAMP_AT: usize = 35;
 
-/// Closes a log of five frames of the same length with three records each, whose timestamps equal their offsets. Then
-/// `damage` changes the segment file; its second argument is the length of a frame.
+/// Writes five equally long frames of three records each, and closes the log. Each record's timestamp equals its
+/// offset. Then `damage` changes the segment file; its second argument is the length of a frame.
 fn damaged(damage: impl Fn(&mut [u8], usize)) -> Log {
     let machine = SimulatedEnvironment::new(1);
     let mut log = open(&machine, LogConfig::default()).unwrap();
@@ -56,8 +56,8 @@ fn assert_damaged_at<T>(outcome: Result<T, ReadError>, index: u64) {
     }
 }
 
-/// Regression test, found by fuzzing: a frame that the disk wrote to the wrong position looked like the first frame
-/// after a compaction gap. The read returned it and skipped the frames that it had overwritten.
+/// Regression test, found by fuzzing: the disk wrote a frame to the wrong position, where it looked like the first
+/// frame after a compaction gap. The read returned it and skipped the frames that it had overwritten.
 #[test]
 fn misplaced_frame_is_reported_as_damage() {
     for place in [0, 1] {

@@ -48,8 +48,8 @@ pub(crate) fn check_header(context: &SegmentContext, name: SegmentName, bytes: &
     if header == context.header(name) { Ok(header) } else { Err(Fault::ForeignSegment) }
 }
 
-/// Scans the frames in `bytes` (a segment file from its first byte) from `tail` to the first position without a valid
-/// frame.
+/// Scans frames from `tail` to the first position without a valid frame. `bytes` holds the segment file from its first
+/// byte on.
 ///
 /// # Errors
 /// An index entry could not be written.

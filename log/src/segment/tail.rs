@@ -97,7 +97,7 @@ impl SegmentTail {
         Some((offset_entry, TimeEntry { max_timestamp, relative_offset }))
     }
 
-    /// Records that the entries of [`SegmentTail::due_entries`] were added.
+    /// Notes that the entries of [`SegmentTail::due_entries`] were added.
     pub(crate) fn entries_added(&mut self) {
         self.last_entry_position_bytes = self.position_bytes;
     }

@@ -11,23 +11,23 @@ const MIB: u64 = 1024 * 1024;
 /// Configuration of one [`Storage`](super::Storage).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StorageConfig {
-    /// Limit on the total size of the queued frames, in bytes. A single log may use a quarter of it. An append is
-    /// accepted while the queue is below the limit, so it exceeds the limit by at most one append. Together with the
+    /// Limit on the total size of the queued frames, in bytes. A single log may use a quarter of it. Appends are
+    /// accepted while the queue is below the limit, so the queue can exceed it by at most one append. Together with the
     /// disk's speed, this bounds memory and waiting time.
     pub queue_bytes_max: u64,
     /// Limit on the total number of queued requests. A single log may use a quarter of it. This bounds the memory of
     /// small requests.
     pub queue_requests_max: usize,
-    /// Limit on the bytes that are written for the next group commit while a sync runs. A larger value makes syncs
-    /// larger and appends wait longer; a smaller one leaves the disk idle between two syncs.
+    /// Limit on the bytes that are written for the next group commit while a sync runs. With a larger value, syncs are
+    /// larger and appends wait longer. A smaller value leaves the disk idle between two syncs.
     pub round_bytes_max: u64,
     /// Appends with [`Durability::Written`](super::Durability::Written) are flushed from the page cache to the disk in
     /// the background, in pieces of this many bytes. A sync waits for at most one piece. Small pieces are sufficient to
     /// keep the disk busy.
     pub write_out_bytes: u64,
     /// Limit on the bytes that were appended with [`Durability::Written`](super::Durability::Written) but have not
-    /// reached the disk. It is divided among the logs with such a backlog. Only a log that exceeds its share has to
-    /// wait for the disk.
+    /// reached the disk. The limit is divided among the logs with such a backlog. Only a log that exceeds its share has
+    /// to wait for the disk.
     pub held_back_bytes_max: u64,
     /// A group commit of at least this many logs is synced by one `syncfs` instead of an `fdatasync` per log. `None`
     /// disables `syncfs`.

@@ -1,7 +1,7 @@
 //! Group commit: schedules the writes, selects the logs that are synced together, and collects ready completions.
 //!
-//! `GroupCommit` has no threads or locks of its own. The storage task that currently holds it passes in requests and
-//! finished syncs, and runs the disk jobs and completion callbacks that result.
+//! `GroupCommit` has no threads or locks of its own. One storage task holds it at a time. That task passes in requests
+//! and finished syncs, and runs the resulting disk jobs and completion callbacks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub(super) struct GroupCommit {
     round: Vec<LogKey>,
     /// Bytes that were written for the next group commit.
     round_bytes: u64,
-    /// Bytes that were written for the sync job that is prepared but that no thread has started yet.
+    /// Bytes that were written for the prepared sync job, which no thread has started yet.
     ready_bytes: u64,
     /// The value of `written_bytes` when the first log joined the next group commit.
     written_before_round: u64,
@@ -249,8 +249,7 @@ impl GroupCommit {
         }
     }
 
-    /// Returns how many appended bytes of one log may still be unwritten to the disk: the log's share of the configured
-    /// limit.
+    /// Returns one log's share of the configured limit on appended bytes that have not reached the disk.
     fn held_back_bytes_max(&self) -> u64 {
         self.config.held_back_bytes_max / (self.write_outs.len() as u64 + 1)
     }
@@ -273,7 +272,7 @@ impl GroupCommit {
         }
     }
 
-    /// Starts the checkpoint of the log that changed first, if it is due.
+    /// Starts a checkpoint for the log that changed first, if that checkpoint is due.
     fn begin_checkpoint(&mut self, now: Duration) -> Option<SyncJob> {
         let interval = Duration::from_millis(self.config.checkpoint_interval_ms);
         let bytes_max = PIECES_PER_ROUND.saturating_mul(self.config.write_out_bytes);
@@ -357,8 +356,8 @@ impl GroupCommit {
         }
     }
 
-    /// Follows up on a change in a log's state. If the log is poisoned, reports that to the request queues. If a
-    /// request was waiting for the log's I/O and can run now, schedules it.
+    /// Reacts to a change in a log's state. If the log is poisoned, reports that to the request queues. If a request
+    /// was waiting for the log's I/O and can run now, schedules it.
     fn settle(&mut self, key: LogKey) {
         let held_back_bytes_max = self.held_back_bytes_max();
         let Some(log) = self.logs.get_mut(&key) else { return };

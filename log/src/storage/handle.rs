@@ -38,7 +38,7 @@ impl LogHandle {
     /// Submits a request.
     ///
     /// # Errors
-    /// The rejected request, unchanged, and the reason.
+    /// If the request is rejected. The error holds the unchanged request and the reason.
     pub fn submit(&self, request: Request) -> Result<(), SubmitError> {
         let mut state = self.shared.lock();
         state.queues.submit(self.key, request)?;

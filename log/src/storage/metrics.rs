@@ -12,7 +12,7 @@ use super::sync_times::SyncTimes;
 pub struct StorageMetrics {
     /// Bytes of written frames.
     pub written_bytes: Counter,
-    /// Seconds taken to write one run of queued appends to a log.
+    /// Seconds taken to write one group of consecutive queued appends to a log.
     pub write_seconds: Histogram,
     /// Seconds per sync or write-out, successful or not.
     pub sync_seconds: Histogram,

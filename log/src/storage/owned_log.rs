@@ -73,7 +73,7 @@ impl OwnedLog {
         self.writer.durable_end() < self.writer.end_index()
     }
 
-    /// Returns whether the log has entries that are not durable and that no planned or running sync covers.
+    /// Returns whether the log has unsynced entries that no planned or running sync covers.
     pub(super) fn is_volatile(&self) -> bool {
         let is_covered = self.in_round || (self.jobs > 0 && !self.in_write_outs);
         self.is_dirty() && !self.is_poisoned() && self.waiters.is_empty() && !is_covered
@@ -103,8 +103,8 @@ impl OwnedLog {
     /// syncs the old segment. A concurrent sync of that segment could hide a failure, because the kernel reports a
     /// failed write-back to only one of the two syncs.
     ///
-    /// Rolls, closes and most exclusive requests sync on the writing thread, which blocks all logs. To keep that sync
-    /// short, they wait until most of the log's data has been flushed in the background.
+    /// A roll, a close and most exclusive requests run a sync on the writing thread, which blocks all logs. To keep
+    /// that sync short, such work waits until most of the log's data has been flushed in the background.
     pub(super) fn can_do(&self, work: &Work, held_back_bytes_max: u64) -> bool {
         let is_alone = self.jobs == 0 && self.waiters.is_empty();
         let is_written_out = !self.in_write_outs || self.writer.unflushed_bytes() < self.write_out_bytes;
@@ -208,7 +208,7 @@ impl OwnedLog {
         Some(self.writer.begin_sync())
     }
 
-    /// Records that one more disk job involves this log.
+    /// Notes that one more disk job involves this log.
     pub(super) fn joined_job(&mut self) {
         self.jobs += 1;
     }
@@ -224,7 +224,7 @@ impl OwnedLog {
         self.note_failure(outcome, due);
     }
 
-    /// Starts to write `write_out_bytes` of unsynced data to the disk. Returns `None` if less is left.
+    /// Starts to write `write_out_bytes` of unsynced data to the disk. Returns `None` if fewer bytes are left.
     pub(super) fn begin_write_out(&mut self) -> Option<PendingWriteOut> {
         let pending = self.writer.begin_write_out(self.write_out_bytes)?;
         self.jobs += 1;

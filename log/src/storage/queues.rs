@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use super::request::{Request, SubmitError};
 use super::work::{Effects, LogKey, Work};
 
-/// A log may use at most 1 / `LOG_SHARE` of the queue, so that a busy or stuck one leaves room for the others.
+/// A log may use at most 1 / `LOG_SHARE` of the queue, so that a busy or stuck log leaves room for the others.
 const LOG_SHARE: usize = 4;
 
-/// Bytes of appends taken from one log before the next log is served: enough for large writes, yet written in a
-/// fraction of a millisecond.
+/// Bytes of appends taken from one log before the next log is served: enough for large writes, but few enough to write
+/// in a fraction of a millisecond.
 const TURN_BYTES: u64 = 1024 * 1024;
 
 /// The queued requests of all logs.
@@ -128,7 +128,7 @@ impl Queues {
         effects.removed.into_iter().for_each(|key| self.remove(key));
     }
 
-    /// Records that the requests taken from a log have been executed. If the log has more requests, it joins the end of
+    /// Notes that the requests taken from a log have been executed. If the log has more requests, it joins the end of
     /// `ready`.
     fn end_turn(&mut self, key: LogKey) {
         let Some(log) = self.logs.get_mut(&key) else { return };

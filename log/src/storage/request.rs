@@ -14,7 +14,7 @@ pub type Completion<T, E> = Box<dyn FnOnce(Result<T, E>) + Send>;
 /// while it runs.
 pub type Exclusive = Box<dyn FnOnce(&mut LogWriter) + Send>;
 
-/// The guarantee that an append has reached when its completion succeeds.
+/// What is guaranteed about an append once it has completed successfully.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
     /// A sync that started after the write has completed: the append survives a power loss.
@@ -40,10 +40,10 @@ pub enum Request {
 pub struct Append {
     /// The frames, in order.
     pub frames: Vec<Frame>,
-    /// The guarantee that the append must reach before the completion runs.
+    /// How durable the append must be before its completion runs.
     pub durability: Durability,
-    /// Called when the frames are written, before they are synced. It runs on the storage thread and delays its work,
-    /// so it should do no more than record the time.
+    /// Called when the frames are written, before they are synced. It runs on the storage thread and delays that
+    /// thread's work, so it should do no more than record the time.
     pub written: Option<Box<dyn FnOnce() + Send>>,
     /// Receives the outcome.
     pub completion: Completion<Appended, AppendError>,

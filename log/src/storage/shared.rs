@@ -35,8 +35,8 @@ pub(super) struct State {
     pub(super) queues: Queues,
     /// Newly added logs that a storage thread has yet to hand to `commit`.
     pub(super) arriving: Vec<(LogKey, Box<LogWriter>)>,
-    /// The state of all logs; `None` while a thread has taken it to write. That thread checks for more work before it
-    /// puts the state back.
+    /// The state of all logs; `None` while a thread has taken it in order to write to the logs. That thread checks for
+    /// more work before it puts the state back.
     pub(super) commit: Option<Box<GroupCommit>>,
     /// The next jobs for the disk.
     pub(super) ready: ReadyJobs,

@@ -181,8 +181,7 @@ impl Task for StorageTask {
 }
 
 impl Drop for StorageTask {
-    /// Ends the other storage task as well, because the remaining requests can never be completed if this task
-    /// panicked.
+    /// Ends the other storage task as well. If this task panicked, the remaining requests can never be completed.
     fn drop(&mut self) {
         let mut state = self.parts.shared.lock();
         state.has_ended = true;

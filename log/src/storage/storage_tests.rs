@@ -121,7 +121,7 @@ fn failed_write_poisons_its_log_and_fails_all_waiting_appends() {
     assert!(matches!(&error, ShutdownError::Logs(failures) if failures.len() == 1), "{error}");
 }
 
-/// Appends to two logs. Returns the number of file system syncs and the number of single-file syncs that this caused.
+/// Appends to two logs. Returns how many file system syncs and how many single-file syncs the appends caused.
 fn syncs_of_two(machine: &SimulatedEnvironment, logs: &[(LogHandle, LogReader)], index: u64) -> (usize, usize) {
     machine.start_trace();
     let appended: Vec<_> = logs[..2].iter().map(|(handle, _)| synced(handle, index..index + 1)).collect();

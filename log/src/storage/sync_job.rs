@@ -7,8 +7,8 @@ use super::work::LogKey;
 use crate::environment::Filesystem;
 use crate::writer::{PendingCheckpoint, PendingSync, PendingWriteOut};
 
-/// `syncfs` writes all dirty pages on the file system, including unrelated ones. It is used only if at most this many
-/// dirty bytes are unrelated to the group commit, because it would otherwise take too long.
+/// `syncfs` writes all dirty pages on the file system, including unrelated ones. If more than this many dirty bytes are
+/// unrelated to the group commit, `syncfs` would take too long and is not used.
 const OTHER_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 /// Under constant load, this many syncs may run ahead of a pending write-out (a background flush of unsynced data),
@@ -139,7 +139,7 @@ impl SyncRound {
     }
 }
 
-/// Duplicates an error, which cannot be cloned, so that every log in a failed `syncfs` gets its own copy.
+/// Copies an error, so that every log in a failed `syncfs` gets its own. `io::Error` does not implement `Clone`.
 fn same_error(error: &io::Error) -> io::Error {
     error.raw_os_error().map_or_else(|| error.kind().into(), io::Error::from_raw_os_error)
 }

@@ -1,4 +1,4 @@
-//! Truncating a suffix of uncommitted entries that another leader's entries replace.
+//! Truncates a suffix of uncommitted entries, so that another leader's entries can replace them.
 
 use std::io;
 use std::ops::Range;
@@ -71,8 +71,8 @@ impl LogWriter {
             self.active.written_out_bytes = self.active.written_out_bytes.min(cut.tail.position_bytes);
             self.active.tail = cut.tail;
         }
-        // Publish the new end before any byte is erased. A read that is already in progress detects the truncation by
-        // this counter and retries.
+        // Publish the new end before any byte is erased. A read in progress sees that `truncations` has changed, and
+        // retries.
         self.truncations += 1;
         self.publish();
         Ok((dropped, old_end_bytes))

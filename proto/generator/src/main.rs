@@ -1,5 +1,6 @@
-//! Generates the Rust code for the `.proto` files, and copies the stored messages to `docs/FORMAT.md`:
-//! `cargo run -p tidelog-proto-generator`. Needs only Cargo, because the compiler for the files is a crate.
+//! Generates the Rust code for the `.proto` files, and copies the definitions of the on-disk messages to
+//! `docs/FORMAT.md`: `cargo run -p tidelog-proto-generator`. Needs only Cargo, because the compiler for the files is a
+//! crate.
 
 #![forbid(unsafe_code)]
 
@@ -103,7 +104,7 @@ fn proto_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Replaces the blocks of a document that name a file, as in "```proto metadata.proto", by the messages of that file.
+/// Fills each code block that names a file, as in "```proto metadata.proto", with the messages of that file.
 fn with_messages(document: &str, folder: &Path) -> io::Result<String> {
     let mut blocks = document.split("```proto ");
     let mut replaced = blocks.next().unwrap_or_default().to_owned();

@@ -93,7 +93,7 @@ pub struct Messages<M> {
     /// The unread rest of the current HTTP/2 frame, whose full size is `frame_bytes`.
     input: Bytes,
     frame_bytes: usize,
-    /// The bytes received so far of the next message's 5-byte gRPC prefix. The message itself is collected in
+    /// The part of the next message's 5-byte gRPC prefix that has arrived so far. The message itself is collected in
     /// `received`.
     prefix: Vec<u8>,
     length: usize,
@@ -137,7 +137,7 @@ impl<M: Message + Default> Messages<M> {
     /// Returns the next message; `None` at the end.
     ///
     /// # Errors
-    /// The status with which the call has ended, or an error if the stream is malformed. No message follows it.
+    /// If the call has ended with an error status, or the stream is malformed. No message follows an error.
     pub async fn message(&mut self) -> Result<Option<M>, Status> {
         self.next().await.transpose()
     }
@@ -184,7 +184,8 @@ impl<M: Message + Default> Messages<M> {
     }
 }
 
-/// Returns the error for a message above the limit: `RESOURCE_EXHAUSTED`, as in every gRPC library, with a typed error.
+/// Returns the status for an oversized message. Its code is `RESOURCE_EXHAUSTED`, as in every gRPC library, and its
+/// details name the exceeded limit.
 fn too_large(message_bytes: usize, message_bytes_max: usize) -> Status {
     let limit = v1::ExceededLimit {
         name: "message_bytes_max".to_owned(),

@@ -10,8 +10,8 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use super::v1;
 use super::v1::fetch_item::Item;
 
-/// Batches of at least this size are sent as separate pieces, without a copy. Smaller batches are copied, which is
-/// cheaper than the HTTP/2 frame and the system call that each piece costs.
+/// Batches of at least this size are sent as separate pieces, without a copy. Smaller batches are cheaper to copy,
+/// because each piece costs an HTTP/2 frame and a system call.
 pub(super) const PIECE_BYTES_MIN: usize = 64 * 1024;
 
 /// Encoded bytes that are not sent yet.

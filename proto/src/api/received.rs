@@ -8,8 +8,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::pieces::PIECE_BYTES_MIN;
 
-/// The received pieces of a message. Decoding takes fields out of it. A record batch that arrived as a piece of its own
-/// is not copied and has no other owner.
+/// The received pieces of a message. The decoder takes the fields out of these pieces. A record batch that arrived as a
+/// piece of its own is not copied and has no other owner.
 #[derive(Debug)]
 pub(super) struct Received {
     fields: Fields,
@@ -36,8 +36,8 @@ struct Piece {
     held_bytes: usize,
 }
 
-/// Checks whether a field of `bytes` fills at least 7/8 of its buffer of `held_bytes`. If so, the field need not be
-/// copied out: its length is close enough to the memory that it really holds.
+/// Checks whether a field's length (`bytes`) is at least 7/8 of its buffer's size (`held_bytes`). If so, the field need
+/// not be copied out: its length is close enough to the memory that it really holds.
 #[must_use]
 pub const fn may_hold(bytes: usize, held_bytes: usize) -> bool {
     held_bytes - held_bytes / 8 <= bytes
@@ -61,8 +61,8 @@ impl Received {
             self.complete.push_back(Piece { held_bytes: frame_bytes, bytes: piece });
             return;
         }
-        // Reserve extra room only from the second small piece in a row. A single small piece is often followed by a
-        // large batch, which is stored separately and would leave the room unused.
+        // Reserve extra room only once a second small piece arrives in a row. A single small piece is often followed by
+        // a large batch, which is stored separately and would leave the room unused.
         let more = if self.last.is_empty() { 0 } else { missing.min(PIECE_BYTES_MIN) };
         self.last.reserve(piece.len() + more);
         self.last.put(piece);

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Identifies a trace, and the span within it that new spans use as their parent.
+/// Identifies a trace, and the parent span for new spans in that trace.
 ///
 /// The text form is the value of the header `traceparent` in [W3C's Trace
 /// Context](https://www.w3.org/TR/trace-context/).

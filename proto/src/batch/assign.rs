@@ -5,7 +5,8 @@ use super::header_fields::HeaderFields;
 use super::{BatchError, BatchHeader, BuildError, ProducerStamp, RecordBatch, layout};
 use crate::ids::{LeaderEpoch, Offset};
 
-/// Sets the base offset and the leader epoch of the batch `bytes`. The CRC covers neither and stays valid.
+/// Sets the base offset and the leader epoch of the batch `bytes`. The CRC stays valid, because it covers neither
+/// field.
 ///
 /// # Errors
 /// If the header is invalid or the base offset or the leader epoch is out of range. Nothing is written then.

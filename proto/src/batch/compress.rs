@@ -15,8 +15,8 @@ pub(super) struct UnsupportedCodec(pub(super) Compression);
 
 /// Compresses the records in `plain`, which holds space for the batch header followed by the uncompressed records.
 ///
-/// Returns the bytes of the batch and the codec that was used. The caller must still fill in the header. A batch that
-/// does not shrink, or shrinks beyond the default ratio limit of decoders, stays uncompressed.
+/// Returns the bytes of the batch and the codec that was used. The caller must still fill in the header. The batch
+/// stays uncompressed if compression does not shrink it, or if the ratio would exceed the decoders' default limit.
 pub(super) fn compress(codec: Compression, plain: Vec<u8>) -> Result<(Vec<u8>, Compression), UnsupportedCodec> {
     let records = &plain[BATCH_HEADER_BYTES..];
     let mut compressed = vec![0; BATCH_HEADER_BYTES];

@@ -44,8 +44,8 @@ impl Default for ProduceLimits {
 /// Validates a batch from a producer: size, CRC, counts and, depending on the limits, the records. Returns the batch
 /// with its CRC marked as verified.
 ///
-/// Corrects a wrong max timestamp, like Kafka's `LogValidator`. Some encoders leave it at -1 or at the timestamp of the
-/// first record, and lookups by timestamp would then miss the other records.
+/// Corrects a wrong max timestamp, like Kafka's `LogValidator`. Some encoders leave that field at -1 or at the
+/// timestamp of the first record, and lookups by timestamp would then miss the other records.
 ///
 /// # Errors
 /// The first violation. The batch must not be stored then.
@@ -175,7 +175,7 @@ pub enum ProduceError {
         /// The maximum size, `batch_bytes_max` of the topic.
         batch_bytes_max: u32,
     },
-    /// An attribute is set that only brokers may set: control, append time or delete horizon.
+    /// The control, append time or delete horizon attribute is set. Only brokers may set these.
     #[error("batch attributes {0:#06x} hold bits that only a broker sets")]
     BrokerAttributes(u16),
     /// The codec is not supported.

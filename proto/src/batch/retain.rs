@@ -20,9 +20,10 @@ pub enum Retained {
 
 /// Keeps the records for which `keep` returns true, in a batch with the same offsets.
 ///
-/// Keeps the base and last offset, leader epoch, producer, sequences, timestamps and encoded records. Updates the
-/// record count and the CRC, and compresses again with the same codec if that saves space. The max timestamp stays as
-/// an upper bound. Verifies the CRC first, so that a damaged batch is not rewritten with a valid CRC.
+/// The new batch preserves the base and last offset, leader epoch, producer, sequences, timestamps and encoded records.
+/// Updates the record count and the CRC, and compresses again with the same codec if that saves space. The max
+/// timestamp stays as an upper bound. Verifies the CRC first, so that a damaged batch is not rewritten with a valid
+/// CRC.
 ///
 /// # Errors
 /// If the batch is damaged, or its records cannot be decoded within `limits`.

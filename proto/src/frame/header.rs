@@ -124,8 +124,8 @@ impl FrameStamp {
 ///  5  version u8        16  raft term u64      40  body
 ///  6  flags u16 = 0
 /// ```
-/// The header crc is crc32fast, seeded with the topic id and the partition. It covers bytes 4..40 and the whole body.
-/// Of a batch it covers only the first 21 bytes, which the CRC of the batch leaves out.
+/// The header crc is crc32fast, seeded with the topic id and the partition. It covers bytes 4..40 and the body.
+/// If the body is a batch, only its first 21 bytes are covered. The CRC of the batch covers the rest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
     /// The type of the body.

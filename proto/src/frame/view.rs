@@ -20,7 +20,8 @@ impl FrameSeed {
         Self(hasher.finalize())
     }
 
-    /// Checks whether `bytes` start with a frame of this partition with a valid checksum, even of a later version.
+    /// Checks whether `bytes` start with a frame of this partition whose checksum is valid. The frame may have a later
+    /// version.
     ///
     /// This check works across versions because every frame version keeps the checksum and the body size at the same
     /// positions. The checksum always covers either the whole body or its first [`BATCH_PREFIX_BYTES`].
@@ -66,8 +67,8 @@ impl<'a> FrameView<'a> {
     /// Parses the frame at the start of `bytes`. Ignores the bytes after it.
     ///
     /// For a frame with a batch, this computes a checksum of only 57 bytes. The checksum is verified before the
-    /// declared size is used. So a `Truncated` error whose `needed` reaches beyond the checksummed bytes means that the
-    /// header is valid and only the end of the frame is missing.
+    /// declared size is used. If `needed` in a `Truncated` error reaches beyond the checksummed bytes, the header is
+    /// therefore valid, and only the end of the frame is missing.
     ///
     /// # Errors
     /// If the bytes do not start with a complete frame of this partition with a valid body.

@@ -129,7 +129,7 @@ impl fmt::Display for DurationText {
     }
 }
 
-/// Formats a number of milliseconds. From one second on, a readable form is appended: `604800000 (7 days)`.
+/// Formats a number of milliseconds. For one second or more, a readable form is appended: `604800000 (7 days)`.
 #[must_use]
 pub fn annotated_ms(ms: u64) -> String {
     if ms < SECOND_MS { ms.to_string() } else { format!("{ms} ({})", DurationText(Duration::from_millis(ms))) }

@@ -63,8 +63,8 @@ pub fn parse_size(text: &str) -> Result<u64, SizeError> {
     number.times(*unit_bytes).ok_or_else(|| SizeError::TooLarge { text: owned() })
 }
 
-/// Formats a number of bytes in the largest unit that is exact with at most one decimal place: `1 GiB`, `1.5 MB`,
-/// `1234567 bytes`.
+/// Formats a number of bytes in the largest unit that expresses it exactly with at most one decimal place: `1 GiB`,
+/// `1.5 MB`, `1234567 bytes`.
 #[derive(Clone, Copy, Debug)]
 pub struct SizeText(pub u64);
 

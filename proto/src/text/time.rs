@@ -175,8 +175,8 @@ enum Day {
     DaysAgo(i64),
 }
 
-/// Parses a time that is written as a bare number. Its digit count shows whether it means seconds, milliseconds or a
-/// date, which is unambiguous from 1973 to 2286.
+/// Parses a time that is written as a bare number. The digit count shows whether it means seconds, milliseconds or a
+/// date. This is unambiguous from 1973 to 2286.
 fn number(text: &str) -> Result<i64, TimeError> {
     let unit = |ms| TimeError::Unit { text: text.to_owned(), ms };
     let number: i64 = text.parse().map_err(|_| unit(None))?;

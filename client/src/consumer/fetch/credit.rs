@@ -1,5 +1,5 @@
-//! Flow control: the consumer grants each stream credit, the number of bytes that the broker may push, so that the
-//! buffer stays within its limit. Does no I/O.
+//! Flow control, which keeps the buffer within its limit. The consumer grants credit to each stream: the number of
+//! bytes that the broker may push. Does no I/O.
 //!
 //! Each stream has an equal share of the buffer, because credit cannot be taken back: an idle stream that held all the
 //! credit would starve the others.

@@ -130,7 +130,7 @@ impl Fetcher {
         step
     }
 
-    /// Closes the streams without open partitions.
+    /// Closes the streams that have no open partitions.
     fn end_idle_streams(&mut self, step: &mut FetchStep) {
         let read_on = |it: &Assignment| match it.phase {
             Phase::Open { stream, .. } => Some(stream),
@@ -373,8 +373,8 @@ impl Fetcher {
                 let next = batch.header().next_offset();
                 let end = assignment.end;
                 assignment.position = Some(end.map_or(next, |end| next.min(end)));
-                // Control batches and empty batches are never buffered. Once the buffer is empty, advance the position
-                // past such batches if they followed the batch that is being returned.
+                // Control batches and empty batches are never buffered. If this was the last buffered batch, advance
+                // the position past any that followed it.
                 if assignment.ready.is_empty()
                     && end.is_none()
                     && let Some(next) = offset_of(assignment.next)

@@ -64,7 +64,7 @@ pub(crate) struct FetchStep {
     pub(crate) unrouted: BTreeSet<TopicName>,
     /// The streams whose broker has not answered an `open` or `seek` command in time.
     pub(crate) stuck: BTreeSet<StreamId>,
-    /// The streams without open partitions, which must be closed.
+    /// The streams to close, because they have no open partitions.
     pub(crate) idle: BTreeSet<StreamId>,
     /// The time of the next step, unless an event occurs before.
     pub(crate) wakes_at: Option<Duration>,

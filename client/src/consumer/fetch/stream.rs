@@ -1,4 +1,4 @@
-//! `Fetch` streams: one to each broker that is read from, opened on demand and removed after a failure.
+//! `Fetch` streams: one to each broker that the consumer reads from, opened on demand and removed after a failure.
 
 use std::sync::Arc;
 

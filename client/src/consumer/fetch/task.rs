@@ -49,12 +49,12 @@ impl FetchTask {
         }
     }
 
-    /// Does all work that is due. Returns when the next step is due.
+    /// Does all work that is due. Returns the time of the next step.
     fn step(&mut self) -> Option<Duration> {
         let metadata = Arc::clone(&self.changes.borrow_and_update());
         let mut state = self.fetching.state.lock();
-        // Fail if another cluster has replaced this one. A group member detects that when it connects to its
-        // coordinator instead.
+        // Fail if another cluster has replaced this one. A group member skips this check: it detects the replacement
+        // when it connects to its coordinator.
         if let Some(error) = metadata.replacement().filter(|_| !state.fetcher.is_member) {
             drop(state);
             self.fetching.fail(ConsumeError::Cluster(error.clone()));
@@ -62,7 +62,7 @@ impl FetchTask {
         }
         self.streams.metadata = metadata;
         let step = state.fetcher.step(self.fetching.moment(), &mut self.streams);
-        // Wake the consumer: the step may have finished or failed a partition, which the application must learn.
+        // Wake the consumer: the application must learn if a partition has finished or failed in this step.
         wake_reader(state);
         for (stream, request) in step.requests {
             if !self.streams.open.send(stream, request) {

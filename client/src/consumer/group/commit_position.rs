@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 const UNKNOWN: u64 = u64::MAX;
 
 /// Tracks how far the application has read and processed a partition, to determine the offset to commit. The consumer
-/// writes it, and the membership task reads it.
+/// updates the tracker, and the membership task reads it.
 #[derive(Debug)]
 pub(crate) struct CommitPosition {
     /// The offset to commit: all records below are processed.

@@ -26,9 +26,9 @@ pub(crate) struct Member {
     pub(crate) alive_until: Option<Instant>,
     /// The deadline for leaving the group; `None` while the consumer is in use.
     pub(crate) leave_until: Option<Instant>,
-    /// Commits that wait to be sent or answered, oldest first.
+    /// The commits that are waiting to be sent or answered, oldest first.
     pub(crate) waiting: VecDeque<PendingCommit>,
-    /// Receives the rebalances, if the application listens.
+    /// The channel for rebalance events, if the application listens for them.
     pub(crate) listener: Option<mpsc::Sender<Rebalance>>,
     pub(crate) commits: Commits,
 }

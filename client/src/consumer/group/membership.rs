@@ -67,7 +67,7 @@ pub(crate) struct Membership {
     partitions: BTreeMap<Key, Held>,
     /// The group epoch of the newest assignment, sent with every commit.
     pub(crate) epoch: u64,
-    /// The sequence number of the newest assignment. The member includes it when it reports which partitions it reads.
+    /// The sequence number of the newest assignment. The member sends this number with each report of its partitions.
     number: u64,
     /// Whether the set of partitions that the member reads has changed since the last report to the coordinator.
     has_changed: bool,
@@ -158,8 +158,8 @@ impl Membership {
     /// Prepares a commit of offsets that the application passed explicitly, and marks the records below them as
     /// processed.
     ///
-    /// Returns `None` if a partition is not assigned, or if an offset is stale. An offset is stale if it is below the
-    /// offset where reading started and the application did not seek back, because it must then stem from an earlier
+    /// Returns `None` if a partition is not assigned, or if an offset is stale. A stale offset lies below the offset
+    /// where reading started, although the application did not seek back. It must therefore stem from an earlier
     /// assignment of the partition.
     pub(crate) fn named(&self, offsets: &[OffsetCommit]) -> Option<Vec<ToCommit>> {
         let find = |it: &OffsetCommit| {
@@ -180,7 +180,7 @@ impl Membership {
         Some(named.into_iter().map(set).collect())
     }
 
-    /// Records `offsets` as committed, so that automatic commits do not send them again.
+    /// Marks `offsets` as committed, so that automatic commits do not send them again.
     pub(crate) fn committed(&mut self, offsets: &[ToCommit]) {
         for ToCommit { key, offset, .. } in offsets {
             if let Some(held) = self.partitions.get_mut(key) {

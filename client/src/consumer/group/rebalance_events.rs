@@ -37,7 +37,7 @@ pub enum Rebalance {
     },
     /// The group revoked these partitions. Dropping the [`Revocation`] releases them to other members.
     Revoked(Revocation),
-    /// The group removed the member. Other members may already be reading these partitions, and receive the records
+    /// The group removed the member. Other members may already be reading these partitions. They receive the records
     /// that this member has not committed.
     Lost(Vec<AssignedPartition>),
 }

@@ -246,7 +246,7 @@ impl Session {
                 answer_all(waiting, &mut member.membership, error);
                 Ok(())
             }
-            // Ignore event types that only newer brokers know.
+            // Ignore unknown event types from newer brokers.
             None => Ok(()),
         }
     }

@@ -29,8 +29,8 @@ const COMMANDS_MAX: usize = 64;
 /// The capacity of the request queue to the coordinator: room for a heartbeat, a commit and a few other requests.
 const REQUESTS_MAX: usize = 8;
 
-/// The longest wait for finding the coordinator and for its first answer. While the member has a session, it waits only
-/// a quarter of the remaining session time, to leave time for another try. The wait is never shorter than
+/// The time limit for finding the coordinator and receiving its first answer. A member with a session waits at most a
+/// quarter of the remaining session time, to leave time for another try. The wait is never shorter than
 /// [`CONNECT_TIMEOUT_MIN`].
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(250);
@@ -42,7 +42,7 @@ pub(crate) struct MemberHandle {
     commands: mpsc::Sender<Command>,
     task: JoinHandle<()>,
     pub(crate) commits: Commits,
-    /// Checks offsets that the application commits explicitly.
+    /// Used to check the offsets that the application commits explicitly.
     pub(crate) admin: Admin,
 }
 

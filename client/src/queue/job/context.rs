@@ -99,7 +99,7 @@ impl JobContext {
         self.0.attempt
     }
 
-    /// Returns the number of this delivery, from 1. Unlike the attempt, it also counts released deliveries.
+    /// Returns the number of this delivery, from 1. Unlike the attempt number, it also counts released deliveries.
     #[must_use]
     pub fn delivery_count(&self) -> u32 {
         self.0.delivery_count

@@ -1,4 +1,4 @@
-//! Builds the outcomes with which jobs are settled, and checks their results and delays against the brokers' limits.
+//! Builds the outcomes that settle jobs. Checks task results and retry delays against the brokers' limits.
 
 use std::fmt;
 use std::time::Duration;

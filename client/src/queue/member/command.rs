@@ -1,4 +1,4 @@
-//! The commands that jobs and the queue consumer send to the consumer's background task, and its replies.
+//! Commands from a queue consumer and its jobs to the background task, and the task's replies.
 
 use std::sync::Arc;
 

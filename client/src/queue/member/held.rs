@@ -20,7 +20,7 @@ const MESSAGE_RECORDS_MAX: usize = 5_000;
 /// A settlement message is full once the task results in it reach this total size.
 const MESSAGE_RESULT_BYTES: usize = 1024 * 1024;
 
-/// The maximum number of held records that a consumer may report to the broker when it opens a stream.
+/// The maximum number of held records that a consumer may report in the first request of a stream.
 const REPORTED_MAX: usize = 100_000;
 
 #[derive(Debug, Default)]
@@ -60,8 +60,9 @@ impl Held {
     pub(super) fn deliver(&mut self, broker: BrokerId, job: &JobContext) -> bool {
         let id = job.id();
         let newest = self.newest.entry(id.partition).or_insert((id.lock_id, broker));
-        // A lower lock ID from a different broker means that the record comes from a former leader. From the same
-        // broker, which delivers in order, a lower ID means that the queue was recreated, so the record is valid.
+        // A lower lock ID from a different broker means that the record comes from a former leader. Each broker
+        // delivers in order, so a lower ID from the same broker means that the queue was recreated. Such a record is
+        // valid.
         if id.lock_id < newest.0 && broker != newest.1 {
             self.unsent.push(Settlement { id, outcome: RELEASE, reply: Reply::None });
             return false;
@@ -195,7 +196,7 @@ impl Held {
     /// Returns a renewal for each held lock in the partitions that `includes` selects, ordered by partition and offset.
     fn renewals(&self, includes: impl Fn(u32) -> bool) -> Vec<Settlement> {
         let jobs = self.jobs.iter().filter(|(_, job)| !job.is_revoked()).map(|(id, _)| *id);
-        // Also renew the locks of records whose accept is in flight, because it may have gone to a former leader that
+        // Also renew a record's lock while its accept is in flight: the accept may have gone to a former leader that
         // never answers. Skip records with another outcome in flight, such as a release: if that outcome has taken
         // effect, a renewal could lock the record again.
         let accepted = self.sent.values().flatten().filter(|sent| matches!(sent.outcome, Outcome::Accept(_)));

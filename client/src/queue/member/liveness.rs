@@ -1,8 +1,8 @@
-//! Detects that a queue consumer's stream has silently broken, by sending probe requests on that stream.
+//! Sends probe requests on a queue consumer's stream, to detect whether the stream has silently broken.
 //!
-//! HTTP/2 pings are not used, because their interval is fixed for the whole connection. Probes adapt: one is sent soon
-//! after an unanswered request, but only rarely while the consumer is idle. Thousands of idle consumers therefore cost
-//! a broker almost nothing.
+//! HTTP/2 pings are not used, because their interval is fixed for the whole connection. The probe interval adapts: it
+//! is short after an unanswered request, and long while the consumer is idle. Thousands of idle consumers therefore
+//! cost a broker almost nothing.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::connection::pool::KEEP_ALIVE_TIMEOUT;
 /// default.
 const IDLE_CHECKS: u32 = 14;
 
-/// Records whether a stream has recently sent or received anything. [`Liveness::broken`] periodically reads and clears
+/// Tracks whether a stream has recently sent or received anything. [`Liveness::broken`] periodically reads and clears
 /// the flags.
 #[derive(Debug, Default)]
 pub(super) struct Liveness {

@@ -43,7 +43,7 @@ pub(super) struct Streams {
 struct Stream {
     id: u64,
     address: Arc<str>,
-    /// The requests to send. The channel needs no bound: a broker that stops reading receives no new credit, so the
+    /// The requests to send. The channel can be unbounded: a broker that stops reading receives no new credit, so the
     /// prefetch limits how many settlements can pile up.
     requests: mpsc::UnboundedSender<v1::ConsumeRequest>,
     liveness: Arc<Liveness>,
@@ -137,8 +137,8 @@ impl Call {
             Ok(channel) => channel,
             Err(error) => return error,
         };
-        // The probe is an empty settlement message, which brokers answer at once. Its sequence number is 0, which real
-        // settlements never use, so the answer cannot be mistaken for theirs.
+        // The probe is an empty settlement message, which brokers answer at once. Real settlements never use its
+        // sequence number, 0, so the answers cannot be confused.
         let probe = || drop(self.probes.send(v1::ConsumeRequest { step: Some(Step::Settle(Default::default())) }));
         let settings = self.connections.settings;
         tokio::select! {

@@ -32,7 +32,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a former leader has to give back its credit and answer pending settlements. After that, its stream is
-/// closed, so that both can go to the new leader.
+/// closed, so that the credit and the settlements can go to the new leader.
 const FORMER_LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The shortest interval between renewals.
@@ -85,7 +85,7 @@ pub(crate) struct MemberTask {
     retries: BTreeMap<Timer, (u32, Instant)>,
     is_stopped: bool,
     is_closing: bool,
-    /// Dropped with the task, which notifies the caller of `close`.
+    /// Notifies the caller of `close` by being dropped with the task.
     closed: Option<oneshot::Sender<()>>,
 }
 
@@ -190,8 +190,8 @@ impl MemberTask {
     fn send(&mut self) {
         let Self { streams, credits, held, routes, leaders, paused, .. } = self;
         if self.is_stopped {
-            // Take back the credit before releasing records below. Otherwise the brokers could redeliver the released
-            // records to this same consumer.
+            // Take back the credit before the code below releases records. Otherwise the brokers could redeliver the
+            // released records to this same consumer.
             credits.withdraw(|broker, step| streams.send(broker, step));
         }
         let route = |partition: u32| {
@@ -252,8 +252,8 @@ impl MemberTask {
     fn open_stream(&mut self, broker: BrokerId, address: Arc<str>) {
         let MemberSettings { member_id, client_id, bytes_max, .. } = self.settings.clone();
         let (queue, acquired) = (self.queue.name().to_owned(), self.held.acquired());
-        // The open request reports the held locks, but the broker does not answer it. Renew the locks as well, because
-        // the answer to a renewal shows which of them were lost while disconnected.
+        // The request that opens the stream reports the held locks, but the broker does not answer it. Renew the locks
+        // as well, because the answer to a renewal shows which of them were lost while disconnected.
         for run in &acquired {
             if self.leader(run.partition) == Some(broker) {
                 self.held.renew(run.partition);

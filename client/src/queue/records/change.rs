@@ -16,8 +16,8 @@ use crate::{ConsumedRecord, Position};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordAction {
     /// Makes the records deliverable at once, ignoring their delay and expiry, and resets their failed attempts to 0.
-    /// Does not affect records that a consumer holds, that wait for an earlier record with the same key, or that the
-    /// queue has not read yet.
+    /// Skips a record if a consumer holds it, if it waits for an earlier record with the same key, or if the queue has
+    /// not read it yet.
     Reset,
     /// Like `Reset`, but affects only records in the states `Dead` and `Forgotten`. The action is therefore safe to
     /// repeat.
@@ -159,8 +159,8 @@ impl Steps {
         selection.to.get_or_insert(Position::End);
         let limiter = RateLimiter::new(pace.rate)?;
         let limiter = if pace.dry_run { RateLimiter::new(None)? } else { limiter };
-        // Fetch only one chunk of records at a time, just before it is changed, so that a slow operation does not act
-        // on outdated states.
+        // Fetch each chunk of records only just before changing it, so that a slow operation does not act on outdated
+        // states.
         let pages = queue.records(selection).page_size(u32::try_from(limiter.step_records()).unwrap_or(u32::MAX));
         let remaining = pace.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
         Ok(Self { pages, limiter, remaining })

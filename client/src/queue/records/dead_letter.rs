@@ -102,8 +102,8 @@ pub(super) fn is_redriven(key: &str, value: Option<&[u8]>) -> bool {
     }
 }
 
-/// Returns the value of the last header with this name. The original record may have a header of the same name, but the
-/// queue appends its own headers last.
+/// Returns the value of the last header with this name. The queue appends its own headers last, so they take precedence
+/// over those of the original record.
 fn header<'a>(record: &'a ConsumedRecord, name: &str) -> Option<&'a str> {
     std::str::from_utf8(record.headers.iter().filter(|header| header.key == name).last()?.value?).ok()
 }

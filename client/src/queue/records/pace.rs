@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::queue::error::QueueError;
 
-/// The longest allowed interval between two records. A lower rate is refused as invalid.
+/// The longest allowed interval between two records. A rate that implies a longer one is refused as invalid.
 const INTERVAL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How much lost time the rate limiter makes up for. Timers fire up to 2 ms late, so high rates could not be reached

@@ -1,6 +1,6 @@
 //! Browses, redrives and discards the dead letters of a queue.
 //!
-//! A dead letter is settled only after its record is in the queue again, so an interrupted redrive loses nothing.
+//! A dead letter is settled only after the failed record is back in its queue, so an interrupted redrive loses nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -106,8 +106,8 @@ impl DeadLetters {
     /// Delivers the records of the selected dead letters again, with 0 failed attempts.
     ///
     /// Normally only the delivery state of the original record is reset, so other readers of the topic see no new
-    /// record. If the original was deleted, a copy of the dead letter is appended, which other queues skip. If the dead
-    /// letter also lacks the original value, it cannot be redriven and remains a dead letter.
+    /// record. If the original was deleted, a copy of the dead letter is appended. Other queues skip that copy. If the
+    /// dead letter also lacks the original value, it cannot be redriven and remains a dead letter.
     ///
     /// # Errors
     /// If the selection or the rate is invalid, or a call fails. A second redrive continues with the rest.
@@ -162,8 +162,8 @@ impl DeadLetters {
         Ok(task.id().clone())
     }
 
-    /// Prepares `record` to replace a dead letter, and marks it so that only the source queue delivers it. It goes to
-    /// the original record's partition, unless it has a different key or names a partition.
+    /// Prepares `record` to replace a dead letter, and marks it so that only the source queue delivers it. The record
+    /// goes to the original's partition, unless it has a different key or specifies a partition.
     fn copy(&self, letter: &DeadLetter, mut record: Record) -> Record {
         let source = letter.source_in(&self.topic_id).filter(|_| record.key == letter.record.key);
         record.partition = record.partition.or(source.map(|source| PartitionId::new(source.partition)));
@@ -203,7 +203,7 @@ impl DeadLetters {
         Ok(originals)
     }
 
-    /// Unblocks the later records with a dead letter's key, by settling its original record. Does nothing if the
+    /// Settles a dead letter's original record, which unblocks later records with the same key. Does nothing if the
     /// original is no longer dead, for example because it was replayed.
     async fn unblock(&self, letter: &DeadLetter) -> Result<(), QueueError> {
         if self.source.listing().config("on_dead_letter") == Some("block")

@@ -17,7 +17,8 @@ const ALLOCATE_CHUNK_BYTES: usize = 64 * 1024;
 
 #[derive(Debug)]
 pub(super) struct RealFile {
-    /// The open file. A mapping that is longer than the file shares it, to look up the current file length.
+    /// The open file. If a mapping is longer than the file, the mapping shares this handle to look up the current file
+    /// length.
     file: Arc<File>,
 }
 

@@ -1,7 +1,7 @@
 //! Removing large files without delaying writes to the same disk.
 //!
-//! Freeing the blocks of a file takes up to half a second per GiB, and syncs wait for it. So only the name is removed
-//! immediately. When the file has no reader any more, a thread frees the blocks in pieces and with pauses.
+//! Freeing the blocks of a file takes up to half a second per GiB, and blocks syncs meanwhile. So only the name is
+//! removed immediately. When the file has no reader any more, a thread frees the blocks in pieces and with pauses.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -21,8 +21,9 @@ const FILE_SYSTEMS: [i64; 3] = [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_M
 /// Bytes freed at once, which takes a few milliseconds.
 const PIECE_BYTES: u64 = 8 * 1024 * 1024;
 
-/// Limit for each of two lists of removed files: those queued for the background thread, and those that readers still
-/// use. Each file holds a descriptor. Files beyond the limit are just closed, and the kernel frees their blocks.
+/// The maximum number of removed files queued for the background thread. The same limit applies separately to removed
+/// files that readers still use. Each file holds a descriptor. Files beyond the limit are just closed, and the kernel
+/// frees their blocks.
 const WAITING_MAX: usize = 256;
 
 /// Once this many removed files are ready to be freed, the thread stops pausing between pieces, so that the files do

@@ -12,8 +12,8 @@ use crate::environment::{Step, Task, TaskHandle};
 /// A running thread that steps one task.
 #[derive(Debug)]
 pub(super) struct TaskThread {
-    /// Set by [`TaskHandle::wake`] and cleared by the thread when its task waits, so that a wake-up during a step is
-    /// not lost.
+    /// Keeps a wake-up during a step from being lost. [`TaskHandle::wake`] sets the flag, and the thread clears it when
+    /// the task waits.
     woken: Arc<AtomicBool>,
     thread: Thread,
     /// Taken by the first [`TaskHandle::join`]. Concurrent calls wait for the lock.

@@ -96,7 +96,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Renames a file within its directory and replaces a file with the new name.
+    /// Renames a file within its directory. If `to` exists, it is replaced.
     ///
     /// # Errors
     /// `NotFound`, `IsADirectory`; `Unsupported` between two directories, because the log never moves a file to another

@@ -42,7 +42,7 @@ pub(super) enum Verdict {
     Crash(CrashPoint),
 }
 
-/// Counts requests and selects their faults.
+/// Counts requests and selects the fault to inject into each.
 #[derive(Debug, Default)]
 pub(super) struct Faults {
     /// Number of operations in this run, which is also the number of the next operation.
@@ -62,7 +62,7 @@ impl Faults {
         self.crash_at = Some((operation, point));
     }
 
-    /// Makes the requests of kind `target` whose numbers are in `which` fail. The next such request has number 0.
+    /// Fails each request of kind `target` whose number is in `which`. The next such request has number 0.
     pub(super) fn fail(&mut self, target: FaultTarget, which: &Range<u64>) {
         let seen = self.seen.get(&target).copied().unwrap_or_default();
         self.failing.push((target, seen.saturating_add(which.start)..seen.saturating_add(which.end)));

@@ -73,7 +73,7 @@ impl Machine {
         self.state.lock()
     }
 
-    /// Steps one ready task. Returns `false` if no task is ready.
+    /// Runs one step of a ready task. Returns `false` if no task is ready.
     pub(super) fn run_one(&self) -> bool {
         let Some(turn) = self.scheduler.next_turn() else { return false };
         self.lock().note(|| format!("step {}", turn.name));
@@ -81,7 +81,7 @@ impl Machine {
         true
     }
 
-    /// Steps tasks until `done` returns true or no task is ready. Returns whether `done` returned true.
+    /// Runs task steps until `done` returns true or no task is ready. Returns whether `done` returned true.
     pub(super) fn run_until(&self, done: impl Fn() -> bool) -> bool {
         for _ in 0..STEPS_MAX {
             if done() {
@@ -167,7 +167,7 @@ impl State {
         }
     }
 
-    /// Checks that no reader holds bytes that a write changes.
+    /// Checks that a write changes no bytes that a reader holds.
     ///
     /// # Panics
     /// If a reader holds such bytes. On a real machine, changing them is undefined behaviour.

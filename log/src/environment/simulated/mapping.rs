@@ -1,4 +1,4 @@
-//! A mapping of a simulated file. Reads copy the bytes, and panic where a real mapping would kill the process.
+//! A mapping of a simulated file. A read copies the bytes, and panics where a real mapping would kill the process.
 
 use std::io;
 use std::ops::Range;

@@ -8,7 +8,7 @@
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-/// Minimum length of `handed_out` before the entries of dropped slices are removed from it.
+/// The entries of dropped slices are removed from `handed_out` only once it has at least this length.
 const SWEEP_MIN: usize = 16;
 
 /// A copy of the file bytes that a reader received from a mapping. The reader's slice owns the copy.
@@ -30,7 +30,7 @@ pub(super) struct PublishedRanges {
 }
 
 impl PublishedRanges {
-    /// Records a range that a reader holds.
+    /// Remembers a range that a reader holds.
     pub(super) fn note(&mut self, bytes: &Arc<PublishedBytes>) {
         if self.handed_out.len() >= self.sweep_at {
             self.handed_out.retain(|bytes| bytes.strong_count() > 0);

@@ -31,8 +31,8 @@ pub struct SegmentDump {
 
 #[derive(Debug)]
 enum Pending {
-    /// The segment header is damaged, which has yet to be reported. The dump uses a header derived from the file's
-    /// path.
+    /// The segment header is damaged, and the damage is not reported yet. The dump uses a header derived from the
+    /// file's path.
     Header(SegmentHeaderError),
     /// A frame that is inconsistent with the previous frame. The iterator has already returned the finding, and returns
     /// the frame itself next.

@@ -218,9 +218,9 @@ impl<'a> Verification<'a> {
         Ok(())
     }
 
-    /// Returns whether recovery would treat a fault as a torn write. To decide that, the frames after the first fault
-    /// are searched for evidence of which entries were durable. The search covers the rest of the segment, so its
-    /// result is cached in `durable_end` for later faults.
+    /// Returns whether recovery would treat a fault as a torn write. That depends on which entries were durable, so the
+    /// frames after the first fault are searched for evidence. The search covers the rest of the segment, so its result
+    /// is cached in `durable_end` for later faults.
     fn is_torn(&self, walk: &mut SegmentWalk, fault: &Fault, durable_end: &mut Option<RaftIndex>) -> io::Result<bool> {
         let durable_end = match durable_end {
             Some(durable_end) => *durable_end,

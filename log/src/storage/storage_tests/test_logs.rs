@@ -69,7 +69,7 @@ pub(super) fn values(reader: &LogReader) -> (u64, Vec<u64>) {
     (start.get(), frames.iter().map(value).collect())
 }
 
-/// Records the order of completions.
+/// Remembers the order of completions.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Record(Arc<Mutex<Vec<(u64, bool)>>>);
 
@@ -138,14 +138,14 @@ pub(super) fn all_ok(outcomes: impl IntoIterator<Item = Outcome<Appended, Append
     }
 }
 
-/// Steps tasks until a condition holds.
+/// Runs task steps until a condition holds.
 pub(super) fn run_until(machine: &SimulatedEnvironment, happened: impl Fn() -> bool) {
     while !happened() {
         assert!(machine.run_one(), "no task is ready before the condition holds");
     }
 }
 
-/// Steps tasks until one of them has taken the next sync but not started it.
+/// Runs task steps until a task has taken the next sync but not started it.
 pub(super) fn run_until_taken(machine: &SimulatedEnvironment, storage: &Storage) {
     machine.start_trace();
     run_until(machine, || storage.shared.lock().syncing.is_some());
@@ -156,7 +156,7 @@ pub(super) fn syncs_of(trace: &[String], partition: u32) -> usize {
     trace.iter().filter(|line| line.contains(&format!(" sync {}:", log.display()))).count()
 }
 
-/// Steps tasks `count` times.
+/// Runs `count` task steps.
 pub(super) fn steps(machine: &SimulatedEnvironment, count: u64) {
     for _ in 0..count {
         machine.run_one();

@@ -1,4 +1,4 @@
-//! Appends without a sync, and their effect on other requests.
+//! Tests of appends that need no sync, and of their effect on other requests.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
@@ -156,7 +156,8 @@ fn logs_that_are_due_together_are_not_all_synced_in_one_round() {
     const LOGS: u32 = 40;
     for seed in 0..5 {
         let machine = SimulatedEnvironment::new(seed);
-        // Each log gets 4 entries. With this size, one group commit takes 40 such entries: the backlog of ten logs.
+        // Each log gets 4 entries. With this `write_out_bytes`, one group commit takes 40 such entries: the backlog of
+        // ten logs.
         let write_out_bytes = 5 * pieces().write_out_bytes;
         let config = StorageConfig { checkpoint_interval_ms: 1000, write_out_bytes, ..config() };
         let (storage, logs) = start(&machine, &config, LOGS + 1, SEGMENT_BYTES);

@@ -38,7 +38,8 @@ const EMPTY_RECORD: [u8; 7] = [12, 0, 0, 0, 1, 1, 0];
 
 #[test]
 fn golden_bytes_of_a_small_batch() {
-    // Written by kafka-python 3.0.12, except for the leader epoch: that library writes 0 instead of "none".
+    // These bytes were written by kafka-python 3.0.12, except for the leader epoch: that library writes 0 instead of
+    // "none".
     let golden = "00000000000000000000004e ffffffff 02 0eee9508 0000 00000001 0000018bcfe56800 0000018bcfe56800\
                   ffffffffffffffff ffff ffffffff 00000002\
                   2a 00 00 00 02 6b 0a 76616c7565 06 02 68 02 01 02 68 01 00 00\

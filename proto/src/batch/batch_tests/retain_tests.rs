@@ -7,7 +7,7 @@ use crate::batch::{
 };
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 
-/// Returns five records of a producer with the offsets 50 to 54. The third one has the largest timestamp.
+/// Returns a producer's batch of five records, at offsets 50 to 54. The third record has the largest timestamp.
 fn batch_of(codec: Compression) -> RecordBatch {
     let mut builder = BatchBuilder::new(codec).producer(ProducerStamp {
         id: ProducerId::new(5),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::InodeId;
 use super::power_loss::PowerLoss;
 
-/// Names and their inodes.
+/// A map from file names to inodes.
 type Names = BTreeMap<String, InodeId>;
 
 /// A directory of a journalled file system: a crash keeps a prefix of the changes since the last sync and reverts the

@@ -32,7 +32,8 @@ pub(crate) struct Inode {
     pub(crate) modified_ms: i64,
     /// Whether the file has a name.
     pub(super) linked: bool,
-    /// Number of open files and mappings in this run. While there are any, a removed file keeps its blocks.
+    /// Number of open handles and mappings of this file in this run. While there are any, a removed file keeps its
+    /// blocks.
     pub(crate) handles: usize,
 }
 

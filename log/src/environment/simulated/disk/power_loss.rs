@@ -18,8 +18,8 @@ enum Outcome {
     AllLost,
     /// All unsynced data survives.
     AllKept,
-    /// Each page, file length and directory is decided independently: it keeps its newest state with this probability,
-    /// and otherwise gets a random one of its states since the last sync.
+    /// Each page, file length and directory is decided independently: it keeps its newest state with a probability of
+    /// `newest_percent`. Otherwise it gets a random one of its states since the last sync.
     Mixed { newest_percent: u64 },
 }
 
