@@ -105,8 +105,8 @@ error_codes! {
         "Check the name with `tidelog topic list`. All brokers know a new topic after a moment.";
     /// The partition has no leader.
     LeaderNotAvailable = 5, "LEADER_NOT_AVAILABLE", RETRIABLE, UNAVAILABLE,
-        "Try again: an election takes some seconds. If it lasts, `tidelog cluster health` shows which brokers are \
-         missing.";
+        "Try again: a new leader is usually elected within tenths of a second after a broker exits, and within seconds \
+         if it stops responding. If the error persists, `tidelog cluster health` shows which brokers are missing.";
     /// The broker does not lead the partition (Kafka: NOT_LEADER_OR_FOLLOWER).
     NotLeader = 6, "NOT_LEADER", RETRIABLE, FAILED_PRECONDITION,
         "Send the request to the leader that the reply names, or refresh the metadata.";
@@ -189,7 +189,8 @@ error_codes! {
         "Try again: another broker takes over. If the broker is not shutting down, look for the disk error in its log.";
     /// The replicas of the partition are already moving.
     ReassignmentInProgress = 60, "REASSIGNMENT_IN_PROGRESS", FINAL, ABORTED,
-        "Wait until `tidelog cluster health` shows no more moving replicas.";
+        "Wait until `tidelog cluster health` shows no more moving replicas. Only the rebuild of a damaged replica has \
+         to wait for a move; a new reassignment replaces the move in progress.";
     /// The group still has members, so it cannot be deleted, and its offsets cannot be reset.
     NonEmptyGroup = 68, "NON_EMPTY_GROUP", FINAL, FAILED_PRECONDITION,
         "Stop all consumers of the group, then try again. A consumer that crashed counts as a member until its session \

@@ -164,7 +164,8 @@ broker_configs! {
         "Rate at which the broker reads sealed segments to find disk corruption.";
     ReassignmentRateBytes reassignment_rate_bytes: u64 =
         "reassignment_rate_bytes", number(KIB, 1024 * GIB, "bytes a second"), Some("16777216"),
-        "Maximum rate at which the broker sends existing records to new replicas, for all partitions together.";
+        "Maximum rate at which the broker sends existing records to new replicas. Each broker has its own limit, which \
+         all its partitions share.";
     LeaderImbalanceCheckIntervalMs leader_imbalance_check_interval: Duration =
         "leader_imbalance_check_interval_ms", milliseconds(SECOND_MS, 24 * 60 * MINUTE_MS), Some("300000"),
         "How often the broker returns leadership to preferred leaders that are online again. The preferred leader of \

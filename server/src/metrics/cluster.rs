@@ -51,8 +51,8 @@ impl Collector for Gauges {
         let cached = "Memory that holds the newest entries of all partitions";
         gauge(&mut encoder, "tail_cache_bytes", cached, node.host.tail_cache_bytes())?;
         let is_led = u64::from(metadata_is_led(&node));
-        let told = "1 if this broker reaches the leader of the cluster metadata, otherwise 0: topics cannot be \
-                    created or changed";
+        let told = "1 if this broker reaches the leader of the cluster metadata, otherwise 0. While it is 0, this \
+                    broker cannot create or change topics";
         gauge(&mut encoder, "metadata_led", told, is_led)?;
         let (firing, left_out) = {
             let alerts = node.alerts.lock();

@@ -69,13 +69,15 @@ const fn word(words: &'static [&'static str]) -> QueueConfigKind {
 #[rustfmt::skip]
 pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
     key("attempts_max", limit(1, 1_000), "5",
-        "Number of failures after which a record becomes a dead letter: retries, expired locks and lost members."),
+        "Number of failed attempts after which a record becomes a dead letter. An attempt fails when the member asks \
+         for a retry, the lock expires, or the member is lost."),
     key("backoff_max_ms", number(0, DAY_MS), "600000",
         "Maximum delay before a failed record is delivered again."),
     key("backoff_ms", number(0, DAY_MS), "1000",
         "Delay after the first failure. It doubles with each further failure. Jitter shortens it by up to half."),
     key("dedup_window_ms", number(0, 7 * DAY_MS), "300000",
-        "How long after a record the queue drops later records with the same message ID; 0 disables this."),
+        "The queue drops a record if a record with the same message ID was appended to the same partition at most this \
+         long before it; 0 disables deduplication."),
     key("filter", QueueConfigKind::Filter, "none",
         "The queue skips records that do not match. A change applies to the records that it has not read yet."),
     key("lock_max_ms", number(SECOND_MS, 7 * DAY_MS), "3600000",
@@ -103,7 +105,8 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
     key("ttl_ms", limit(SECOND_MS, 3_650 * DAY_MS), "none",
         "Time from the append of a record until it expires."),
     key("unsettled_max", number(10, 100_000), "50000",
-        "Number of available, acquired and failing records in a partition at which the queue stops reading."),
+        "The queue stops reading a partition when this many of its records are available, acquired, or waiting for a \
+         retry or for the dead-letter topic. Delayed records and dead letters count only while they block a key."),
 ];
 
 /// Configs set for a queue. Every value is valid for its key.

@@ -101,8 +101,9 @@ topic_config_keys! {
         "How long consumers can still read a tombstone, a record without a value, after compaction has applied it.";
     FlushMode = "flush_mode", None,
         ConfigKind::Word(&["commit", "interval"]), ConfigValue::Word("commit"),
-        "When a record is acknowledged. commit: after it is synced to disk. interval: before that, which is faster, but \
-         a power loss can lose the records of about 10 seconds; only partitions with a single replica use it.";
+        "When a record is acknowledged. commit: after it is synced to disk. interval: after it is written, which is \
+         faster, but a power loss can lose the records of about the last 10 seconds. Partitions with more than one \
+         replica always use commit.";
     HeadersMax = "headers_max", Some("headers"),
         ConfigKind::Number { min: 0, max: HEADERS_MAX }, ConfigValue::Number(64),
         "Maximum number of headers in a record.";
