@@ -166,7 +166,7 @@ impl Metadata {
     fn merge_topic(&mut self, mut received: Topic, newer: bool) {
         if let Some(known) = self.topics.get(&received.name) {
             if known.id == received.id {
-                // Partitions are never removed, and the leader epoch of each shows how new its data is.
+                // Partitions are never removed. For each one, keep the metadata with the higher leader epoch.
                 for (place, known) in known.partitions.iter().enumerate() {
                     match received.partitions.get_mut(place) {
                         Some(received) if received.leader_epoch >= known.leader_epoch => {}

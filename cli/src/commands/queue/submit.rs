@@ -61,8 +61,8 @@ pub(crate) struct Delivery {
     /// --priority.
     #[arg(long, value_name = "N", value_parser = priority)]
     pub(crate) priority: Option<u8>,
-    /// ID for deduplication. The queue drops later tasks with the same ID and key that arrive within dedup_window_ms (a
-    /// queue config).
+    /// ID for deduplication. Within dedup_window_ms (a queue config), the queue drops later tasks with the same ID in
+    /// the same partition.
     #[arg(long, value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) message_id: Option<String>,
 }
