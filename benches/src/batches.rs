@@ -115,7 +115,7 @@ fn delay(batch: &mut [u8], by_ms: i64) {
         let field: &mut [u8; 8] = batch[at..].first_chunk_mut().expect("a batch has a whole header");
         *field = (i64::from_be_bytes(*field) + by_ms).to_be_bytes();
     }
-    let crc = crc32c::crc32c(&batch[BATCH_PREFIX_BYTES..]);
+    let crc = crc_fast::crc32_iscsi(&batch[BATCH_PREFIX_BYTES..]);
     batch[CRC_AT..BATCH_PREFIX_BYTES].copy_from_slice(&crc.to_be_bytes());
     debug_assert!(BatchHeader::parse(batch).is_ok());
 }

@@ -1,5 +1,7 @@
 //! The CRC-32C of a batch, which covers everything from the attributes to the end.
 
+use crc_fast::crc32_iscsi;
+
 use super::{BATCH_HEADER_BYTES, BATCH_PREFIX_BYTES, BatchError, BatchHeader};
 
 /// Checks the batch in `bytes` against the CRC stored in `header`.
@@ -11,12 +13,12 @@ pub(crate) fn verify_crc(bytes: &[u8], header: BatchHeader<'_>) -> Result<(), Ba
 
 /// Computes the CRC of a batch, which has at least [`BATCH_PREFIX_BYTES`].
 pub(super) fn compute_crc(bytes: &[u8]) -> u32 {
-    crc32c::crc32c(&bytes[BATCH_PREFIX_BYTES..])
+    crc32_iscsi(&bytes[BATCH_PREFIX_BYTES..])
 }
 
 /// Computes the CRC of only the header fields that the batch CRC covers, without the records.
 pub(super) fn header_crc(bytes: &[u8]) -> u32 {
-    crc32c::crc32c(&bytes[BATCH_PREFIX_BYTES..BATCH_HEADER_BYTES])
+    crc32_iscsi(&bytes[BATCH_PREFIX_BYTES..BATCH_HEADER_BYTES])
 }
 
 /// Returns the bits that flip in the CRC of a message when only a prefix of the message changes. `difference` is the
@@ -62,6 +64,18 @@ const fn multiplied(a: u32, b: u32) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The implementation changes with the length and the alignment of the input.
+    #[test]
+    fn the_crc_equals_that_of_an_independent_implementation_at_every_length_and_alignment() {
+        let bytes: Vec<u8> = (0..300_000_u32).map(|at| at.wrapping_mul(at).to_le_bytes()[1]).collect();
+        for len in (0..1100).chain([4095, 4096, 4097, 65_537, 262_144]) {
+            for start in [0, 1, 7, 8, 15, 63] {
+                let batch = &bytes[start..][..BATCH_PREFIX_BYTES + len];
+                assert_eq!(compute_crc(batch), crc32c::crc32c(&batch[BATCH_PREFIX_BYTES..]), "{len} bytes at {start}");
+            }
+        }
+    }
 
     #[test]
     fn a_change_of_the_prefix_determines_the_change_of_the_crc() {

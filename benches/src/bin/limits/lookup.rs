@@ -75,7 +75,7 @@ fn checksum_time(memory: &[u8], batch_bytes: usize, numbers: &mut JsonLines) -> 
     let end = memory.len() - batch_bytes;
     let at = usize::try_from(numbers.below(end as u64)).unwrap_or(0);
     let start = Instant::now();
-    black_box(crc32c::crc32c(&memory[at..at + batch_bytes]));
+    black_box(crc_fast::crc32_iscsi(&memory[at..at + batch_bytes]));
     start.elapsed()
 }
 

@@ -99,7 +99,7 @@ fn copy_seconds(source: &[u8], target: &mut [u8]) -> f64 {
 fn checksum_seconds(source: &[u8], batch_bytes: usize) -> f64 {
     let start = Instant::now();
     for batch in source.chunks(batch_bytes) {
-        black_box(crc32c::crc32c(batch));
+        black_box(crc_fast::crc32_iscsi(batch));
     }
     start.elapsed().as_secs_f64()
 }
