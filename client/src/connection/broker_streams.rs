@@ -113,12 +113,12 @@ impl<R> Drop for BrokerStreams<R> {
     }
 }
 
-/// Converts a request queue into the request stream of a gRPC call. `taken` is called when the queue has room for
-/// another request.
+/// Converts a request queue into the request stream of a gRPC call. Calls `taken` when a full queue has room again.
 pub(crate) fn requests<R>(mut queue: mpsc::Receiver<R>, taken: impl Fn()) -> impl Stream<Item = R> {
     stream::poll_fn(move |context| {
         let polled = queue.poll_recv(context);
-        if polled.is_ready() {
+        // Only this function frees room. So if two places are free now, the queue was not full before.
+        if polled.is_ready() && queue.capacity() <= 1 {
             taken();
         }
         polled
