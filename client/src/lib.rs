@@ -2,7 +2,8 @@
 //!
 //! - [`Client`]: connects to a cluster, finds brokers and leaders, and shares one connection to each broker
 //! - [`Producer`]: sends [`Record`]s in batches, exactly once and in order, with back-pressure. Each record has a
-//!   [`Delivery`] that resolves when the record is acknowledged or has failed
+//!   [`Delivery`] that resolves when the record is acknowledged or has failed. [`Producer::send_all`] takes many
+//!   records at once
 //! - [`partitioner`]: chooses the partition of a record
 //! - [`Consumer`]: reads partitions as a stream and resumes when brokers stop or leaders change
 //! - [`Queue`]: delivers records one by one, each settled on its own, to a [`QueueConsumer`] or a [`Worker`]. A
@@ -71,7 +72,8 @@ pub use consumer::{
 pub use error::broker::{BrokerError, ExceededLimit, InvalidConfig, Leader, OffsetRange};
 pub use error::call::CallError;
 pub use producer::{
-    Delivery, Partitioning, ProduceError, Producer, ProducerBuilder, ProducerConfigError, RecordMetadata, SendError,
+    Deliveries, Delivery, Partitioning, ProduceError, Producer, ProducerBuilder, ProducerConfigError, RecordMetadata,
+    SendAllError, SendError,
 };
 pub use queue::{
     ChangeSummary, ChangedRecords, DeadLetter, DeadLetterSource, DeadLetters, FailedAttempt, Failure, Interruption,
@@ -80,9 +82,9 @@ pub use queue::{
     RecordPages, RecordSelection, RecordState, RecordStatus, SettleError, Task, TaskId, TaskIdError, TaskResult,
     TaskStatus, Worker,
 };
-pub use record::Record;
+pub use record::{Record, RecordRef};
 pub use tidelog_proto::api::{Acks, Assignor, IsolationLevel, TraceContext};
-pub use tidelog_proto::batch::{Compression, DecodeLimits, Headers, RecordHeader, TimestampType};
+pub use tidelog_proto::batch::{Compression, DecodeLimits, Headers, RecordHeader, RecordView, TimestampType};
 pub use tidelog_proto::error_code::ErrorCode;
 pub use tidelog_proto::filter::{Filter, FilterError};
 pub use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};

@@ -3,11 +3,12 @@
 //! - `accumulator` (records to send, by partition), `window` (batches in flight, by partition) and `dispatch` (which
 //!   batch to send where and when) are state machines without I/O
 //! - `sender_task` and `produce_stream` do the I/O; `shared` is the state that they share with the producer
-//! - `builder`, `delivery` and `error` are the public types
+//! - `builder`, `delivery`, `deliveries` and `error` are the public types
 
 mod accumulator;
 mod batch;
 mod builder;
+mod deliveries;
 mod delivery;
 mod dispatch;
 mod encoding;
@@ -21,12 +22,12 @@ mod sender_task;
 mod shared;
 mod window;
 
-use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::Duration;
 
 use accumulator::BatchSettings;
 pub use builder::{Partitioning, ProducerBuilder};
+pub use deliveries::{Deliveries, SendAllError};
 pub use delivery::{Delivery, RecordMetadata};
 use dispatch::SendSettings;
 pub use error::{ProduceError, ProducerConfigError, SendError};
@@ -34,8 +35,9 @@ pub use error::{ProduceError, ProducerConfigError, SendError};
 use send_span::SendSpan;
 use sender_task::{Command, SenderTask};
 use shared::ProducerShared;
+use tidelog_proto::api::TraceContext;
 use tidelog_proto::ids::TopicName;
-use tokio::sync::{TryAcquireError, mpsc, oneshot};
+use tokio::sync::{SemaphorePermit, TryAcquireError, mpsc, oneshot};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
 
@@ -43,7 +45,7 @@ use crate::cluster::Cluster;
 use crate::metadata::Topic;
 use crate::metadata::cache::MetadataError;
 use crate::partitioner::Partitioner;
-use crate::{CallError, Record};
+use crate::{CallError, Record, RecordRef};
 
 /// The length of the queue of `flush` and `close` calls. Further calls wait for room.
 const COMMANDS_MAX: usize = 16;
@@ -67,6 +69,7 @@ pub struct Producer {
     cluster: Arc<Cluster>,
     gathering: Arc<ProducerShared>,
     commands: mpsc::Sender<Command>,
+    batch_bytes: usize,
     buffer_bytes: usize,
     max_block: Duration,
 }
@@ -80,11 +83,11 @@ impl Producer {
         sending: SendSettings,
         max_block: Duration,
     ) -> Self {
-        let buffer_bytes = batches.buffer_bytes;
+        let (batch_bytes, buffer_bytes) = (batches.batch_bytes as usize, batches.buffer_bytes);
         let gathering = Arc::new(ProducerShared::new(batches, partitioner));
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         tokio::spawn(SenderTask::new(Arc::clone(&cluster), Arc::clone(&gathering), receiver, sending).run());
-        Self { cluster, gathering, commands, buffer_bytes, max_block }
+        Self { cluster, gathering, commands, batch_bytes, buffer_bytes, max_block }
     }
 
     /// Accepts a record as soon as the buffer has room. The returned [`Delivery`] resolves when the record is
@@ -97,22 +100,105 @@ impl Producer {
     pub async fn send(&self, record: Record) -> Result<Delivery, SendError> {
         // Yield to the runtime now and then. Otherwise a task that only sends would starve the others on its thread.
         consume_budget().await;
+        let trace = record.trace;
         #[cfg(feature = "opentelemetry")]
-        let (record, span) = SendSpan::start(record);
-        let taken = self.take(&record).await;
+        let (trace, span) = SendSpan::start(&record.topic, trace);
+        let taken = self.take(&record, trace).await;
         #[cfg(feature = "opentelemetry")]
-        let taken = SendSpan::follow(span, taken);
+        let taken = SendSpan::follow(span, taken, Delivery::within);
         taken
     }
 
-    async fn take(&self, record: &Record) -> Result<Delivery, SendError> {
-        // Reads the clock only when the call first has to wait.
-        let deadline = LazyCell::new(|| Instant::now() + self.max_block);
-        let topic = match self.cluster.metadata.known_topic(&record.topic) {
-            Some(topic) => topic,
-            None => self.find_topic(&record.topic, *deadline).await?,
+    /// Accepts many records for one topic, in order. The effect is that of calling [`Producer::send`] for each record,
+    /// but small records cost a fraction of the processor time. `max_block` limits each wait for room in the buffer.
+    ///
+    /// Not cancel safe: if this future is dropped before it is ready, the first records may still be sent.
+    ///
+    /// ```no_run
+    /// # async fn example(producer: tidelog_client::Producer, text: &str) -> Result<(), Box<dyn std::error::Error>> {
+    /// use tidelog_client::RecordRef;
+    ///
+    /// let records: Vec<RecordRef> = text.lines().map(|line| RecordRef::new().value(line)).collect();
+    /// let deliveries = producer.send_all("access", &records).await?; // waits for buffer space
+    /// deliveries.await?; // waits for all acknowledgements
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// If a record is not accepted. The records before it are sent, and the error holds their deliveries. The rejected
+    /// record and all later ones are not sent.
+    pub async fn send_all(&self, topic: &str, records: &[RecordRef<'_>]) -> Result<Deliveries, SendAllError> {
+        let trace = None;
+        #[cfg(feature = "opentelemetry")]
+        let (trace, span) = SendSpan::start(topic, trace);
+        let mut accepted = Deliveries::default();
+        let taken = match self.take_all(topic, records, trace, &mut accepted).await {
+            Ok(()) => Ok(accepted),
+            Err(error) => Err(SendAllError { error, accepted: Box::new(accepted) }),
         };
-        let bytes = record.buffered_bytes();
+        #[cfg(feature = "opentelemetry")]
+        let taken = SendSpan::follow(span, taken, Deliveries::within);
+        taken
+    }
+
+    async fn take(&self, record: &Record, trace: Option<TraceContext>) -> Result<Delivery, SendError> {
+        let mut deadline = None;
+        let topic = self.topic(&record.topic, &mut deadline).await?;
+        let headers = record.borrowed_headers();
+        let record = record.borrowed(&headers);
+        let room = self.room(&topic, record.buffered_bytes(), deadline).await?;
+        let mut delivery = None;
+        self.gathering.append(&topic, &[record], trace, room, |batch, partition, timestamp_ms| {
+            delivery = Some(batch.join(&topic.name, partition, timestamp_ms));
+        })?;
+        Ok(delivery.expect("an accepted record has joined a batch"))
+    }
+
+    /// Accepts records in groups of about one batch, so that the lock is held briefly and a group fits into the buffer.
+    async fn take_all(
+        &self,
+        name: &str,
+        mut records: &[RecordRef<'_>],
+        trace: Option<TraceContext>,
+        accepted: &mut Deliveries,
+    ) -> Result<(), SendError> {
+        while let Some((first, others)) = records.split_first() {
+            consume_budget().await;
+            let mut deadline = None;
+            let topic = self.topic(name, &mut deadline).await?;
+            let (mut count, mut bytes) = (1, first.buffered_bytes());
+            for record_bytes in others.iter().map(RecordRef::buffered_bytes) {
+                if bytes + record_bytes > self.batch_bytes {
+                    break;
+                }
+                (count, bytes) = (count + 1, bytes + record_bytes);
+            }
+            let room = self.room(&topic, bytes, deadline).await?;
+            self.gathering.append(&topic, &records[..count], trace, room, |batch, partition, timestamp_ms| {
+                accepted.join(batch, &topic.name, partition, timestamp_ms);
+            })?;
+            records = &records[count..];
+        }
+        Ok(())
+    }
+
+    /// Returns the metadata of a topic. Sets `deadline` only if it has to wait, which saves reading the clock.
+    async fn topic(&self, name: &str, deadline: &mut Option<Instant>) -> Result<Arc<Topic>, SendError> {
+        match self.cluster.metadata.known_topic(name) {
+            Some(topic) => Ok(topic),
+            // Boxed, because this rare path would otherwise make the future of every `send` large.
+            None => Box::pin(self.find_topic(name, *deadline.insert(Instant::now() + self.max_block))).await,
+        }
+    }
+
+    /// Reserves `bytes` of the buffer. Waits until `deadline`, or for `max_block` if there is none.
+    async fn room(
+        &self,
+        topic: &Topic,
+        bytes: usize,
+        deadline: Option<Instant>,
+    ) -> Result<SemaphorePermit<'_>, SendError> {
         let permits = u32::try_from(bytes).ok().filter(|_| bytes <= self.buffer_bytes);
         let Some(permits) = permits else {
             return Err(SendError::RecordTooLarge {
@@ -122,21 +208,18 @@ impl Producer {
                 bytes_max: self.buffer_bytes as u64,
             });
         };
-        let room = match self.gathering.room.try_acquire_many(permits) {
-            Ok(room) => room,
-            Err(TryAcquireError::Closed) => return Err(SendError::Closed),
+        match self.gathering.room.try_acquire_many(permits) {
+            Ok(room) => Ok(room),
+            Err(TryAcquireError::Closed) => Err(SendError::Closed),
             Err(TryAcquireError::NoPermits) => {
-                // The semaphore is fair, so waiting `send` calls get buffer space in the order in which they arrived.
-                let room = timeout_at(*deadline, self.gathering.room.acquire_many(permits)).await;
+                // The semaphore is fair, so waiting calls get buffer space in the order in which they arrived.
+                let deadline = deadline.unwrap_or_else(|| Instant::now() + self.max_block);
+                let room = timeout_at(deadline, self.gathering.room.acquire_many(permits)).await;
                 let (buffer_bytes, waited) = (self.buffer_bytes, self.max_block);
                 let full = |_| SendError::BufferFull { topic: topic.name.clone(), buffer_bytes, waited };
-                room.map_err(full)?.map_err(|_| SendError::Closed)?
+                room.map_err(full)?.map_err(|_| SendError::Closed)
             }
-        };
-        let delivery = self.gathering.append(&topic, record, bytes)?;
-        // Keep the buffer space reserved. The sender task releases it when the record is acknowledged or has failed.
-        room.forget();
-        Ok(delivery)
+        }
     }
 
     /// Sends all accepted records without lingering, and waits until each is acknowledged or has failed.

@@ -1,9 +1,10 @@
-//! A record to send.
+//! Records to send, owned and borrowed.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use tidelog_proto::api::TraceContext;
+use tidelog_proto::batch::RecordHeader;
 use tidelog_proto::ids::PartitionId;
 use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, MESSAGE_ID, PRIORITY, PRIORITY_MAX};
 
@@ -146,14 +147,6 @@ impl Record {
         self.header(key, value)
     }
 
-    /// Returns the message ID if the record has no key.
-    pub(crate) fn keyless_message_id(&self) -> Option<&[u8]> {
-        if self.key.is_some() {
-            return None;
-        }
-        self.headers.iter().rfind(|(key, _)| key == MESSAGE_ID)?.1.as_deref()
-    }
-
     /// Returns the time from now until `tidelog-deliver-at`, if the record has a valid one in the future.
     pub(crate) fn delay(&self) -> Option<Duration> {
         let value = self.headers.iter().rfind(|(key, _)| key == DELIVER_AT)?.1.as_deref()?;
@@ -161,11 +154,80 @@ impl Record {
         time_ms.saturating_sub(wall_clock_ms()).try_into().ok().map(Duration::from_millis)
     }
 
+    /// Returns the headers in the form that [`Record::borrowed`] takes.
+    pub(crate) fn borrowed_headers(&self) -> Vec<RecordHeader<'_>> {
+        self.headers.iter().map(|(key, value)| RecordHeader { key, value: value.as_deref() }).collect()
+    }
+
+    /// Borrows the fields that are stored in a batch.
+    pub(crate) fn borrowed<'a>(&'a self, headers: &'a [RecordHeader<'a>]) -> RecordRef<'a> {
+        let (key, value) = (self.key.as_deref(), self.value.as_deref());
+        RecordRef { partition: self.partition, key, value, headers, timestamp_ms: self.timestamp_ms }
+    }
+}
+
+/// A record for [`Producer::send_all`](crate::Producer::send_all). It borrows its fields, so creating it allocates
+/// nothing. As with [`Record`], a key or value that is not set is null.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RecordRef<'a> {
+    pub(crate) partition: Option<PartitionId>,
+    pub(crate) key: Option<&'a [u8]>,
+    pub(crate) value: Option<&'a [u8]>,
+    pub(crate) headers: &'a [RecordHeader<'a>],
+    /// The timestamp of the record; `None` uses the time at which the producer accepts it.
+    pub(crate) timestamp_ms: Option<i64>,
+}
+
+impl<'a> RecordRef<'a> {
+    /// Creates a record without key, value or headers.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self { partition: None, key: None, value: None, headers: &[], timestamp_ms: None }
+    }
+
+    /// Sets the key. The key determines the partition, unless a partition is set explicitly.
+    #[must_use]
+    pub fn key(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
+        Self { key: Some(key.as_ref()), ..self }
+    }
+
+    /// Sets the value.
+    #[must_use]
+    pub fn value(self, value: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
+        Self { value: Some(value.as_ref()), ..self }
+    }
+
+    /// Sets all headers. Keys may repeat.
+    #[must_use]
+    pub const fn headers(self, headers: &'a [RecordHeader<'a>]) -> Self {
+        Self { headers, ..self }
+    }
+
+    /// Sets the partition and bypasses the partitioner.
+    #[must_use]
+    pub const fn partition(self, partition: u32) -> Self {
+        Self { partition: Some(PartitionId::new(partition)), ..self }
+    }
+
+    /// Sets the timestamp, in milliseconds since the Unix epoch. Default: when the producer accepts the record.
+    #[must_use]
+    pub const fn timestamp(self, timestamp_ms: i64) -> Self {
+        Self { timestamp_ms: Some(timestamp_ms), ..self }
+    }
+
+    /// Returns the message ID if the record has no key.
+    pub(crate) fn keyless_message_id(&self) -> Option<&'a [u8]> {
+        if self.key.is_some() {
+            return None;
+        }
+        self.headers.iter().rfind(|header| header.key == MESSAGE_ID)?.value
+    }
+
     /// Returns the bytes that the record takes in the producer's buffer, including overhead.
     pub(crate) fn buffered_bytes(&self) -> usize {
-        let bytes = |field: &Option<Bytes>| field.as_ref().map_or(0, Bytes::len);
-        let headers = self.headers.iter().map(|(key, value)| key.len() + bytes(value) + HEADER_OVERHEAD_BYTES);
-        RECORD_OVERHEAD_BYTES + bytes(&self.key) + bytes(&self.value) + headers.sum::<usize>()
+        let bytes = |field: Option<&[u8]>| field.map_or(0, <[u8]>::len);
+        let headers = self.headers.iter().map(|header| header.key.len() + bytes(header.value) + HEADER_OVERHEAD_BYTES);
+        RECORD_OVERHEAD_BYTES + bytes(self.key) + bytes(self.value) + headers.sum::<usize>()
     }
 }
 

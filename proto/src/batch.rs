@@ -1,7 +1,7 @@
 //! Kafka's RecordBatch v2, byte for byte: the unit of storage, replication and both APIs.
 //!
 //! - reading: [`RecordBatch`] owns the bytes, [`BatchHeader`] is its validated header, and [`RecordBatch::records`]
-//!   iterates over the [`Record`]s
+//!   iterates over the [`Record`]s, or over [`RecordView`]s, which borrow from the batch
 //! - writing: [`BatchBuilder`] encodes [`NewRecord`]s
 //! - on a leader: [`validate_produced`], [`assign()`], [`stamp_log_append_time`]
 //! - compaction: [`retain_records`], [`emptied`]
@@ -38,7 +38,7 @@ pub use header::{
     BATCH_BYTES_MAX, BATCH_BYTES_MIN, BATCH_HEADER_BYTES, BATCH_PREFIX_BYTES, BatchHeader, ProducerStamp,
 };
 pub use produce::{ProduceError, ProduceLimits, validate_produced};
-pub use record::{Headers, HeadersIter, NewRecord, Record, RecordHeader};
+pub use record::{Headers, HeadersIter, NewRecord, Record, RecordHeader, RecordView};
 pub use record_batch::RecordBatch;
 pub use records::Records;
 pub use retain::{Retained, emptied, retain_records};

@@ -32,7 +32,7 @@ use regex::bytes::{Regex, RegexBuilder};
 
 pub use self::error::FilterError;
 use self::json_part::json_part;
-use crate::batch::Record;
+use crate::batch::{Record, RecordView};
 use crate::text::{Clock, TimeError, parse_time};
 
 /// The maximum length of an expression in bytes.
@@ -166,6 +166,12 @@ impl Filter {
     /// Checks whether a record matches.
     #[must_use]
     pub fn matches(&self, record: &Record) -> bool {
+        self.matches_view(&record.view())
+    }
+
+    /// Checks whether a borrowed record matches.
+    #[must_use]
+    pub fn matches_view(&self, record: &RecordView<'_>) -> bool {
         self.expression.matches(record)
     }
 
@@ -185,7 +191,7 @@ impl PartialEq for Filter {
 impl Eq for Filter {}
 
 impl Expression {
-    fn matches(&self, record: &Record) -> bool {
+    fn matches(&self, record: &RecordView<'_>) -> bool {
         match self {
             Self::All(parts) => parts.iter().all(|part| part.matches(record)),
             Self::Any(parts) => parts.iter().any(|part| part.matches(record)),
@@ -200,24 +206,24 @@ impl Expression {
 
 impl Field {
     /// Checks whether one of the field's values in the record satisfies `is_wanted`.
-    fn any(&self, record: &Record, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
+    fn any(&self, record: &RecordView<'_>, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
         match self {
-            Self::Key => record.key.as_deref().is_some_and(is_wanted),
-            Self::Value(path) if path.is_empty() => record.value.as_deref().is_some_and(is_wanted),
+            Self::Key => record.key.is_some_and(is_wanted),
+            Self::Value(path) if path.is_empty() => record.value.is_some_and(is_wanted),
             Self::Value(path) => {
-                let part = record.value.as_deref().and_then(|value| json_part(value, path));
+                let part = record.value.and_then(|value| json_part(value, path));
                 part.is_some_and(|part| is_wanted(part.as_bytes()))
             }
             Self::Timestamp => is_wanted(record.timestamp.to_string().as_bytes()),
             Self::Header(name) => record
                 .headers
-                .iter()
+                .clone()
                 .filter(|header| header.key == name)
                 .any(|header| is_wanted(header.value.unwrap_or_default())),
         }
     }
 
-    fn compares(&self, record: &Record, comparison: Comparison, literal: &Literal) -> bool {
+    fn compares(&self, record: &RecordView<'_>, comparison: Comparison, literal: &Literal) -> bool {
         match (self, literal) {
             (_, Literal::Text(text)) => self.any(record, |value| comparison.holds(Some(value.cmp(text.as_bytes())))),
             (_, Literal::QuotedNumber(text, number)) => self.any(record, |value| {

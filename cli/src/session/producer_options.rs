@@ -25,7 +25,7 @@ pub(crate) struct ProducerOptions {
     linger: Duration,
     /// The size at which a batch is full, as in 64KiB.
     #[arg(long, default_value = "262144", value_name = "BYTES", value_parser = values::bytes)]
-    batch_bytes: u32,
+    pub(crate) batch_bytes: u32,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidelog_proto::api::v1;
-use tidelog_proto::batch::{BatchError, DecodeLimits, Headers, RecordBatch, RecordHeader, Records, TimestampType};
+use tidelog_proto::batch::{
+    BatchError, DecodeLimits, Headers, RecordBatch, RecordHeader, RecordView, Records, TimestampType,
+};
 use tidelog_proto::filter::Filter;
 use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId, TopicName};
 
@@ -115,6 +117,31 @@ pub struct ConsumedRecords {
     leader_epoch: Option<LeaderEpoch>,
     timestamp_type: TimestampType,
     records: Records,
+}
+
+impl ConsumedRecords {
+    /// Returns the remaining records as views that borrow from the batch, and does not advance this iterator. This is
+    /// the fastest way to read many small records.
+    ///
+    /// ```no_run
+    /// # async fn example(mut consumer: tidelog_client::Consumer) -> Result<(), Box<dyn std::error::Error>> {
+    /// while let Some(batch) = consumer.next_batch().await.transpose()? {
+    ///     for record in batch.records()?.views() {
+    ///         println!("{:?}", record?.value);
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn views(&self) -> impl Iterator<Item = Result<RecordView<'_>, BatchError>> {
+        let ConsumedBatch { from, end, filter, .. } = &self.batch;
+        let is_before_end = |record: &RecordView<'_>| end.is_none_or(|end| record.offset < end);
+        let is_wanted = |record: &RecordView<'_>| {
+            record.offset >= *from && filter.as_ref().is_none_or(|filter| filter.matches_view(record))
+        };
+        let views = self.records.views().take_while(move |record| record.as_ref().ok().is_none_or(is_before_end));
+        views.filter(move |record| record.as_ref().ok().is_none_or(is_wanted))
+    }
 }
 
 impl Iterator for ConsumedRecords {

@@ -51,6 +51,24 @@ impl Delivery {
     }
 }
 
+impl Delivery {
+    /// Returns the delivery of the record `distance` places later in the same batch, which has the same timestamp.
+    pub(super) fn later(&self, distance: u32) -> Self {
+        Self::new(Arc::clone(&self.batch), self.place + distance, self.timestamp_ms)
+    }
+
+    const fn new(batch: Arc<BatchOutcome>, place: u32, timestamp_ms: i64) -> Self {
+        Self {
+            batch,
+            place,
+            timestamp_ms,
+            waker_place: None,
+            #[cfg(feature = "opentelemetry")]
+            span: None,
+        }
+    }
+}
+
 impl Future for Delivery {
     type Output = Result<RecordMetadata, ProduceError>;
 
@@ -152,14 +170,17 @@ impl BatchDeliveries {
         });
         let place = self.records;
         self.records += 1;
-        Delivery {
-            batch: Arc::clone(outcome),
-            place,
-            timestamp_ms,
-            waker_place: None,
-            #[cfg(feature = "opentelemetry")]
-            span: None,
-        }
+        Delivery::new(Arc::clone(outcome), place, timestamp_ms)
+    }
+
+    /// Adds the next record without a delivery of its own, if `first.later(distance)` can serve as its delivery.
+    /// Returns whether the record was added.
+    pub(super) fn extend(&mut self, first: &Delivery, distance: u32, timestamp_ms: i64) -> bool {
+        let is_next = self.outcome.as_ref().is_some_and(|outcome| Arc::ptr_eq(outcome, &first.batch))
+            && first.place + distance == self.records
+            && first.timestamp_ms == timestamp_ms;
+        self.records += u32::from(is_next);
+        is_next
     }
 
     /// Resolves all deliveries of the batch.

@@ -3,19 +3,20 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidelog_proto::batch::{NewRecord, RecordHeader};
+use tidelog_proto::api::TraceContext;
+use tidelog_proto::batch::NewRecord;
 use tidelog_proto::ids::PartitionId;
 use tidelog_proto::key_hash::partition_for_key;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use super::accumulator::{Accumulator, BatchSettings};
-use super::delivery::{BatchDeliveries, Delivery};
+use super::delivery::BatchDeliveries;
 use crate::connection::backoff::Moment;
 use crate::metadata::Topic;
 use crate::partitioner::{PartitionRequest, Partitioner};
 use crate::record::wall_clock_ms;
-use crate::{Record, SendError};
+use crate::{RecordRef, SendError};
 
 /// State that the producer's handles share with its task.
 #[derive(Debug)]
@@ -60,36 +61,55 @@ impl ProducerShared {
         Moment::random(self.now())
     }
 
-    /// Appends a record to the open batch of its partition.
-    pub(super) fn append(&self, topic: &Topic, record: &Record, bytes: usize) -> Result<Delivery, SendError> {
-        let headers: Vec<RecordHeader<'_>> =
-            record.headers.iter().map(|(key, value)| RecordHeader { key, value: value.as_deref() }).collect();
-        let timestamp_ms = record.timestamp_ms.unwrap_or_else(wall_clock_ms);
-        let new = NewRecord {
-            timestamp: timestamp_ms,
-            key: record.key.as_deref(),
-            value: record.value.as_deref(),
-            headers: &headers,
-        };
+    /// Appends each record to the open batch of its partition, and stops at the first one that is rejected.
+    ///
+    /// `join` creates the delivery of a record; it receives the batch's deliveries, the partition and the timestamp.
+    /// `room` holds the buffer space for all records. The share of the accepted ones stays reserved until the sender
+    /// task releases it.
+    pub(super) fn append(
+        &self,
+        topic: &Topic,
+        records: &[RecordRef<'_>],
+        trace: Option<TraceContext>,
+        mut room: SemaphorePermit<'_>,
+        mut join: impl FnMut(&mut BatchDeliveries, PartitionId, i64),
+    ) -> Result<(), SendError> {
+        let now_ms = wall_clock_ms();
         let mut state = self.state.lock();
         if state.is_closed {
             return Err(SendError::Closed);
         }
-        let partition = state.partition(topic, record, bytes)?;
-        let slot = state.accumulator.slot(&topic.name, partition);
-        let join = |waiting: &mut BatchDeliveries| waiting.join(&topic.name, partition, timestamp_ms);
-        let (delivery, wakes) = state.accumulator.append(slot, &new, bytes, record.trace, || self.now(), join)?;
+        let (mut last, mut accepted_bytes, mut wakes) = (None, 0, false);
+        let appended = records.iter().try_for_each(|record| {
+            let bytes = record.buffered_bytes();
+            let partition = state.partition(topic, record, bytes)?;
+            let known = last.filter(|(other, _)| *other == partition);
+            let (_, slot) =
+                *last.insert(known.unwrap_or_else(|| (partition, state.accumulator.slot(&topic.name, partition))));
+            let timestamp = record.timestamp_ms.unwrap_or(now_ms);
+            let new = NewRecord { timestamp, key: record.key, value: record.value, headers: record.headers };
+            let join = |waiting: &mut BatchDeliveries| join(waiting, partition, timestamp);
+            wakes |= state.accumulator.append(slot, &new, bytes, trace, || self.now(), join)?.1;
+            accepted_bytes += bytes;
+            Ok(())
+        });
         drop(state);
+        room.split(accepted_bytes).expect("the caller has reserved room for all records").forget();
         if wakes {
             self.wake.notify_one();
         }
-        Ok(delivery)
+        appended
     }
 }
 
 impl GatheringState {
     /// Returns the partition of a record, chosen by the partitioner unless the record names one.
-    fn partition(&mut self, topic: &Topic, record: &Record, record_bytes: usize) -> Result<PartitionId, SendError> {
+    fn partition(
+        &mut self,
+        topic: &Topic,
+        record: &RecordRef<'_>,
+        record_bytes: usize,
+    ) -> Result<PartitionId, SendError> {
         let partition_count = topic.partition_count();
         let partition = match (record.partition, &mut self.partitioner) {
             (Some(partition), _) => partition,
@@ -99,7 +119,7 @@ impl GatheringState {
             (None, Some(_)) if let Some(id) = record.keyless_message_id() => partition_for_key(id, partition_count),
             (None, Some(partitioner)) => partitioner.partition(&PartitionRequest {
                 topic: &topic.name,
-                key: record.key.as_deref(),
+                key: record.key,
                 record_bytes,
                 partition_count,
                 available: &topic.available,

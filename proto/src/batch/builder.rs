@@ -217,6 +217,7 @@ fn put_length(buffer: &mut Vec<u8>, length: u64) {
     put_varlong(buffer, length.cast_signed());
 }
 
+#[inline]
 pub(super) fn put_nullable(buffer: &mut Vec<u8>, field: Option<&[u8]>) {
     match field {
         None => put_varint(buffer, -1),

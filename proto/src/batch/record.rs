@@ -1,4 +1,4 @@
-//! Records, decoded and to be encoded.
+//! The record types: for decoding, and for encoding.
 
 use bytes::Bytes;
 
@@ -30,6 +30,30 @@ impl Record {
         headers.extend(&self.headers);
         NewRecord { timestamp: self.timestamp, key: self.key.as_deref(), value: self.value.as_deref(), headers }
     }
+
+    /// Borrows the fields of the record.
+    #[must_use]
+    pub fn view(&self) -> RecordView<'_> {
+        let Self { offset, timestamp, key, value, headers } = self;
+        let (key, value) = (key.as_deref(), value.as_deref());
+        RecordView { offset: *offset, timestamp: *timestamp, key, value, headers: headers.iter() }
+    }
+}
+
+/// A decoded record that borrows its fields. Unlike a [`Record`], it changes no reference count, so it is several times
+/// cheaper to decode.
+#[derive(Clone, Debug)]
+pub struct RecordView<'a> {
+    /// The offset of the record.
+    pub offset: Offset,
+    /// The timestamp in milliseconds: from the producer, or the append time of the broker, depending on the batch.
+    pub timestamp: i64,
+    /// The key. A null key (`None`) is distinct from an empty key.
+    pub key: Option<&'a [u8]>,
+    /// The value. A null value (`None`) is distinct from an empty value.
+    pub value: Option<&'a [u8]>,
+    /// The headers, in order.
+    pub headers: HeadersIter<'a>,
 }
 
 /// A header of a record.
@@ -85,7 +109,7 @@ impl Headers {
     /// Returns the headers in order.
     #[must_use]
     pub fn iter(&self) -> HeadersIter<'_> {
-        HeadersIter { encoded: &self.encoded, remaining: self.count }
+        HeadersIter::new(&self.encoded, self.count)
     }
 }
 
@@ -124,6 +148,13 @@ impl<'a> IntoIterator for &'a Headers {
 pub struct HeadersIter<'a> {
     encoded: &'a [u8],
     remaining: u32,
+}
+
+impl<'a> HeadersIter<'a> {
+    /// Iterates over `count` encoded headers, which must have been validated.
+    pub(super) const fn new(encoded: &'a [u8], count: u32) -> Self {
+        Self { encoded, remaining: count }
+    }
 }
 
 impl<'a> Iterator for HeadersIter<'a> {

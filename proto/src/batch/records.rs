@@ -1,6 +1,6 @@
 //! Decodes the records of a batch.
 
-use std::iter::FusedIterator;
+use std::iter::{self, FusedIterator};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -8,7 +8,10 @@ use bytes::Bytes;
 use super::decompress::decompress;
 use super::record::read_header;
 use super::varint::Cursor;
-use super::{BatchError, BatchHeader, DecodeLimits, Headers, Record, RecordBatch, RecordFault, TimestampType};
+use super::{
+    BatchError, BatchHeader, DecodeLimits, Headers, HeadersIter, Record, RecordBatch, RecordFault, RecordView,
+    TimestampType,
+};
 use crate::ids::Offset;
 
 /// The size of the smallest record: length, attributes, two deltas, two nulls and no headers.
@@ -56,6 +59,13 @@ pub struct Records {
 }
 
 impl Records {
+    /// Returns the remaining records as views, and does not advance this iterator. The views have the same content and
+    /// end with the same error as the records.
+    pub fn views(&self) -> impl FusedIterator<Item = Result<RecordView<'_>, BatchError>> {
+        let (bytes, base_offset, mut walk) = (&self.bytes[..], self.base_offset, self.walk.clone());
+        iter::from_fn(move || Some(walk.next(bytes)?.map(|layout| layout.view(bytes, base_offset)))).fuse()
+    }
+
     /// Skips the records below `offset`. If the batch has no gaps in its offsets, reads only their lengths.
     pub fn skip_to(&mut self, offset: Offset) {
         let (delta, walk) = (offset.get().saturating_sub(self.base_offset.get()), &mut self.walk);
@@ -117,6 +127,18 @@ impl RecordLayout {
             headers: Headers::new(bytes.slice(self.headers.clone()), self.header_count),
         }
     }
+
+    /// Like [`RecordLayout::record`], but borrows the fields from `bytes`.
+    #[inline]
+    fn view(self, bytes: &[u8], base_offset: Offset) -> RecordView<'_> {
+        RecordView {
+            offset: base_offset + u64::from(self.offset_delta),
+            timestamp: self.timestamp,
+            key: self.key.map(|range| &bytes[range]),
+            value: self.value.map(|range| &bytes[range]),
+            headers: HeadersIter::new(&bytes[self.headers], self.header_count),
+        }
+    }
 }
 
 /// The state of an iteration over encoded records. It does not hold the bytes: the caller passes them to each step.
@@ -164,6 +186,7 @@ impl RecordWalk {
     }
 
     /// Decodes the next record. `bytes` must be the same in each step.
+    #[inline]
     pub(super) fn next(&mut self, bytes: &[u8]) -> Option<Result<RecordLayout, BatchError>> {
         if self.ended {
             return None;
@@ -181,6 +204,7 @@ impl RecordWalk {
         Some(layout)
     }
 
+    #[inline]
     fn read(&mut self, bytes: &[u8]) -> Result<RecordLayout, RecordFault> {
         let start = self.position;
         let mut cursor = Cursor::new(bytes, start..bytes.len());
@@ -218,6 +242,7 @@ impl RecordWalk {
         })
     }
 
+    #[inline]
     fn timestamp(&self, delta: i64) -> Result<i64, RecordFault> {
         match self.append_time {
             Some(append_time) => Ok(append_time),
@@ -225,6 +250,7 @@ impl RecordWalk {
         }
     }
 
+    #[inline]
     fn offset_delta(&self, delta: i32) -> Result<u32, RecordFault> {
         let fault = RecordFault::OffsetDelta(delta);
         let delta = u32::try_from(delta).map_err(|_| fault)?;
@@ -233,6 +259,7 @@ impl RecordWalk {
     }
 }
 
+#[inline]
 fn header_count(cursor: &mut Cursor<'_>) -> Result<u32, RecordFault> {
     let count = cursor.varint()?;
     u32::try_from(count)

@@ -20,6 +20,7 @@ pub(super) struct Cursor<'a> {
 
 impl<'a> Cursor<'a> {
     /// Creates a cursor over `range` of `bytes`. A range that extends past the end of `bytes` is shortened.
+    #[inline]
     pub(super) fn new(bytes: &'a [u8], range: Range<usize>) -> Self {
         let end = range.end.min(bytes.len());
         Self { bytes: &bytes[..end], position: range.start.min(end) }
@@ -33,6 +34,7 @@ impl<'a> Cursor<'a> {
         self.bytes.len() - self.position
     }
 
+    #[inline]
     pub(super) fn byte(&mut self) -> Result<u8, RecordFault> {
         let byte = self.bytes.get(self.position).ok_or(RecordFault::Truncated)?;
         self.position += 1;
@@ -40,6 +42,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Skips `length` bytes and returns their range.
+    #[inline]
     pub(super) fn range(&mut self, length: usize) -> Result<Range<usize>, RecordFault> {
         if length > self.remaining() {
             return Err(RecordFault::Truncated);
@@ -52,6 +55,7 @@ impl<'a> Cursor<'a> {
     /// Reads a 32-bit integer of at most 5 bytes.
     ///
     /// Accepts unnecessary leading zeros, like Kafka's readers, but no bits beyond the 32nd.
+    #[inline]
     pub(super) fn varint(&mut self) -> Result<i32, RecordFault> {
         let bits = self.unsigned(VARINT_BYTES_MAX)?;
         let bits = u32::try_from(bits).map_err(|_| RecordFault::Varint)?;
@@ -59,6 +63,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a 64-bit integer of at most 10 bytes, with the rules of [`Cursor::varint`].
+    #[inline]
     pub(super) fn varlong(&mut self) -> Result<i64, RecordFault> {
         let bits = self.unsigned(VARLONG_BYTES_MAX)?;
         Ok((bits >> 1).cast_signed() ^ -(bits & 1).cast_signed())
@@ -96,12 +101,14 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a length that must not be null.
+    #[inline]
     pub(super) fn length(&mut self) -> Result<usize, RecordFault> {
         let length = self.varint()?;
         usize::try_from(length).map_err(|_| RecordFault::Length(length))
     }
 
     /// Reads a length and skips as many bytes. -1 means null, which differs from empty.
+    #[inline]
     pub(super) fn nullable(&mut self) -> Result<Option<Range<usize>>, RecordFault> {
         match self.varint()? {
             -1 => Ok(None),
@@ -114,13 +121,24 @@ impl<'a> Cursor<'a> {
 }
 
 /// Appends a 32-bit integer.
+#[inline]
 pub(super) fn put_varint(buffer: &mut Vec<u8>, number: i32) {
     put_varlong(buffer, number.into());
 }
 
-/// Appends a 64-bit integer.
+/// Appends a 64-bit integer. As in [`Cursor::unsigned`], one-byte and two-byte varints have a fast path.
+#[inline]
 pub(super) fn put_varlong(buffer: &mut Vec<u8>, number: i64) {
-    let mut bits = zig_zag(number);
+    let bits = zig_zag(number);
+    let ([low, ..], [high, ..]) = (bits.to_le_bytes(), (bits >> 7).to_le_bytes());
+    match bits {
+        ..0x80 => buffer.push(low),
+        0x80..0x4000 => buffer.extend_from_slice(&[low | MORE, high]),
+        _ => put_long_unsigned(buffer, bits),
+    }
+}
+
+fn put_long_unsigned(buffer: &mut Vec<u8>, mut bits: u64) {
     loop {
         let [low, ..] = bits.to_le_bytes();
         bits >>= 7;

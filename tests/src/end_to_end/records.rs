@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidelog_client::{Compression, IsolationLevel, Offset, OffsetSpec, Position, Record};
+use tidelog_client::{
+    Compression, IsolationLevel, Offset, OffsetSpec, Position, Record, RecordHeader, RecordRef, SendError,
+};
 use tokio::time::timeout;
 
 use crate::running::{Running, create, next, read_all, send};
@@ -36,6 +38,71 @@ async fn records_of_every_compression_come_back_in_order_and_once() {
     }
     drop(client);
     running.stop().await;
+}
+
+/// The records need many times the buffer, so `send_all` has to wait for room again and again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_that_are_sent_together_are_stored_where_their_deliveries_say() {
+    let (_running, client) = Running::with_topic("t", 3).await;
+    let producer = client.producer().batch_bytes(2048).buffer_bytes(16 * 1024).build().await.expect("valid settings");
+    let texts: Vec<_> = (0..2000).map(|number| (format!("key {}", number / 7), format!("value {number}"))).collect();
+    let records: Vec<_> = texts.iter().map(|(key, value)| RecordRef::new().key(key).value(value)).collect();
+    let mut deliveries = producer.send_all("t", &records).await.expect("the buffer gets room");
+    (&mut deliveries).await.expect("all records are stored");
+    assert_eq!(deliveries.len(), texts.len());
+    let (read, mut next_offsets) = (read_all(&client, "t", 3).await, [0; 3]);
+    for (delivery, (key, value)) in deliveries.each().zip(&texts) {
+        let stored = delivery.await.expect("the record is stored");
+        assert_eq!(stored.partition, tidelog_proto::key_hash::partition_for_key(key.as_bytes(), 3));
+        let next_offset = &mut next_offsets[stored.partition.get() as usize];
+        assert_eq!(stored.offset, Some(Offset::new(*next_offset as u64)));
+        assert_eq!(&read[&stored.partition.get()][*next_offset], value);
+        *next_offset += 1;
+    }
+    assert_eq!(read.values().map(Vec::len).sum::<usize>(), texts.len());
+}
+
+/// If a rejected call kept the room of its unsent records, the buffer would be full after a few calls.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rejected_record_ends_the_call_and_frees_the_room_of_the_later_ones() {
+    let (_running, client) = Running::with_topic("t", 1).await;
+    let producer = client.producer().batch_bytes(2048).buffer_bytes(2048).max_block(Duration::from_secs(10));
+    let producer = producer.build().await.expect("valid settings");
+    let records = [RecordRef::new().value("sent"), RecordRef::new().partition(1), RecordRef::new().value("unsent")];
+    for _ in 0..20 {
+        let rejected = producer.send_all("t", &records).await.expect_err("partition 1 does not exist");
+        assert!(matches!(rejected.error, SendError::Partition { .. }), "{rejected}");
+        assert_eq!(rejected.accepted.len(), 1);
+        rejected.accepted.await.expect("the first record is stored");
+    }
+    assert!(producer.send_all("t", &[]).await.expect("nothing to reject").is_empty());
+    assert_eq!(read_all(&client, "t", 1).await[&0], ["sent"; 20]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn views_show_the_same_records_as_the_iterator_within_range_and_filter() {
+    let (_running, client) = Running::with_topic("t", 1).await;
+    let producer = client.producer().compression(Compression::Lz4).build().await.expect("valid settings");
+    let headers = [RecordHeader { key: "a", value: Some(b"1") }, RecordHeader { key: "a", value: None }];
+    let kinds = [RecordRef::new().key("skip"), RecordRef::new().value(""), RecordRef::new().key("k").headers(&headers)];
+    let records: Vec<_> = (0..30).zip(kinds.iter().cycle()).map(|(number, kind)| kind.timestamp(number)).collect();
+    producer.send_all("t", &records).await.expect("the buffer has room").await.expect("all records are stored");
+    let consumer = client.consumer().assign_until("t", 0, Position::Offset(Offset::new(5)), Offset::new(11));
+    let consumer = consumer.filter(r#"key != "skip""#);
+    let (mut consumer, mut offsets) = (consumer.build().await.expect("valid settings"), Vec::new());
+    while let Some(batch) = consumer.next_batch().await {
+        let records = batch.expect("the batch is readable").records().expect("the batch is valid");
+        assert_eq!(records.views().count(), records.clone().count());
+        for (view, record) in records.views().zip(records.clone()) {
+            let (view, record) = (view.expect("a valid record"), record.expect("a valid record"));
+            assert_eq!((view.offset, view.timestamp), (record.offset, record.timestamp_ms));
+            assert_eq!((view.key, view.value), (record.key.as_deref(), record.value.as_deref()));
+            assert_eq!(view.timestamp.cast_unsigned(), view.offset.get());
+            assert!(view.headers.eq(if view.key.is_some() { headers.to_vec() } else { Vec::new() }));
+            offsets.push(view.offset.get());
+        }
+    }
+    assert_eq!(offsets, [5, 7, 8, 10]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,7 +13,7 @@ use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue};
 use opentelemetry_proto::tonic::trace::v1::Span;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{SdkTracerProvider, SpanData, SpanExporter};
-use tidelog_client::{Client, NewTopic, Record, TraceContext};
+use tidelog_client::{Client, NewTopic, Record, RecordRef, TraceContext};
 use tidelog_server::TestCluster;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -140,7 +140,7 @@ async fn a_trace_follows_a_record_from_the_producer_to_the_commit() {
 
     // If the application collects spans, a record belongs to the span in which it is sent.
     let own = OwnSpans::default();
-    // This provider applies to the whole process, so no other test may check the spans of its client.
+    // The provider is process-wide, so only this test may check client spans.
     global::set_tracer_provider(SdkTracerProvider::builder().with_simple_exporter(own.clone()).build());
     let order = global::tracer("shop").start("order");
     let context = order.span_context().clone();
@@ -148,13 +148,26 @@ async fn a_trace_follows_a_record_from_the_producer_to_the_commit() {
     let spans = collector.take(7).await;
     let whole = &spans["produce t"][0];
     assert_eq!(whole.trace_id, context.trace_id().to_bytes());
-    let own = own.0.lock().expect("no thread has panicked").clone();
-    let sent = own.iter().find(|span| span.name == "send t" && span.span_context.trace_id() == context.trace_id());
+    let exported = own.0.lock().expect("no thread has panicked").clone();
+    let sent = exported.iter().find(|span| span.name == "send t" && span.span_context.trace_id() == context.trace_id());
     let sent = sent.expect("the span ends with the acknowledgement");
     assert_eq!(sent.parent_span_id, context.span_id());
     assert_eq!(whole.parent_span_id, sent.span_context.span_id().to_bytes());
     let told = sent.attributes.iter().find(|attribute| attribute.key.as_str() == "tidelog.offset");
     assert_eq!(told.map(|told| told.value.as_str().into_owned()), Some(offset.to_string()));
+
+    // The records of one `send_all` share a span.
+    let import = global::tracer("shop").start("import");
+    let trace_id = import.span_context().trace_id();
+    let records = [RecordRef::new(); 3];
+    let sent = producer.send_all("t", &records).with_context(Context::current_with_span(import)).await;
+    sent.expect("the buffer has room").await.expect("the records are stored");
+    assert_eq!(collector.take(7).await["produce t"][0].trace_id, trace_id.to_bytes());
+    let exported = own.0.lock().expect("no thread has panicked").clone();
+    assert_eq!(
+        exported.iter().filter(|span| span.name == "send t" && span.span_context.trace_id() == trace_id).count(),
+        1
+    );
     cluster.stop().await.expect("a clean shutdown");
 }
 

@@ -63,10 +63,11 @@ pub(super) struct Shares {
     pub(super) max: f64,
 }
 
-/// A record that has been acknowledged or consumed, so its latency can be measured.
+/// Records that were due at the same time, and have been acknowledged or consumed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Done {
     pub(super) due: Instant,
+    pub(super) records: u32,
     pub(super) bytes: u64,
 }
 
@@ -127,14 +128,14 @@ impl Measured {
         let second = seconds.entry(number).or_default();
         let new = || Histogram::new_with_max(LATENCY_MAX, 2).expect("the bounds are allowed");
         let mut of_second = second.latencies.is_none().then(|| open.entry(number).or_insert_with(new));
-        for Done { due, bytes } in records {
+        for Done { due, records, bytes } in records {
             let micros = u64::try_from(at.saturating_duration_since(*due).as_micros()).unwrap_or(u64::MAX).max(1);
             if *due >= self.schedule.warm_end {
-                latencies.saturating_record(micros);
+                latencies.saturating_record_n(micros, (*records).into());
             }
-            (second.records, second.bytes) = (second.records + 1, second.bytes + bytes);
+            (second.records, second.bytes) = (second.records + u64::from(*records), second.bytes + bytes);
             if let Some(of_second) = &mut of_second {
-                of_second.saturating_record(micros);
+                of_second.saturating_record_n(micros, *records);
             }
         }
     }
@@ -254,7 +255,7 @@ mod tests {
         let schedule = Schedule::new(1, None, SECOND, SECOND);
         let measured = Measured::new(&schedule);
         for (due, count) in [(schedule.start, 1), (schedule.warm_end, 2)] {
-            measured.done(due + Duration::from_millis(5), &vec![Done { due, bytes: 10 }; count]);
+            measured.done(due + Duration::from_millis(5), &vec![Done { due, records: 1, bytes: 10 }; count]);
         }
         let totals = measured.totals();
         assert_eq!((totals.latencies.len(), totals.records, totals.seconds), (2, 2, 1.0));

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::FutureExt;
 use tidelog_client::{
-    Client, ConsumedRecord, Consumer, IsolationLevel, Offset, OffsetSpec, OutOfRange, PartitionId, Position,
+    Client, ConsumeError, ConsumedBatch, ConsumedRecord, Consumer, IsolationLevel, Offset, OffsetSpec, OutOfRange,
+    PartitionId, Position,
 };
+use tidelog_proto::batch::BatchError;
 use tokio::time::{sleep_until, timeout_at};
 
 use super::Clients;
@@ -20,9 +21,6 @@ const LATE: Duration = Duration::from_secs(20);
 
 /// Interval between two checks whether all records have arrived.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// A client adds its records to the measurements after at most this many records or bytes.
-const NOTED_TOGETHER: (u64, u64) = (1000, 1024 * 1024);
 
 /// A partition, with its log start offset (inclusive) and its current log end offset (exclusive).
 pub(super) type Range = (u32, Offset, Offset);
@@ -74,27 +72,30 @@ async fn read_over(
             }
             continue;
         }
-        let (mut records, mut bytes) = (0, 0);
-        loop {
-            let mut next = consumer.next().now_or_never();
-            if next.is_none() || records >= NOTED_TOGETHER.0 || bytes >= NOTED_TOGETHER.1 {
-                measured.read(std::mem::take(&mut records), std::mem::take(&mut bytes));
-            }
-            if next.is_none() {
-                next = timeout_at(end.into(), consumer.next()).await.ok();
-            }
-            // Stop if the benchmark has ended, or if the consumer has reached the end of its offset ranges.
-            let Some(Some(record)) = next else { break };
-            bytes += value_bytes(&record.map_err(CommandError::Consume)?);
-            records += 1;
-            if records == 1 && Instant::now() >= end {
-                break;
-            }
+        // Stop if the benchmark has ended, or if the consumer has reached the end of its offset ranges.
+        while Instant::now() < end
+            && let Ok(Some(batch)) = timeout_at(end.into(), consumer.next_batch()).await
+        {
+            let batch = batch.map_err(CommandError::Consume)?;
+            let (records, bytes) = count(&batch).map_err(|error| undecodable(&batch, error))?;
+            measured.read(records, bytes);
         }
-        measured.read(records, bytes);
         drop(consumer.close().await);
     }
     Ok(())
+}
+
+/// Decodes every record of a batch. Returns the number of records and the bytes of their values.
+fn count(batch: &ConsumedBatch) -> Result<(u64, u64), BatchError> {
+    batch.records()?.views().try_fold((0, 0), |(records, bytes), record| {
+        Ok((records + 1, bytes + record?.value.map_or(0, <[u8]>::len) as u64))
+    })
+}
+
+fn undecodable(batch: &ConsumedBatch, error: BatchError) -> CommandError {
+    let (topic, partition) = (batch.topic().clone(), batch.partition());
+    let position = Some(batch.stored().header().base_offset());
+    CommandError::Consume(ConsumeError::Corrupt { topic, partition, position, error })
 }
 
 /// Reads each record when it is due, and measures its latency. Returns `true` at the end of the benchmark, and `false`
@@ -110,7 +111,7 @@ async fn read_when_due(
         let Ok(next) = timeout_at(measured.schedule.end.into(), consumer.next()).await else { return Ok(true) };
         let Some(record) = next else { return Ok(false) };
         let bytes = value_bytes(&record.map_err(CommandError::Consume)?);
-        measured.done(Instant::now(), &[Done { due, bytes }]);
+        measured.done(Instant::now(), &[Done { due, records: 1, bytes }]);
         *read_count += 1;
     }
     Ok(true)
@@ -163,7 +164,7 @@ async fn follow(mut consumer: Consumer, measured: Arc<Measured>, has_acks: bool)
         }
         *expected = number + 1;
         let due = start + Duration::from_nanos(nanos);
-        measured.done(Instant::now(), &[Done { due, bytes: value_bytes(&record) }]);
+        measured.done(Instant::now(), &[Done { due, records: 1, bytes: value_bytes(&record) }]);
         measured.to_read(-1);
     }
     drop(consumer.close().await);

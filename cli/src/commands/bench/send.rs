@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tidelog_client::{Client, Delivery, Partitioning, Producer, Record, SendError};
+use tidelog_client::{Client, Deliveries, Partitioning, Producer, RecordRef, SendAllError, SendError};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::coop::unconstrained;
@@ -22,7 +22,10 @@ use crate::error::CommandError;
 /// The size of a buffer of random text. Record values are slices of this buffer.
 const TEXT_BYTES: usize = 1024 * 1024;
 
-/// Maximum number of sent records that a client passes at once to a collector, the task that awaits their acks.
+/// Without a rate, a client sends about one batch of records in each call, but at most this many.
+const GROUP_RECORDS_MAX: u32 = 2048;
+
+/// A client passes sent records to a collector, the task that awaits their acks, once it has this many.
 const HANDED_OVER_MAX: usize = 256;
 
 /// The capacity of the channel that passes lists of sent records to the task that awaits one partition's acks. A full
@@ -33,11 +36,10 @@ const HEAPS_MAX: usize = 1 << 19;
 /// The longest time until a client notices that the benchmark has stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A record that was sent. Acknowledgements of a partition arrive in the order of sending.
+/// Records that were sent in one call. Acknowledgements of a partition arrive in the order of sending.
 struct Sent {
-    due: Instant,
-    delivery: Delivery,
-    bytes: u64,
+    done: Done,
+    deliveries: Deliveries,
 }
 
 /// One client.
@@ -45,9 +47,11 @@ struct Sender {
     number: u32,
     schedule: Schedule,
     measured: Arc<Measured>,
-    topic: String,
+    topic: Arc<str>,
     text: Bytes,
     sizes: (u32, u32),
+    /// The number of records in each call of the producer.
+    group_records: u32,
     /// Whether record keys hold the client, a sequence number and the scheduled send time. Readers use them to find
     /// missing and duplicate records, and to measure latencies.
     is_stamped: bool,
@@ -66,6 +70,9 @@ pub(super) async fn start(
     clients: &mut Clients,
 ) -> Result<(), CommandError> {
     let text = random_text(sending.size.1 as usize);
+    let is_grouped = measured.schedule.rate.is_none() && !is_stamped;
+    let batch_records = sending.producer.batch_bytes / sending.size.1.max(1);
+    let group_records = if is_grouped { batch_records.clamp(1, GROUP_RECORDS_MAX) } else { 1 };
     for (number, client) in (0..).zip(senders) {
         let producer = sending.producer.build(&client, &topic.described, Partitioning::Manual).await?;
         let waiting = (0..topic.partition_count()).map(|_| {
@@ -78,9 +85,10 @@ pub(super) async fn start(
             number,
             schedule: measured.schedule,
             measured: Arc::clone(measured),
-            topic: topic.name().to_owned(),
+            topic: topic.name().into(),
             text: text.clone(),
             sizes: sending.size,
+            group_records,
             is_stamped,
             waiting: waiting.collect(),
         };
@@ -103,6 +111,13 @@ fn random_text(value_bytes_max: usize) -> Bytes {
         ALPHABET[(state >> 58) as usize]
     };
     (0..TEXT_BYTES + value_bytes_max).map(|_| next()).collect()
+}
+
+/// Returns the value of record `number`: a slice of `text` with a pseudo-random start, and a size from `from` to `to`.
+fn value(text: &[u8], (from, to): (u32, u32), number: u64) -> &[u8] {
+    let extra = if from == to { 0 } else { number.wrapping_mul(0x9e37_79b9) % u64::from(to - from + 1) };
+    let start = usize::try_from(number.wrapping_mul(7919) % TEXT_BYTES as u64).unwrap_or(0);
+    &text[start..][..from as usize + usize::try_from(extra).unwrap_or(0)]
 }
 
 impl Sender {
@@ -141,24 +156,24 @@ impl Sender {
         }
     }
 
-    /// Sends one record. Returns `false` if the producer is closed or the benchmark has stopped.
+    /// Sends group `number` of records to one partition. Returns `false` if the producer is closed or the benchmark has
+    /// stopped.
     async fn send(&mut self, producer: &Producer, number: u64, due: Instant) -> Result<bool, CommandError> {
-        let (from, to) = self.sizes;
-        // A pseudo-random size within the bounds.
-        let size = from + u32::try_from(number.wrapping_mul(0x9e37_79b9) % u64::from(to - from + 1)).unwrap_or(0);
-        let start = usize::try_from(number.wrapping_mul(7919) % TEXT_BYTES as u64).unwrap_or(0);
         let place = usize::try_from((number + u64::from(self.number)) % self.waiting.len() as u64).unwrap_or(0);
-        let partition = u32::try_from(place).unwrap_or(0);
-        let value = self.text.slice(start..start + size as usize);
-        let mut record = Record::to(&self.topic).partition(partition).value(value);
+        let mut record = RecordRef::new().partition(u32::try_from(place).unwrap_or(0));
+        let nanos = u64::try_from((due - self.schedule.start).as_nanos()).unwrap_or(u64::MAX);
+        // In each partition, the stamped records of a client are numbered from 0 without gaps.
+        let in_partition = number / self.waiting.len() as u64;
+        let stamp = [self.measured.run, self.number.into(), in_partition, nanos].map(u64::to_le_bytes);
         if self.is_stamped {
-            let nanos = u64::try_from((due - self.schedule.start).as_nanos()).unwrap_or(u64::MAX);
-            // In each partition, the records of a client are numbered from 0 without gaps.
-            let in_partition = number / self.waiting.len() as u64;
-            let stamp = [self.measured.run, self.number.into(), in_partition, nanos].map(u64::to_le_bytes);
-            record = record.key(Bytes::copy_from_slice(stamp.as_flattened()));
+            record = record.key(stamp.as_flattened());
         }
-        let mut sent = pin!(unconstrained(producer.send(record)));
+        let (text, topic) = (self.text.clone(), Arc::clone(&self.topic));
+        let mut done = Done { due, records: self.group_records, bytes: 0 };
+        let first = number * u64::from(self.group_records);
+        let values = (first..first + u64::from(self.group_records)).map(|number| value(&text, self.sizes, number));
+        let records: Vec<_> = values.inspect(|it| done.bytes += it.len() as u64).map(|it| record.value(it)).collect();
+        let mut sent = pin!(unconstrained(producer.send_all(&topic, &records)));
         let sent = match sent.as_mut().now_or_never() {
             Some(sent) => sent,
             None => {
@@ -167,14 +182,14 @@ impl Sender {
                 sent
             }
         };
-        let delivery = match sent {
-            Ok(delivery) => delivery,
-            Err(SendError::Closed) => return Ok(false),
-            Err(error) => return Err(CommandError::Send(error)),
+        let deliveries = match sent {
+            Ok(deliveries) => deliveries,
+            Err(SendAllError { error: SendError::Closed, .. }) => return Ok(false),
+            Err(SendAllError { error, .. }) => return Err(CommandError::Send(error)),
         };
         let (heap, _) = &mut self.waiting[place];
-        heap.push(Sent { due, delivery, bytes: size.into() });
-        if heap.len() >= HANDED_OVER_MAX {
+        heap.push(Sent { done, deliveries });
+        if heap.len() * self.group_records as usize >= HANDED_OVER_MAX {
             self.hand_over(place).await;
         }
         Ok(true)
@@ -222,24 +237,35 @@ async fn collect(
         done.clear();
     };
     while let Some(heap) = sent.recv().await {
-        for Sent { due, mut delivery, bytes } in heap {
-            let outcome = match (&mut delivery).now_or_never() {
+        for Sent { done: group, mut deliveries } in heap {
+            let outcome = match (&mut deliveries).now_or_never() {
                 Some(outcome) => outcome,
                 None => {
                     // Count the acknowledged records before waiting for the next ack, or a stall would delay their
                     // reporting.
                     note(&mut done);
-                    delivery.await
+                    (&mut deliveries).await
                 }
             };
-            match outcome {
-                Ok(_) if is_stamped => measured.to_read(1),
-                Ok(_) => done.push(Done { due, bytes }),
-                Err(error) => measured.failed(&error),
+            let stored = if outcome.is_ok() { group } else { stored_part(group, &deliveries, &measured) };
+            if is_stamped {
+                measured.to_read(stored.records.into());
+            } else if stored.records > 0 {
+                done.push(stored);
             }
         }
         note(&mut done);
     }
     measured.collects(-1);
     Ok(())
+}
+
+/// Counts the failed records of a resolved group, and returns the others. Their bytes are estimated from the average.
+fn stored_part(group: Done, deliveries: &Deliveries, measured: &Measured) -> Done {
+    let mut records = group.records;
+    for error in deliveries.each().filter_map(|delivery| delivery.now_or_never()?.err()) {
+        measured.failed(&error);
+        records -= 1;
+    }
+    Done { records, bytes: group.bytes * u64::from(records) / u64::from(group.records), ..group }
 }
