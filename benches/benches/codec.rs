@@ -19,7 +19,7 @@ const CODECS: [(&str, Compression); 3] =
 /// Size of a batch before compression.
 const BATCH_BYTES: [usize; 2] = [16 * 1024, 256 * 1024];
 
-/// Total size of the frames that one scan reads.
+/// Total size of the frames read in one scan.
 const SCAN_BYTES: usize = 1024 * 1024;
 
 fn main() {
@@ -34,7 +34,7 @@ fn id(name: &str, batch_bytes: usize) -> BenchmarkId {
     BenchmarkId::new(name, format!("{} KiB", batch_bytes / 1024))
 }
 
-/// Throughput counts uncompressed bytes for all codecs.
+/// For every codec, throughput is measured in uncompressed bytes.
 fn batches(criterion: &mut Criterion) {
     for (name, compression) in CODECS {
         let mut group = criterion.benchmark_group(format!("batch, {name}"));

@@ -22,10 +22,10 @@ use tidelog_proto::ids::Offset;
 
 const BATCH_BYTES: [usize; 2] = [16 * 1024, 256 * 1024];
 
-/// Size of the log that the read benchmarks use, and of each log that the append benchmark fills.
+/// Size of a benchmark log. The read benchmarks use one such log; the append benchmark fills one after another.
 const LOG_BYTES: usize = 16 * 1024 * 1024;
 
-/// Bytes of one read.
+/// Number of bytes to request in each read.
 const FETCH_BYTES: u64 = 1024 * 1024;
 
 fn main() {
@@ -65,7 +65,7 @@ fn append(criterion: &mut Criterion) {
     }
 }
 
-/// Measures `appends` appends of one frame each. Starts a new log whenever all of `frames` have been appended.
+/// Measures the time to append one frame, `appends` times over. Starts a new log whenever `frames` is used up.
 fn append_times(frames: &[Frame], mut appends: usize) -> Duration {
     let mut time = Duration::ZERO;
     while appends > 0 {

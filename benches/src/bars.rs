@@ -18,7 +18,7 @@ const OTHER: &str = "#94a3b8";
 
 /// Draws the columns that share a unit as a self-contained SVG, readable on light and dark backgrounds.
 ///
-/// A thin line spans the smallest and the largest value.
+/// A thin line on each bar runs from the smallest to the largest value.
 #[must_use]
 pub fn draw(section: &Section) -> String {
     let columns = &section.columns[..section.charted];

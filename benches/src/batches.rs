@@ -12,20 +12,20 @@ use crate::json_lines::JsonLines;
 /// Timestamp of the first record, in milliseconds since the epoch.
 pub const FIRST_TIMESTAMP_MS: i64 = 1_750_000_000_000;
 
-/// Time between the first timestamps of two consecutive batches, in milliseconds.
+/// How much later each batch starts than the previous one, in milliseconds of record time.
 pub const BATCH_INTERVAL_MS: i64 = 20;
 
 /// Number of distinct batches. More would only take longer to generate.
 const POOL_BATCHES: u64 = 16;
 
-/// Value size of most records.
+/// The size in bytes of most record values.
 const LINE_BYTES: usize = 400;
 
 /// Space left for the last record, which pads a batch to its exact size. At this size the record's varint lengths
 /// always take two bytes, so its overhead is predictable.
 const LAST_RECORD_BYTES: usize = 600;
 
-/// Positions of the timestamps in a batch. Each has eight bytes, big-endian.
+/// Byte positions of the two timestamps in a batch header. Each timestamp is eight bytes, big-endian.
 const TIMES_AT: [usize; 2] = [27, 35];
 const CRC_AT: usize = 17;
 
@@ -109,7 +109,7 @@ impl Iterator for Frames {
     }
 }
 
-/// Moves all timestamps of an encoded batch `by_ms` later.
+/// Adds `by_ms` to every timestamp in an encoded batch.
 fn delay(batch: &mut [u8], by_ms: i64) {
     for at in TIMES_AT {
         let field: &mut [u8; 8] = batch[at..].first_chunk_mut().expect("a batch has a whole header");

@@ -13,11 +13,11 @@ use crate::child_process::ChildProcess;
 use crate::process_usage::ProcessUsage;
 use crate::{Outcome, interrupt};
 
-/// How long to wait for a broker to recover and become ready, or to exit. This exceeds a broker's own wait for open
-/// streams at shutdown.
+/// How long to wait for a broker to become ready or to exit. This is longer than the time that a broker gives open
+/// streams to finish at shutdown.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The command that builds the programs of the benchmarks.
+/// The command that builds the executables needed by the benchmarks.
 const BUILD_COMMAND: &str = "cargo build --release -p tidelog -p tidelog-benches";
 
 /// A running broker on loopback ports that the system has chosen.

@@ -17,7 +17,7 @@ use crate::process_usage::ProcessUsage;
 /// How often to check whether a process has exited.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Time for a dropped process to exit before it is killed.
+/// How long `drop` waits for the process to exit before killing it.
 const DROP_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A child process that does not outlive this value.

@@ -26,7 +26,7 @@ pub struct Machine {
     load_average_at_end: String,
     #[serde(skip)]
     ticks: Option<Ticks>,
-    /// Share of CPU time that the host of a virtual machine has stolen during the run, in percent.
+    /// The percentage of CPU time that the hypervisor withheld from this virtual machine during the run (steal time).
     stolen_percent: Option<f64>,
     /// The versions of the other systems that were measured.
     pub peers: Vec<String>,
@@ -87,7 +87,7 @@ fn text(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
-/// Returns the first value of a key in a file of `key : value` lines.
+/// Reads a file of `key : value` lines, and returns the first value for `key`.
 fn field(path: &str, key: &str) -> String {
     let text = text(path);
     let values = text.lines().filter_map(|line| line.split_once(':')).filter(|(found, _)| found.trim() == key);

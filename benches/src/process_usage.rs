@@ -13,7 +13,7 @@ pub struct ProcessUsage {
     pub cpu_seconds: f64,
     /// Resident memory, including pages of mapped files.
     pub resident_bytes: u64,
-    /// Resident memory that belongs to no file.
+    /// Resident memory that is not backed by a file.
     pub resident_anonymous_bytes: u64,
     /// Open files, sockets and other descriptors.
     pub open_descriptors: usize,

@@ -1,4 +1,4 @@
-//! Reads the load of all processors, and the time that the host of a virtual machine has stolen.
+//! Reads how busy the processors are, and how much CPU time the hypervisor has withheld (steal time).
 
 use std::fs;
 use std::io;

@@ -14,8 +14,8 @@ use crate::{Outcome, bars, interrupt};
 /// The flags of every program.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// Directory on the file system to measure [default: the folder of this program]. A run uses up to 11 GiB in a
-    /// temporary folder there.
+    /// Directory for the benchmark files [default: the folder of this program]. The benchmarks measure its file system.
+    /// A run uses up to 11 GiB in a temporary folder there.
     #[arg(long)]
     dir: Option<PathBuf>,
     /// Runs a small part of each benchmark once, to check that it works. The results are not valid measurements.

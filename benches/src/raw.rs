@@ -14,7 +14,7 @@ use crate::processors::wait_until_processors_rest;
 
 const PAGE_BYTES: usize = 4096;
 
-/// Bytes that start at a page boundary, where copies are fastest.
+/// A page-aligned buffer. Copies are fastest at this alignment.
 #[derive(Debug)]
 pub struct Pages {
     buffer: Vec<u8>,
@@ -89,7 +89,7 @@ impl RawFile {
         Ok(Self { file })
     }
 
-    /// Creates a file with allocated blocks, and syncs it.
+    /// Creates a file, preallocates `bytes` for it, and syncs it.
     ///
     /// # Errors
     /// If the file system returns an error.
@@ -100,7 +100,8 @@ impl RawFile {
         Ok(raw)
     }
 
-    /// Writes all bytes from `position_bytes` on, in positioned writes of `piece_bytes`. Returns the elapsed time.
+    /// Writes `bytes` to the file, starting at `position_bytes`, with one `pwrite` per `piece_bytes`. Returns the
+    /// elapsed time.
     ///
     /// # Errors
     /// If the file system returns an error.
@@ -129,7 +130,7 @@ impl RawFile {
         self.file.sync_data()
     }
 
-    /// Appends all bytes in plain writes of `piece_bytes`. Returns the elapsed time.
+    /// Appends `bytes` to the file, with one `write` per `piece_bytes`. Returns the elapsed time.
     ///
     /// # Errors
     /// If the file system returns an error.

@@ -16,11 +16,11 @@ pub struct Section {
     pub title: &'static str,
     /// Column headings.
     pub columns: Vec<&'static str>,
-    /// Number of leading columns that share a unit and are drawn as a chart.
+    /// How many columns, counted from the left, are drawn as a chart. They must share a unit.
     pub charted: usize,
     /// Rows.
     pub rows: Vec<Row>,
-    /// Targets for values of this table.
+    /// The targets that values in this table should meet.
     pub targets: Vec<Target>,
 }
 
@@ -110,7 +110,7 @@ impl Report {
         Self { machine, sections: Vec::new(), is_strict: false }
     }
 
-    /// Prints and adds a table.
+    /// Prints a table and adds it to the report.
     pub fn add(&mut self, section: Section) {
         println!("\n{section}");
         self.sections.push(section);

@@ -4,7 +4,7 @@ use crate::report::Row;
 use crate::spread::Spread;
 use crate::{Outcome, interrupt};
 
-/// One measurement of one system, including setup and cleanup. Returns the measured values.
+/// A function that measures one system once, including setup and cleanup. It returns the measured values.
 pub type Turn<'a> = dyn FnMut() -> Outcome<Vec<f64>> + 'a;
 
 /// A table column: a heading, and a function that computes the column's value from one round's measurements.

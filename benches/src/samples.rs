@@ -20,7 +20,7 @@ const MIB: f64 = 1024.0 * 1024.0;
 /// The columns of [`Samples::row`].
 pub const COLUMNS: [&str; 4] = ["% of a core", "anonymous MiB", "resident MiB", "descriptors"];
 
-/// Consecutive samples, at least two.
+/// A series of at least two consecutive samples.
 #[derive(Debug)]
 pub struct Samples(Vec<(Instant, ProcessUsage)>);
 

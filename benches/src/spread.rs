@@ -26,7 +26,7 @@ impl Spread {
     }
 }
 
-/// Returns the percentiles that `per_mille` lists in thousandths: 990 is the 99th percentile.
+/// Returns the requested percentiles. `per_mille` gives them in thousandths, so 990 means the 99th percentile.
 ///
 /// The p-th percentile is the smallest sample that is greater than or equal to p percent of all samples.
 ///

@@ -82,7 +82,7 @@ struct Shared {
     /// The client, which connects on first use.
     client: OnceCell<Client>,
     places: Semaphore,
-    /// Limits long searches and downloads.
+    /// Limits how many long searches and downloads run at once.
     long_places: Semaphore,
     history: History,
 }
@@ -164,7 +164,8 @@ impl Shared {
         match changed.await.unwrap_or_else(|_| Err(Failure::Refused("the broker aborted the request".to_owned()))) {
             Ok(location) => Page { location: Some(location), ..page(StatusCode::SEE_OTHER, "text/plain", "") },
             Err(Failure::Form(refusal)) => {
-                // Show the page of the rejected form again. Its path is the form's path without the last segment.
+                // Show the page that contains the rejected form again. To get its path, drop the last segment of the
+                // form's path.
                 if path.len() > 1 {
                     path.pop();
                 }
@@ -204,7 +205,7 @@ impl Shared {
         }
     }
 
-    /// Makes the change that a submitted form requests, and returns the URL of the page that shows the result.
+    /// Applies a submitted form, and returns the URL of the page that shows the result.
     async fn change(&self, client: &Client, path: &[String], form: &SentForm, host: &str) -> Result<String, Failure> {
         if !self.may_change {
             return Err(Failure::Refused("the config console_changes of this broker is off".to_owned()));
@@ -259,7 +260,7 @@ async fn sample(console: Weak<Shared>, metrics: impl Fn() -> String + Send + Syn
     }
 }
 
-/// Renders a page, or the reason why it cannot be shown, within the layout.
+/// Wraps a page in the common layout. If the page cannot be shown, renders the reason in its place.
 fn framed(path: &[String], alert_count: usize, parameters: &Parameters, shown: Shown) -> Page {
     let (status, body) = match shown {
         Ok(body) => (StatusCode::OK, body),

@@ -134,7 +134,7 @@ pub(crate) enum CommandError {
     Overtaken { group: String, error: ConsumeError },
     #[error("{0}")]
     Batch(#[from] BatchError),
-    /// The group has no committed offsets, and no topics are named.
+    /// A seek has no partitions to reset: the group has no committed offsets, and the user named no topics.
     #[error("group {group} has no committed offsets to reset; name its topics with --topics")]
     NothingToSeek { group: String },
     #[error("nothing was set: {path} has no offsets for existing, selected topics")]
@@ -149,7 +149,7 @@ pub(crate) enum CommandError {
 }
 
 impl CommandError {
-    /// Returns the exit status for this error. Errors caused by the command line alone get the status for wrong usage.
+    /// Returns the exit status for this error. If only the command line is at fault, this is the usage error status.
     pub(crate) const fn exit_status(&self) -> ExitStatus {
         match self {
             Self::Usage(_) | Self::Config(ConfigError::Value { source: Source::Flag(_), .. }) => ExitStatus::WrongUsage,

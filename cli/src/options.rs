@@ -30,7 +30,7 @@ pub(crate) enum Outcome {
 }
 
 impl Options {
-    /// Prints the results of a command that is done.
+    /// Prints a finished command's results by calling `write`, then flushes the output.
     pub(crate) fn print(
         self,
         write: impl FnOnce(&mut Output) -> Result<(), CommandError>,

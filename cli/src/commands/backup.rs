@@ -163,7 +163,7 @@ impl Backup {
     }
 }
 
-/// A topic at the start of its backup.
+/// The topic to back up, as it was when the backup started.
 struct Source {
     client: Client,
     topic: TopicDescription,

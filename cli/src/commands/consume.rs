@@ -57,8 +57,8 @@ pub(crate) struct Consume {
     /// Continue at the log start offset if retention has deleted records that the group has not read.
     #[arg(long, requires = "group")]
     skip_deleted: bool,
-    /// Where to start in each partition: start, end, an offset N, +N (after the start), -N (before the end) or @TIME;
-    /// or a range FROM:TO, such as 5:10, -100:end or @-2h:-1h.
+    /// Where to start in each partition: `start`, `end`, an offset N, +N (N after the log start), -N (N before the log
+    /// end) or @TIME. You can also give a range FROM:TO, such as 5:10, -100:end or @-2h:-1h.
     ///
     /// A range stops before TO, and never includes records produced after the command starts. A range between two times
     /// selects records by timestamp. With --group, only start, end and @TIME are allowed, and they apply only if the
@@ -104,7 +104,7 @@ pub(crate) struct Consume {
 /// The reason, other than an error, why the command stopped writing records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// The requested records are written, or the output was closed.
+    /// All requested records have been written, or the output was closed.
     Complete,
     Interrupted,
 }
@@ -183,7 +183,7 @@ impl Consume {
         }
     }
 
-    /// Writes the last records of all partitions.
+    /// Writes the `count` newest records, counted across all selected partitions.
     async fn write_last(&self, client: &Client, count: u32, output: &mut RecordOutput) -> Result<(), CommandError> {
         let mut last = Last::new(count, self.isolation());
         for topic in &self.topics {
@@ -268,8 +268,7 @@ impl Consume {
         Ok(Some(builder.client_id("tidelog consume").build().await?))
     }
 
-    /// Writes records until the count is reached or the output is closed, and marks written records for the next
-    /// commit.
+    /// Writes records, and marks them for the next commit. Stops after --count records, or when the output is closed.
     async fn copy_as_member(
         &self,
         consumer: &mut Consumer,
@@ -306,7 +305,7 @@ impl Consume {
         Ok(End::Complete)
     }
 
-    /// Writes records until the count or the end of the range is reached, or the output is closed.
+    /// Writes records. Stops after --count records, at the end of the range, or when the output is closed.
     async fn copy(
         &self,
         consumer: &mut Consumer,

@@ -92,7 +92,7 @@ pub(crate) struct Produce {
     /// How to choose the partition of a record [default: key-hash].
     #[arg(long, value_enum, value_name = "NAME")]
     partitioner: Option<PartitionerName>,
-    /// Partition for every record.
+    /// Send every record to this partition.
     #[arg(short, long, value_name = "N")]
     partition: Option<u32>,
     /// Trace context for the records, in the form of the W3C header `traceparent` [default: $TRACEPARENT]. Brokers with
@@ -255,7 +255,7 @@ impl Produce {
         self.files().iter().any(|file| file == Path::new("-")) && io::stdin().is_terminal()
     }
 
-    /// Returns the size of the input, if all of it is in files.
+    /// Returns the total size of the input; `None` unless every input is a regular file.
     fn input_bytes(&self) -> Option<u64> {
         let length = |file: &PathBuf| fs::metadata(file).ok().filter(fs::Metadata::is_file).map(|file| file.len());
         self.files().iter().map(length).sum()
@@ -342,7 +342,7 @@ impl Produce {
     }
 }
 
-/// The records in flight, and the progress of the input.
+/// The state of a running `produce`: the records in flight, and how much of the input has been sent.
 struct Sending {
     producer: Producer,
     deliveries: Deliveries<Origin>,
@@ -358,7 +358,7 @@ struct Sending {
     has_warned_of_quotes: bool,
 }
 
-/// The reason why the rest of the input is not sent.
+/// Why and where the command stopped before the end of its input.
 struct Stop {
     /// The first record that was not stored; `None` if none was read.
     first: Option<Origin>,
@@ -411,7 +411,7 @@ impl Sending {
         closed.await;
     }
 
-    /// Warns once that quotation marks are stored as part of a field.
+    /// Warns, at most once, if a field's quotation marks will be stored as data rather than removed.
     fn warn_of_quotes(&mut self, record: &InputRecord, origin: impl Fn() -> Origin) {
         let is_quoted = |field: &Option<Bytes>| field.as_ref().is_some_and(|field| field.starts_with(b"\""));
         let advice = if record.has_spaced_quote {

@@ -60,10 +60,11 @@ Keep keys, headers and timestamps, to produce the records again:
 pub(crate) struct Replay {
     /// Topic to replay.
     topic: String,
-    /// Start offset (inclusive): start, an offset N, +N (after the log start), -N (before the log end) or @TIME.
+    /// Where to start (inclusive): `start`, an offset N, +N (N after the log start), -N (N before the log end) or
+    /// @TIME.
     #[arg(long, value_name = "OFFSET", allow_hyphen_values = true)]
     from: String,
-    /// End offset (exclusive): end (the current log end offset), an offset N, -N (before the log end) or @TIME.
+    /// Where to stop (exclusive): `end` (the current log end), an offset N, -N (N before the log end) or @TIME.
     #[arg(long, value_name = "OFFSET", allow_hyphen_values = true)]
     to: String,
     /// Partitions to replay, such as 0,1 or 0-2; all by default. Their records are merged by timestamp.

@@ -43,7 +43,7 @@ pub(crate) enum TopicCommand {
     #[command(after_help = "Example:
   tidelog topic delete orders")]
     Delete(delete::Delete),
-    /// Delete the records of a partition before an offset. This cannot be undone.
+    /// Delete all records before a given offset in one partition. This cannot be undone.
     #[command(after_help = "Examples:
   tidelog topic delete-records orders/0 --before 1000
   tidelog topic delete-records orders/0 --before end")]

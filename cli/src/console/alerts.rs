@@ -18,7 +18,7 @@ const COUNT_TIMEOUT: Duration = Duration::from_millis(500);
 
 const COLUMNS: [Column; 4] = [text("What is wrong"), text("Alert"), times("Since"), numbers("Broker")];
 
-/// Returns the number of active alerts at the brokers that answer within [`COUNT_TIMEOUT`].
+/// Counts the active alerts. Leaves out brokers that do not answer within [`COUNT_TIMEOUT`].
 pub(super) async fn count(client: &Client) -> usize {
     let admin = client.admin();
     let asked = timeout(COUNT_TIMEOUT, Brokers::ask(&admin, COUNT_TIMEOUT / 2)).await;
@@ -68,7 +68,7 @@ pub(super) fn of(brokers: &Brokers) -> Alerts {
     alerts
 }
 
-/// Returns the URL of the page for the group, queue or other resource that an alert is about.
+/// Returns the URL that an alert links to: the page of the affected group, queue or other resource.
 fn address(rule: &str, group_id: Option<&str>) -> String {
     match group_id.map(encoded) {
         Some(queue) if rule == "queue-dead-letters" => format!("/queues/{queue}/dlq"),

@@ -18,7 +18,7 @@ use crate::commands::queue::summary::Queues;
 use crate::ranges::timestamp::now_ms;
 use crate::session::Brokers;
 
-/// How long a sample waits for a broker.
+/// How long to wait for a broker's answer when taking a sample.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The time between two samples.
@@ -49,16 +49,16 @@ pub(super) struct Sample {
     /// Records produced and fetched per second, summed over all brokers; `None` if no broker was up for the whole
     /// interval.
     pub(super) records: Option<[f64; 2]>,
-    /// The 50th and 99th percentile of this broker's produce latency in milliseconds; `None` without batches.
+    /// The 50th and 99th percentile of this broker's produce latency in milliseconds; `None` if it received no batches.
     latency_ms: Option<[f64; 2]>,
 }
 
 #[derive(Debug, Default)]
 struct Samples {
-    /// The counters at the last sample.
+    /// The counters as they were when the previous sample was taken.
     before: Option<Counters>,
     cluster: VecDeque<Sample>,
-    /// The lag of each group in records, by time.
+    /// For each group, its lag over time, as pairs of sample time and number of records.
     groups: BTreeMap<String, VecDeque<(i64, u64)>>,
     queues: BTreeMap<String, VecDeque<QueueSample>>,
 }
@@ -196,7 +196,7 @@ impl History {
         self.samples().cluster.back().copied()
     }
 
-    /// Draws the produced and fetched records of all brokers.
+    /// Draws the records produced and fetched per second, summed over all brokers.
     pub(super) fn traffic_chart(&self) -> Markup {
         let values = |way: usize| self.cluster(|sample| sample.records.map(|records| records[way]));
         let lines = [Line { name: "in", values: values(0) }, Line { name: "out", values: values(1) }];
@@ -223,7 +223,7 @@ impl History {
     }
 }
 
-/// Draws a chart that spans from the first value of the lines to the present.
+/// Draws a chart whose time axis runs from the earliest point in `lines` to now.
 fn draw(title: &str, unit: &str, lines: &[Line<'_>]) -> Markup {
     let now_ms = now_ms();
     let first = lines.iter().filter_map(|line| line.values.first()).map(|(ms, _)| *ms).min().unwrap_or(now_ms);

@@ -48,7 +48,7 @@ const COLUMNS: [Column; 7] = [
     text("Record"),
 ];
 
-/// The choices for displaying keys and values, as pairs of URL parameter value and label.
+/// The display formats for keys and values. Each pair holds the value of the URL parameter and its label.
 const SHAPES: [(&str, &str); 3] = [("", "automatic"), ("text", "text"), ("hex", "hexadecimal")];
 
 /// Returns whether a request may take long.

@@ -7,7 +7,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 
 use super::components::form::FieldError;
 
-/// The characters that are escaped in addresses.
+/// The characters that are percent-encoded in URLs.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
 /// The fields of a form or the parameters of a URL, by name.
@@ -28,7 +28,7 @@ pub(crate) fn optional<T, E: ToString>(
     text.map(parse).transpose().map_err(|error| FieldError::new(name, error))
 }
 
-/// Parses the field `configs`, which has `key=value` in each line.
+/// Parses the form field `configs`, which holds one `key=value` per line.
 pub(crate) fn configs(fields: &Parameters) -> Result<Vec<(&str, &str)>, FieldError> {
     let lines = field(fields, "configs").lines().filter(|line| !line.trim().is_empty());
     let configs = lines.map(|line| match line.split_once('=') {

@@ -98,7 +98,7 @@ fn shown(view: View<'_>, group: &str, members: &[GroupMember], before: &Offsets,
     }
 }
 
-/// Resets a group to the offsets of the preview, and returns the URL of its page.
+/// Commits the previewed offsets for a group, and returns the URL of the group's page.
 pub(super) async fn set(client: &Client, group: &str, fields: &Parameters) -> Result<String, FieldError> {
     let target = |(name, offset): (&String, &String)| {
         let (topic, partition) = name.rsplit_once('/')?;

@@ -27,7 +27,7 @@ use crate::ranges::timestamp::now_ms;
 /// Maximum number of topics that are listed.
 const TOPICS_MAX: usize = 500;
 
-/// Maximum number of partitions for which the topic list shows rates. Each partition needs its own requests.
+/// The topic list computes rates for at most this many partitions, because each partition needs its own requests.
 const RATED_PARTITIONS_MAX: usize = 1000;
 
 /// How long the page waits for the rates, so that a partition without a leader does not delay it.

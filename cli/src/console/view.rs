@@ -1,4 +1,4 @@
-//! The context of a page, and its content or the reason why it cannot be shown.
+//! The types for rendering a page: its inputs, and the resulting content or failure.
 
 use std::time::Duration;
 
@@ -61,7 +61,7 @@ impl From<QueueError> for Failure {
 pub(super) struct View<'a> {
     pub(super) client: &'a Client,
     pub(super) parameters: &'a Parameters,
-    /// The rejected form on the page.
+    /// The form that was just rejected and must be shown again, if any.
     pub(super) refusal: Option<&'a Refusal>,
     pub(super) may_change: bool,
     /// Whether the request is an automatic refresh, which needs only the sections that update periodically.
@@ -76,7 +76,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// Returns a response without redirection.
+/// Builds an ordinary response, as opposed to a redirect.
 pub(super) fn page(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Page {
     Page { status, content_type, body: body.into(), location: None }
 }

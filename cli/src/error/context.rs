@@ -1,4 +1,4 @@
-//! Errors of contexts.
+//! Errors in using or adding a context (a named cluster).
 
 use std::path::PathBuf;
 

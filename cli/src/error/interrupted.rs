@@ -1,4 +1,4 @@
-//! The error of a command that a signal ended.
+//! The error returned when a signal interrupts a command.
 
 use std::fmt;
 

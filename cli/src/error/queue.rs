@@ -4,7 +4,7 @@ use tidelog_client::{CallError, ErrorCode, QueueError, TaskId};
 
 use crate::terminal::{Counted, next_step};
 
-/// The gRPC status with which a broker answers queue requests if it predates queues.
+/// The gRPC status that a broker returns for queue requests if it is too old to support queues.
 pub(crate) const UNIMPLEMENTED: i32 = 12;
 
 /// A queue command could not do its work, although the brokers answered.

@@ -1,4 +1,4 @@
-//! Error messages: each names the value, the cause and the next step.
+//! Tests that each error message names the offending value, the cause and the next step.
 
 use std::path::PathBuf;
 

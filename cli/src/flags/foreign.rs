@@ -1,9 +1,9 @@
-//! Hints for users of other tools: the equivalents of their flags.
+//! When a user passes a flag from another tool, suggests Tidelog's equivalent.
 
 use clap::Error;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-/// Flags of Kafka's tools, kcat, rpk and nats that have another name or form here.
+/// Maps flags of Kafka's tools, kcat, rpk and nats to their Tidelog equivalents, where the name or form differs.
 const EQUIVALENTS: &[(&str, &str)] = &[
     ("--topic", "name the topic without a flag, as in: tidelog topic describe orders"),
     ("-t", "name the topic without a flag, as in: tidelog consume orders"),

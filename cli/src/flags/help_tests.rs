@@ -1,4 +1,4 @@
-//! The layout of help texts.
+//! Tests the layout of help texts.
 
 use clap::{Command, CommandFactory};
 

@@ -11,7 +11,7 @@ use tidelog_server::config::expanded_path;
 
 use crate::ranges::timestamp::clock;
 
-/// The lowest rate in records per second: one in a day.
+/// The lowest accepted rate, in records per second. It equals one record a day.
 const RECORD_RATE_MIN: f64 = 1.0 / 86_400.0;
 
 /// Parses a duration such as `500ms` or `1m30s`; `5` is 5 seconds.

@@ -17,9 +17,9 @@ pub(crate) enum Place {
     /// The offset after the last record.
     End,
     Offset(u64),
-    /// This number of offsets after the start.
+    /// The position this many offsets after the log start.
     AfterStart(u64),
-    /// This number of offsets before the end.
+    /// The position this many offsets before the log end.
     BeforeEnd(u64),
     /// The first record with this timestamp or a later one.
     Time(ParsedTime),

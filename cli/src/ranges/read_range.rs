@@ -26,9 +26,9 @@ pub(crate) struct PartitionRange {
 /// The parts of a requested offset range that are not in the log, because they are deleted or not yet written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeftOut {
-    /// The number of deleted offsets at the start of the range, over all partitions.
+    /// How many offsets at the start of the range have been deleted, summed over all partitions.
     deleted: u64,
-    /// The name and log end offset of the first partition that ends before the range starts.
+    /// The first partition whose log ends before the range starts, given by its name and log end offset.
     short: Option<(String, Offset)>,
 }
 
@@ -53,12 +53,13 @@ impl FromStr for PartitionSpan {
 /// The maximum number of partitions in a range such as `0-2`. It is higher than the partition count of any topic.
 const SPAN_MAX: u32 = 1 << 20;
 
-/// Returns all partitions of the spans.
+/// Expands the spans into a list of partition numbers.
 pub(crate) fn numbers(spans: &[PartitionSpan]) -> Vec<u32> {
     spans.iter().flat_map(|span| span.first..=span.last).collect()
 }
 
-/// At a terminal, prints the absolute times of a range that depends on this machine's clock or time zone.
+/// If a range's times depend on this machine's clock or time zone, prints what they resolved to. Prints only at a
+/// terminal.
 pub(crate) fn tell_times(range: OffsetRange) {
     let shown = |place| match place {
         Place::Time(time) if time.basis != Basis::Text => Some(LocalTimestamp(time.ms)),

@@ -5,14 +5,14 @@ use base64::engine::general_purpose::STANDARD;
 
 const DIGITS: &[u8; 16] = b"0123456789abcdef";
 
-/// Appends two lower-case digits for each byte.
+/// Appends `bytes` as lower-case hexadecimal, two digits per byte.
 pub(crate) fn write_hex(bytes: &[u8], to: &mut Vec<u8>) {
     for byte in bytes {
         to.extend([DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
     }
 }
 
-/// Decodes two digits for each byte; `None` if the text is invalid.
+/// Decodes hexadecimal text, two digits per byte; `None` if the text is invalid.
 pub(crate) fn read_hex(text: &[u8]) -> Option<Vec<u8>> {
     let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let pairs = text.chunks_exact(2);
@@ -22,7 +22,7 @@ pub(crate) fn read_hex(text: &[u8]) -> Option<Vec<u8>> {
     pairs.map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect()
 }
 
-/// Appends the base64 text of some bytes.
+/// Appends `bytes` encoded as base64.
 pub(crate) fn write_base64(bytes: &[u8], to: &mut Vec<u8>) {
     to.extend_from_slice(STANDARD.encode(bytes).as_bytes());
 }

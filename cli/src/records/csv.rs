@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use crate::records::format_parts::Field;
 use crate::records::input_format::{InputError, InputFormat, InputRecord};
 
-/// The meaning of the columns.
+/// How the CSV columns map to the parts of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CsvColumns {
     /// The header row has not been read yet. `key` names the column that is also the key of each record.
@@ -19,7 +19,7 @@ pub(crate) enum CsvColumns {
 }
 
 impl CsvColumns {
-    /// Returns the columns of a format string.
+    /// Takes the columns from a format string: each field becomes one column.
     pub(crate) fn of_format(format: &InputFormat) -> Self {
         Self::Fields(format.fields().cloned().collect())
     }
@@ -120,7 +120,7 @@ fn text(field: Vec<u8>) -> Result<String, (InputError, Bytes)> {
     String::from_utf8(field).map_err(|error| (InputError::NotUtf8, error.into_bytes().into()))
 }
 
-/// Returns the part of a record that a column name selects.
+/// Returns the record field that a column with this name fills.
 fn column(name: &str) -> Option<Field> {
     let format = match name.to_ascii_lowercase().as_str() {
         "key" => "%k",

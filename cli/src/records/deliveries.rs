@@ -1,4 +1,4 @@
-//! The results of the records that a command sent.
+//! Tracks whether the records that a command has sent were stored.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -6,8 +6,9 @@ use std::fmt;
 use futures_util::FutureExt;
 use tidelog_client::{Delivery, ProduceError};
 
-/// Maximum number of sent records whose results are not counted yet. Results are counted in send order, so acknowledged
-/// records can pile up behind one slow partition. The producer's own limit covers only records in flight.
+/// Maximum number of sent records whose results are still to be counted. The producer's own limit is not enough, as it
+/// covers only records in flight. Results are counted in send order, so acknowledged records can pile up behind one
+/// slow partition.
 const WAITING_MAX: usize = 1 << 18;
 
 /// The number of sent records between two checks for results. Checking after every record would be wasteful: a check
@@ -23,7 +24,7 @@ pub(crate) struct Deliveries<P> {
     failure: Option<(P, ProduceError)>,
 }
 
-/// The numbers of records by result.
+/// How many records ended with each kind of result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DeliveryCounts {
     /// The number of records that were acknowledged, as `--acks` requires.
@@ -93,7 +94,7 @@ impl<P> Deliveries<P> {
         }
     }
 
-    /// Returns the number of records that are not counted yet.
+    /// Returns the number of sent records whose results are still to be counted.
     pub(crate) fn waiting(&self) -> u64 {
         self.waiting.len() as u64
     }

@@ -97,7 +97,7 @@ impl FromStr for FormatParts {
     }
 }
 
-/// Parses an escape after its `\`.
+/// Parses an escape sequence. `rest` starts just after the `\`.
 fn escape(rest: &mut &str) -> Result<u8, FormatError> {
     let refused = |rest: &str| FormatError::Escape { text: rest.chars().take(3).collect() };
     let Some(c) = rest.chars().next() else { return Err(refused(rest)) };
@@ -119,7 +119,7 @@ fn escape(rest: &mut &str) -> Result<u8, FormatError> {
     Ok(byte)
 }
 
-/// Parses a field after its `%`.
+/// Parses a field. `rest` starts just after the `%`.
 fn field(rest: &mut &str) -> Result<Field, FormatError> {
     let letter = rest.chars().next();
     let Some(letter @ ('k' | 'v' | 't' | 'p' | 'o' | 'T' | 'h')) = letter else {

@@ -47,7 +47,7 @@ pub(crate) struct Origin {
     pub(crate) number: u64,
 }
 
-/// A record and its size in the input.
+/// A parsed record, and the number of input bytes that it took up.
 #[derive(Debug)]
 pub(crate) struct ReadRecord {
     pub(crate) record: InputRecord,
@@ -97,7 +97,7 @@ pub(crate) fn start(
                 let chunk = input.chunk();
                 let is_last = chunk.records.is_empty() || chunk.failure.is_some();
                 let has_failed = chunk.failure.is_some();
-                // The producer has stopped, or a failure ends the input.
+                // Stop reading if the producer has stopped, or if this chunk ends with a failure.
                 if sender.blocking_send(chunk).is_err() || has_failed {
                     return;
                 }
@@ -120,7 +120,7 @@ struct Input {
     read: BytesMut,
     /// How many bytes of `read` were already searched without finding a record delimiter.
     searched: usize,
-    /// The number of bytes of the next record that were already removed from `read`.
+    /// How many bytes of the next record have already been removed from `read`.
     taken: usize,
     /// The number of records that were returned or skipped.
     number: u64,
@@ -139,7 +139,7 @@ enum Reader {
 
 /// The next item of an input.
 enum Next {
-    /// A record and its size in the input.
+    /// A parsed record, and the number of input bytes that it took up.
     Record(InputRecord, usize),
     /// A line without a record, such as the column names of CSV.
     Nothing,
@@ -156,7 +156,8 @@ impl Input {
         Self { source, reader, parser, read: BytesMut::new(), searched: 0, taken: 0, number: 0, skipped, blank: None }
     }
 
-    /// Reads records until the chunk is full or the next record is not complete yet. Returns no records at the end.
+    /// Reads records until the chunk is full or the next record is incomplete. At the end of the input, the chunk is
+    /// empty.
     fn chunk(&mut self) -> Chunk {
         let (mut records, mut chunk_bytes, mut failure, mut first) = (Vec::new(), 0, None, self.number + 1);
         while records.len() < CHUNK_RECORDS && chunk_bytes < CHUNK_BYTES {
@@ -194,7 +195,7 @@ impl Input {
         Origin { source: self.source.clone(), number: self.number + 1 }
     }
 
-    /// Takes the next item out of the bytes that were read.
+    /// Parses the next item from the buffered input.
     fn next(&mut self) -> Next {
         let is_last = matches!(self.reader, Reader::AtEnd);
         if let RecordParser::Csv { rows, columns } = &mut self.parser {
@@ -298,7 +299,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Returns the start of a record for an error message; nothing if there is no text.
+/// Quotes the first bytes of a record for an error message. Returns an empty string if `text` is empty.
 fn excerpt(text: &[u8]) -> String {
     if text.is_empty() {
         return String::new();

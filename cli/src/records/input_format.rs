@@ -11,7 +11,7 @@ use crate::records::byte_codec::{read_base64, read_hex};
 use crate::records::format_parts::{Encoding, Field, FormatError, FormatParts, Part};
 use crate::terminal::Counted;
 
-/// The fields of a record in the input, and the bytes that end them.
+/// The layout of an input record: its fields, and the delimiter after each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct InputFormat {
     /// The bytes before the first field.
@@ -94,7 +94,7 @@ impl InputFormat {
         self.fields.iter().map(|(field, _)| field)
     }
 
-    /// Returns whether neither key nor value has an encoding.
+    /// Returns whether both key and value are taken as they are, without decoding.
     pub(crate) fn has_raw_fields(&self) -> bool {
         let is_encoded = |field: &Field| match field {
             Field::Key(encoding) | Field::Value(encoding) => *encoding != Encoding::Raw,
@@ -111,7 +111,7 @@ impl InputFormat {
         }
     }
 
-    /// Returns whether records name their partition.
+    /// Returns whether the format has a partition field.
     pub(crate) fn has_partition(&self) -> bool {
         self.fields.iter().any(|(field, _)| *field == Field::Partition)
     }

@@ -11,7 +11,7 @@ use crate::ranges::timestamp::clock;
 use crate::records::byte_codec::read_hex;
 use crate::records::input_format::{InputError, InputRecord, record_timestamp};
 
-/// The members of an object as raw text, because a parsed number may lose digits.
+/// The members of a JSON object. They are kept as raw text, because parsing a number may lose digits.
 type Members<'a> = BTreeMap<String, &'a RawValue>;
 
 /// Parses one JSON line as a record. Ignores the topic and the offset, because they describe where the record came
@@ -44,7 +44,7 @@ fn refused(line: &[u8], error: &serde_json::Error) -> InputError {
     }
 }
 
-/// Returns the message of an error without line and column.
+/// Returns the message of a JSON error, without its line and column numbers.
 fn cause(error: &serde_json::Error) -> String {
     let message = error.to_string();
     message.split_once(" at line ").map_or(message.as_str(), |(cause, _)| cause).to_owned()
@@ -63,7 +63,7 @@ fn bytes(object: &mut Members<'_>, name: &'static str) -> Result<Option<Bytes>, 
     object.remove(name).map_or(Ok(None), text)
 }
 
-/// Returns a string without quotes, null as `None`, and any other value as its raw JSON.
+/// Converts a JSON value to bytes. A string loses its quotes, null becomes `None`, and anything else stays raw JSON.
 fn text(json: &RawValue) -> Result<Option<Bytes>, InputError> {
     let json = json.get();
     if json != "null" && !json.starts_with('"') {
@@ -88,7 +88,8 @@ fn timestamp(object: &Members<'_>) -> Result<Option<i64>, InputError> {
     ms.map(Some).ok_or(wrong)
 }
 
-/// Parses headers: a list of objects with key and value, one object, or a flat list of names and values.
+/// Parses headers in any of three forms: a list of objects with `key` and `value`, one object that maps names to
+/// values, or a flat list of alternating names and values.
 fn headers(json: Option<&RawValue>) -> Result<Vec<(String, Option<Bytes>)>, InputError> {
     let wrong = || field("list of headers", "such as {\"key\": ..., \"value\": ...}");
     let Some(json) = json.map(RawValue::get).filter(|json| *json != "null") else { return Ok(Vec::new()) };

@@ -13,7 +13,7 @@ use crate::records::format_parts::FormatParts;
 use crate::records::output_format::OutputRecord;
 use crate::terminal::OutputFormat;
 
-/// The size at which the buffer is written.
+/// The buffer is flushed once it holds this many bytes.
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// The standard output, buffered. The caller flushes it when no further record is ready.

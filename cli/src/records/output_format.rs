@@ -106,7 +106,7 @@ fn write_field(field: &Field, record: &ConsumedRecord, to: &mut Vec<u8>) {
         Field::Offset => to.extend_from_slice(record.offset.to_string().as_bytes()),
         Field::Timestamp => to.extend_from_slice(record.timestamp_ms.to_string().as_bytes()),
         Field::Header(name) => {
-            // If a header repeats, the last one counts.
+            // If several headers have this name, use the last one.
             let value =
                 record.headers.iter().filter(|header| header.key == name).last().and_then(|header| header.value);
             write_bytes(value, Encoding::Raw, to);
@@ -137,7 +137,7 @@ mod tests {
 
     use super::*;
 
-    /// Builds headers through a batch, the only way to construct them.
+    /// Builds `Headers` by encoding them in a batch, because there is no other way to construct them.
     fn headers(headers: &[RecordHeader<'_>]) -> Headers {
         let mut builder = BatchBuilder::new(Compression::None);
         builder.push(&NewRecord { headers, ..NewRecord::default() }).unwrap();

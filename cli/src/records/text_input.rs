@@ -151,7 +151,7 @@ struct Utf16Reader {
     is_little_endian: bool,
     /// The high surrogate of an unfinished pair.
     high: Option<u16>,
-    /// Decoded text; the first `taken` bytes were read.
+    /// The decoded text. The caller has already read its first `taken` bytes.
     text: String,
     taken: usize,
 }

@@ -10,8 +10,8 @@ pub(crate) struct Totals {
     pub(crate) records: u64,
     /// The total size of keys and values.
     pub(crate) bytes: u64,
-    /// The sum of the CRC-32 of each record's timestamp, key, value and headers. It does not depend on the order or the
-    /// partitioning of the records.
+    /// The sum of one CRC-32 per record, computed over its timestamp, key, value and headers. The sum does not depend
+    /// on how the records are ordered or partitioned.
     pub(crate) checksum: u32,
 }
 

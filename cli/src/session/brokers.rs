@@ -26,7 +26,7 @@ impl Brokers {
         Ok(Self::of(admin, cluster, patience).await)
     }
 
-    /// Requests the status of the brokers of a described cluster.
+    /// Requests the status of every broker listed in `cluster`.
     pub(crate) async fn of(admin: &Admin, cluster: ClusterDescription, patience: Duration) -> Self {
         let asked = cluster.brokers.iter().map(|broker| timeout(patience, admin.describe_broker(broker.id)));
         let asked: Vec<_> = asked.collect();

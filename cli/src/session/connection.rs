@@ -1,4 +1,4 @@
-//! Selects the cluster of a command and connects to it.
+//! Decides which cluster a command uses, and connects to it.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -17,7 +17,8 @@ use crate::terminal::note;
 /// The default address of a broker.
 const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:7420";
 
-/// Maximum number of retries of a request: enough for an election, and few enough to fail soon if no broker runs.
+/// The retry limit for a request. It is high enough to outlast an election, yet low enough to fail soon if no broker is
+/// running.
 const RETRIES_MAX: u32 = 5;
 
 /// Selects the cluster. In order of precedence: `--bootstrap` or `--context`, TIDELOG_BOOTSTRAP, TIDELOG_CONTEXT, the
@@ -48,8 +49,8 @@ pub(crate) struct Cluster {
     pub(crate) chosen_by: ChosenBy,
 }
 
-/// The setting that selected a cluster. The variants for flags and variables hold their value: addresses or a context
-/// name.
+/// The setting that selected a cluster. If it is a flag or an environment variable, the variant holds its value: either
+/// addresses or a context name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ChosenBy {
     BootstrapFlag(String),

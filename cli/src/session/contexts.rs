@@ -9,7 +9,7 @@ use toml::{Table, Value};
 use crate::error::{CommandError, ContextError, UsageError};
 use crate::session::state_file;
 
-/// The contexts of a user, and the current one.
+/// A user's saved contexts, and which of them is current.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Contexts {
     pub(crate) current: Option<String>,
@@ -18,7 +18,7 @@ pub(crate) struct Contexts {
 }
 
 impl Contexts {
-    /// Reads the file. A missing file has no contexts.
+    /// Reads the contexts file. A missing file counts as empty.
     pub(crate) fn load(path: &Path) -> Result<Self, CommandError> {
         let read = state_file::if_exists(fs::read_to_string(path)).map_err(CommandError::at(path))?;
         let Some(text) = read else { return Ok(Self::default()) };

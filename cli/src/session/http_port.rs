@@ -12,7 +12,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The body of a running broker's response to `/health/live`.
 const LIVE: &[u8] = b"live\n";
 
-/// Returns the first address that is the HTTP port of a broker.
+/// Probes `addresses`, and returns the first one that turns out to be a broker's HTTP port.
 pub(crate) async fn find(addresses: &str) -> Option<String> {
     for address in Client::builder(addresses).addresses().unwrap_or_default() {
         if let Ok(Ok(answer)) = timeout(ANSWER_TIMEOUT, http::get(&address, "/health/live", 4096)).await

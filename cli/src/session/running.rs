@@ -58,7 +58,7 @@ impl Interrupt {
     }
 }
 
-/// Runs a command. A signal kills it at any point.
+/// Runs a command without handling signals, so a signal may kill it at any point.
 pub(crate) fn run<F>(command: F) -> Result<Outcome, CommandError>
 where
     F: Future<Output = Result<Outcome, CommandError>>,

@@ -1,4 +1,4 @@
-//! Text for bytes, byte counts and other counts.
+//! Formats bytes, sizes and counts for display.
 
 use std::fmt;
 
@@ -29,8 +29,8 @@ impl fmt::Display for Quoted<'_> {
     }
 }
 
-/// Sets the member `name` of an object to some bytes: a string or null. Invalid UTF-8 becomes a string with replacement
-/// characters, and the exact bytes are in `{name}_hex`.
+/// Stores `bytes` in the JSON member `name`, as a string or null. If they are not valid UTF-8, the string has
+/// replacement characters, and the member `{name}_hex` holds the exact bytes.
 pub(crate) fn put_bytes(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
     object[name] = bytes.map(String::from_utf8_lossy).into();
     if let Some(bytes) = bytes.filter(|bytes| std::str::from_utf8(bytes).is_err()) {
@@ -39,7 +39,8 @@ pub(crate) fn put_bytes(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
     }
 }
 
-/// Escapes control characters, so that a text from a record or a client is one line and cannot control the terminal.
+/// Escapes control characters, so that text from a record or a client stays on one line and cannot control the
+/// terminal.
 pub(crate) fn printable(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for character in text.chars() {

@@ -16,7 +16,7 @@ impl ExitStatus {
         self as u8
     }
 
-    /// Returns the meaning, for the help and `docs/ERRORS.md`.
+    /// Returns what this exit code means, for the help text and `docs/ERRORS.md`.
     pub(crate) const fn meaning(self) -> &'static str {
         match self {
             Self::Done => "done",

@@ -25,7 +25,7 @@ use tidelog_benches::rounds::{Column, Rounds};
 /// Bytes per gigabyte.
 const GB: f64 = 1e9;
 
-/// Target for Tidelog's throughput with large batches, as a fraction of the raw group commit's throughput.
+/// The target for large batches: Tidelog should reach this fraction of the baseline's throughput.
 const SHARE_WANTED: f64 = 0.8;
 
 const COLUMNS: [Column; 5] = [
@@ -135,7 +135,7 @@ impl<'a> Durable<'a> {
     }
 }
 
-/// Counts of finished appends, for which the submitting thread waits.
+/// Counts finished appends, so that the submitting thread can wait for them.
 struct Progress {
     completed: AtomicU64,
     failed: AtomicU64,

@@ -24,8 +24,8 @@ pub(crate) fn open(dir: &Path, partition: u32) -> Outcome<Log> {
     Ok(Log::open(environment, dir, identity(partition), LogConfig::default())?)
 }
 
-/// Writes and closes a log whose size is just below `log_bytes`. For the last segment to be almost full, `log_bytes`
-/// must be a multiple of the segment size, or less than one segment.
+/// Writes and closes a log of just under `log_bytes`. The last segment ends up almost full only if `log_bytes` is a
+/// multiple of the segment size, or less than one segment.
 pub(crate) fn write(dir: &Path, log_bytes: u64, batch_bytes: usize) -> Outcome<SampleLog> {
     let mut log = open(dir, 0)?;
     let segments = log_bytes.div_ceil(log.writer.config().segment_bytes);

@@ -8,9 +8,10 @@ const GIB: u64 = 1024 * MIB;
 pub(crate) struct Scale {
     /// Number of times to measure each system.
     pub(crate) rounds: usize,
-    /// Bytes written per measurement without sync: too few to start the kernel's background writeback.
+    /// Bytes written in each measurement of unsynced appends. Kept too low to trigger the kernel's background
+    /// writeback.
     pub(crate) append_bytes: u64,
-    /// Bytes written per measurement of the group commit.
+    /// Bytes written in each group commit measurement.
     pub(crate) durable_bytes: u64,
     /// Maximum bytes that Tidelog writes and syncs at a time: the default size of its storage queue.
     pub(crate) in_flight_bytes: u64,
@@ -20,7 +21,7 @@ pub(crate) struct Scale {
     pub(crate) read_bytes: u64,
     pub(crate) small_log_bytes: u64,
     pub(crate) large_log_bytes: u64,
-    /// Batch sizes of the logs for lookups.
+    /// The batch sizes at which lookups are measured.
     pub(crate) lookup_batch_bytes: [usize; 2],
     /// Lookups per measurement.
     pub(crate) lookups: u64,

@@ -55,7 +55,8 @@ async fn run(
     }
 }
 
-/// Measures the time to join, the commit rate, and the effects of a new member and of a restarted broker.
+/// Measures how long members take to join, how fast they commit, and what happens when a member is added or a broker
+/// restarts.
 pub(crate) fn committing(dir: &Path, is_quick: bool) -> Outcome<Section> {
     let (groups, partitions, seconds): (usize, usize, u64) = if is_quick { (20, 10, 1) } else { (1000, 100, 10) };
     let runtime = Builder::new_multi_thread().enable_all().build()?;
@@ -148,7 +149,7 @@ fn section(groups: usize, figures: [f64; 4], rebalanced: Spread) -> Section {
     }
 }
 
-/// Measures the CPU time of idle members, and the latency of occasional records.
+/// Measures how much CPU time idle group members use, and the latency of a record that arrives now and then.
 pub(crate) fn idle(dir: &Path, is_quick: bool) -> Outcome<Section> {
     let (members, watched) = if is_quick { (5, Duration::from_secs(1)) } else { (100, Duration::from_secs(30)) };
     // Use one worker thread. The consumers mostly wait, and several threads would spend CPU time on waking each other.

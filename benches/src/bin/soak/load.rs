@@ -20,8 +20,8 @@ const WARM_UP_SECONDS: u64 = 150;
 const IDLE_SECONDS: u64 = 20;
 const SETTLE_SECONDS: u64 = 5;
 
-/// Memory use may grow by this fraction between the first and the second half of the load. `GROWTH_MIB` is allowed on
-/// top, for fluctuations of the allocator.
+/// Memory use may grow by this fraction from the first half of the load to the second. A further `GROWTH_MIB` is
+/// allowed for allocator fluctuations.
 const GROWTH_SHARE: f64 = 0.05;
 const GROWTH_MIB: f64 = 8.0;
 
@@ -73,7 +73,7 @@ pub(crate) fn under_load(dir: &Path, seconds: u64, is_quick: bool) -> Outcome<Se
     })
 }
 
-/// Measures the start time and the cost of many unused partitions.
+/// Measures how long a broker with many unused partitions takes to start, and what resources it uses while idle.
 pub(crate) fn unused_partitions(dir: &Path, is_quick: bool) -> Outcome<Section> {
     let (partitions, idle) = if is_quick { (50, 2) } else { (1000, IDLE_SECONDS) };
     let broker = BrokerProcess::start(dir, &[])?;

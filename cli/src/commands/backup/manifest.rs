@@ -41,7 +41,7 @@ pub(crate) type GroupOffsets = BTreeMap<String, BTreeMap<u32, u64>>;
 pub(crate) struct BackedUpPartition {
     pub(crate) start: u64,
     pub(crate) end: u64,
-    /// The first offset of each file except the first file. Empty unless the partition is split.
+    /// If the partition is split into several files, the offset at which each additional file starts.
     pub(crate) next_files: Vec<u64>,
 }
 
@@ -82,8 +82,8 @@ impl Manifest {
         state_file::write(&dir.join(FILE), format!("{object:#}\n").as_bytes())
     }
 
-    /// Reads the description of the backup at `path`, and returns it with the backup's directory. `path` is that
-    /// directory, a directory that contains a single backup, or a `backup.json`.
+    /// Reads a backup's `backup.json`, and returns it with the backup's directory. `path` may name that directory, the
+    /// file itself, or a directory that contains a single backup.
     pub(crate) fn read(path: &Path) -> Result<(PathBuf, Self), CommandError> {
         let dir = locate(path)?;
         let file = dir.join(FILE);

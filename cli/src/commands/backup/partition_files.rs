@@ -45,7 +45,7 @@ impl PartitionFiles {
         self.file.write_all(batch).map_err(CommandError::at(&self.path))
     }
 
-    /// Syncs the last file. Returns the first offset of the second and each later file.
+    /// Syncs the last file. Returns the offset at which each file starts, leaving out the first file.
     pub(super) fn finish(self) -> Result<Vec<u64>, CommandError> {
         sync(self.file, &self.path)?;
         if !self.next_files.is_empty() {

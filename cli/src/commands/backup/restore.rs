@@ -279,7 +279,7 @@ impl Restoring<'_> {
     }
 }
 
-/// Why a file of a backup cannot be read.
+/// The reason why a backup file cannot be read.
 #[derive(Debug, thiserror::Error)]
 enum ReadError {
     #[error("{0}")]

@@ -20,7 +20,7 @@ use crate::options::{Options, Outcome};
 use crate::session::{Interrupt, running};
 use crate::terminal::Output;
 
-/// The log filter if neither TIDELOG_LOG nor RUST_LOG is set.
+/// The log filter to use if neither TIDELOG_LOG nor RUST_LOG is set.
 const DEFAULT_FILTER: &str = "info";
 
 /// The default log filter for openraft, which is noisy: it reports an unreachable broker once per partition, and logs
@@ -136,8 +136,8 @@ async fn serve(
     Ok(Outcome::Done)
 }
 
-/// Raises the limit of open files to the hard limit: a partition keeps three files open, and the usual soft limit
-/// suffices for some three hundred partitions.
+/// Raises the limit on open files to the hard limit. Each partition keeps three files open, so the usual soft limit
+/// allows only about 300 partitions.
 fn raise_descriptor_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {

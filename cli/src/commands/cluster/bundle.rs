@@ -1,4 +1,4 @@
-//! `tidelog cluster bundle`: collects data for support in one file.
+//! `tidelog cluster bundle`: collects diagnostic data into one file for a support request.
 //!
 //! ```text
 //! tidelog-bundle-TIME/cluster.txt     health, alerts, brokers, topics, groups, and failed requests, as text

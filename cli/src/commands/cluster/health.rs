@@ -17,7 +17,7 @@ use crate::records::output::closed;
 use crate::session::{Connection, POLL_INTERVAL};
 use crate::terminal::{ByteCount, Counted, Output};
 
-/// Maximum number of partitions that are checked again after a broker reports no leader.
+/// Partitions reported as offline are checked a second time, but at most this many of them.
 const DOUBTS_MAX: usize = 100;
 
 #[derive(Clone, Debug, Args)]
@@ -35,7 +35,7 @@ pub(crate) struct Health {
     connection: Connection,
 }
 
-/// The problems of a cluster.
+/// The problems that a health check has found.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Findings {
     pub(crate) broker_count: usize,
@@ -114,7 +114,7 @@ impl Findings {
         )
     }
 
-    /// Suggests an upgrade if all brokers support a newer cluster version.
+    /// Suggests `tidelog cluster upgrade` if all brokers support a newer cluster version.
     fn cluster_version(&mut self, cluster: &ClusterDescription) {
         let (current, supported) = (cluster.cluster_version, cluster.cluster_version_supported);
         if current > 0 && supported > current {
@@ -196,8 +196,8 @@ impl Trouble {
         }
     }
 
-    /// Checks whether the partitions reported as offline really are, by requesting their log end offsets: only a leader
-    /// with a quorum answers.
+    /// Double-checks the partitions reported as offline by requesting their log end offsets. Only a leader with a
+    /// quorum answers that request.
     async fn settle(&mut self, admin: &Admin) {
         let doubtful = std::mem::take(&mut self.doubtful);
         self.unsettled = doubtful.len().saturating_sub(DOUBTS_MAX);

@@ -16,7 +16,7 @@ use crate::options::{Options, Outcome};
 use crate::session::{Connection, POLL_INTERVAL};
 use crate::terminal::{Progress, listed};
 
-/// How long a partition's replicas may differ from the requested ones. After that, the command assumes that a later
+/// If a partition's replicas differ from the requested ones for this long, the command assumes that a later
 /// reassignment has overridden its request. A shorter mismatch may just be stale metadata on one broker.
 const SUPERSEDED_AFTER: Duration = Duration::from_secs(5);
 

@@ -52,7 +52,7 @@ impl Reachable {
         Ok(Self { client, silent })
     }
 
-    /// Describes an outage of all brokers, with the reason for each.
+    /// Returns the message for when no broker answers. It includes each broker's error.
     pub(super) fn outage(&self) -> String {
         let addresses: Vec<&str> = self.silent.iter().map(|(address, _)| address.as_str()).collect();
         let reasons: Vec<String> = self.silent.iter().map(|(_, error)| error.to_string()).collect();
@@ -66,7 +66,7 @@ async fn connect(addresses: String) -> Result<Client, CallError> {
     Client::builder(addresses).request_timeout(ANSWER_TIMEOUT).retries_max(1).connect().await
 }
 
-/// Describes the metadata group's loss of quorum, and names the missing brokers. Returns `None` if it has a quorum.
+/// If the metadata group has lost its quorum, returns a message that says so and names the missing brokers.
 pub(super) fn missing_majority(cluster: &ClusterDescription, answering: &BTreeSet<BrokerId>) -> Option<String> {
     let voters = &cluster.voters;
     let up = voters.iter().filter(|voter| answering.contains(voter)).count();

@@ -19,7 +19,7 @@ use crate::options::{Options, Outcome};
 use crate::session::{ANSWER_TIMEOUT, Connection, POLL_INTERVAL};
 use crate::terminal::{Output, note};
 
-/// How long a recovered partition may take to accept records.
+/// How long to wait for a recovered partition to start accepting records.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The maximum number of partitions that are recovered in parallel.

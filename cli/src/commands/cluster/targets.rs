@@ -1,4 +1,4 @@
-//! Finds and checks the partition and the brokers that a command names.
+//! Looks up and validates the partition and the brokers given on the command line.
 
 use tidelog_client::{Admin, IsolationLevel, OffsetSpec, PartitionDescription};
 use tokio::time::timeout;

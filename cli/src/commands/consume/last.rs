@@ -1,4 +1,4 @@
-//! The last records of several partitions.
+//! Finds the newest records across several partitions, for `--last`.
 
 use tidelog_client::{
     Client, ConsumedRecord, ConsumerBuilder, IsolationLevel, Offset, OffsetSpec, OutOfRange, Position,
@@ -9,7 +9,7 @@ use crate::error::CommandError;
 /// The largest value of `--last`. It is limited because the records stay in memory until all partitions are read.
 pub(super) const LAST_MAX: i64 = 100_000;
 
-/// Collects the last records by timestamp.
+/// Collects the records with the newest timestamps.
 pub(super) struct Last {
     count: usize,
     isolation: IsolationLevel,

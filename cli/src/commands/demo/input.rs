@@ -24,7 +24,7 @@ const PASSED_OVER: [&str; 3] = ["target", "node_modules", "__pycache__"];
 /// The lines to produce.
 pub(super) struct Input {
     pub(super) files: Vec<TextFile>,
-    /// Size of all lines.
+    /// The total size of all lines.
     pub(super) bytes: u64,
     pub(super) lines: u64,
 }
@@ -62,7 +62,7 @@ pub(super) fn read(paths: &[PathBuf], bytes_max: u64) -> Result<Input, CommandEr
     Ok(input)
 }
 
-/// Returns the directory with the sources of crates, if it exists.
+/// Returns the directory where Cargo keeps downloaded crate sources, if it exists.
 fn crate_sources() -> Option<PathBuf> {
     let home = env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| env::var_os("HOME").map(|home| Path::new(&home).join(".cargo")))?;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 
-/// The records of each key.
+/// A record count and a checksum for each key.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Ledger {
     by_key: HashMap<Bytes, Account>,
@@ -19,7 +19,7 @@ struct Account {
 }
 
 impl Ledger {
-    /// Adds the next record of a key.
+    /// Adds a record to the count and the checksum of its key.
     pub(super) fn note(&mut self, key: &Bytes, value: &[u8]) {
         if let Some(account) = self.by_key.get_mut(key) {
             account.note(value);

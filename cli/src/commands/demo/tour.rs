@@ -32,8 +32,8 @@ const MEMBERS: u32 = 2;
 /// How long to wait for the next record.
 const RECORD_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Maximum number of `Delivery` futures that are not awaited yet. The producer's buffer bounds only the memory of the
-/// records, not of these futures.
+/// Maximum number of `Delivery` futures that may queue up to be awaited. They need their own limit, because the
+/// producer's buffer limit covers only the records.
 const UNAWAITED_MAX: usize = 100_000;
 
 /// Any error of the demo. The demo only prints it.
@@ -160,8 +160,8 @@ fn say(output: &mut Output, step: &str, facts: serde_json::Value, text: String) 
     Ok(output.line(line, || json!({ "step": step, "facts": facts }))?)
 }
 
-/// Formats the throughput. Records per second come first, because with such short records, throughput is limited by
-/// their number rather than their size.
+/// Formats the throughput. Records per second come first: the demo's records are so short that their number limits the
+/// throughput, not their size.
 fn rate(input: &Input, seconds: f64) -> String {
     let seconds = seconds.max(0.001);
     let line_bytes = input.bytes / input.lines.max(1);
@@ -184,7 +184,7 @@ struct Produced {
     killed_leaders: usize,
     /// The longest time between two acknowledgements.
     gap: Duration,
-    /// The record timestamp after each quarter of the input bytes was sent.
+    /// The record timestamps at the points where 25%, 50%, 75% and 100% of the input bytes had been sent.
     quarters_ms: Vec<i64>,
 }
 
@@ -249,7 +249,7 @@ async fn kill_a_leader(cluster: &mut TestCluster, client: &Client) -> Result<(u3
     Ok((victim, leaders.iter().filter(|leader| leader.get() == victim).count()))
 }
 
-/// Waits until a broker has every committed record.
+/// Waits until a broker has caught up on all committed records.
 async fn catch_up(cluster: &TestCluster, broker: u32) -> Result<(), TourError> {
     let address = cluster.broker(broker).map(|broker| broker.address().to_string()).unwrap_or_default();
     let client = Client::connect(&address).await?;
@@ -273,7 +273,7 @@ struct Consumed {
     took: Duration,
 }
 
-/// Consumes with several members of a group, until as many records have arrived as were sent.
+/// Reads the topic with several members of one consumer group. Stops once as many records have arrived as were sent.
 async fn consume(
     client: &Client,
     progress: &Progress,

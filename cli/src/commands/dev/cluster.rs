@@ -29,7 +29,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between two checks of a broker's state.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The first port that is tried for gRPC.
+/// The search for a free gRPC port starts here.
 const FIRST_PORT: u16 = 7420;
 
 /// The HTTP port of a broker is its gRPC port plus this number.
@@ -48,14 +48,14 @@ impl DevCluster {
         Ok(Self { state })
     }
 
-    /// Opens the cluster that owns a broker's data directory; `None` if there is none.
+    /// Opens the local cluster that the broker with this data directory belongs to; `None` if there is none.
     pub(crate) fn around(data_dir: &Path) -> Option<Self> {
         let state = DevState::load_from(data_dir.parent()?).ok()??;
         let is_known = state.nodes.iter().any(|node| process::data_dir(&state.data_dir, node.id) == data_dir);
         is_known.then_some(Self { state })
     }
 
-    /// Opens the cluster in a directory, or creates one, with `nodes` brokers.
+    /// Opens the cluster in `data_dir`, or creates one there. `nodes` is the requested number of brokers.
     pub(crate) fn open(data_dir: PathBuf, nodes: Option<u32>) -> Result<Self, CommandError> {
         if let Some(other) = DevState::load()?.filter(|last| last.data_dir != data_dir && last.bootstrap().is_some()) {
             return Err(DevError::Another { data_dir: other.data_dir }.into());
@@ -191,7 +191,7 @@ impl DevCluster {
         }
         let both = [(from, to), (to, from)];
         let links = &both[..if is_one_way { 1 } else { 2 }];
-        // Check all brokers first, so that a paused one does not leave the link cut in one direction only.
+        // First check that every sending broker is running. Otherwise a paused one could leave the link half cut.
         for (from, _) in links {
             self.running(*from)?;
         }
@@ -199,7 +199,7 @@ impl DevCluster {
             let before = self.state.cuts.iter().filter(|cut| cut.0 == from && cut.1 != to);
             let cut_off: Vec<u32> = before.map(|cut| cut.1).chain([to]).collect();
             self.set_cuts(from, &cut_off).await?;
-            // Store only cuts that the broker has applied.
+            // Save the cut only now that the broker has applied it.
             self.state.change(|state| {
                 state.cuts.retain(|cut| *cut != (from, to));
                 state.cuts.push((from, to));
@@ -320,7 +320,7 @@ async fn kill(node: &DevNode) {
     }
 }
 
-/// Stops all processes at the same time with a clean shutdown, and kills those that exceed the timeout.
+/// Shuts all broker processes down cleanly, in parallel. Kills any that are still running after the timeout.
 async fn end(nodes: &[DevNode]) {
     let processes: Vec<_> = nodes.iter().filter_map(|node| node.process).collect();
     for process in &processes {
@@ -350,7 +350,7 @@ fn free_ports(state: &DevState) -> Result<(SocketAddr, SocketAddr), CommandError
     Ok((at(port), at(http_port)))
 }
 
-/// Checks whether no process listens at an address.
+/// Checks whether an address is free to listen on.
 fn is_free(address: SocketAddr) -> bool {
     TcpListener::bind(address).is_ok()
 }

@@ -3,7 +3,7 @@
 use super::state::DevState;
 use crate::terminal::listed;
 
-/// Returns a warning with a remedy if no broker reaches a majority; `None` if one does.
+/// If no broker can reach a majority of the brokers, returns a warning that says how to fix this.
 ///
 /// `is_up` returns whether the process of a broker runs and is not paused.
 pub(super) fn lost_majority(cluster: &DevState, is_up: impl Fn(u32) -> bool) -> Option<String> {

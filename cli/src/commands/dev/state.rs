@@ -14,11 +14,11 @@ use super::process::ServerProcess;
 use crate::error::CommandError;
 use crate::session::{contexts_path, state_file};
 
-/// The name of two files. One is in the data directory and holds the state. The other is beside the user's contexts and
-/// holds the path of the data directory.
+/// Two files have this name. The one in the data directory holds the state. The one beside the user's contexts holds
+/// the path of the data directory.
 const FILE: &str = "dev.json";
 
-/// The file in the data directory that a process locks while it updates the state file.
+/// The lock file in the data directory. A process locks it while updating the state file.
 const LOCK: &str = "dev.lock";
 
 /// The local cluster, as last stored.
@@ -39,7 +39,7 @@ pub(crate) struct DevNode {
     /// port.
     pub(crate) address: SocketAddr,
     pub(crate) http_address: SocketAddr,
-    /// The process that was started last.
+    /// The broker's most recently started process.
     #[serde(flatten)]
     pub(crate) process: Option<ServerProcess>,
 }

@@ -1,4 +1,4 @@
-//! The lag of a group in its partitions, and the problems that keep it from resuming.
+//! Computes a group's lag in each partition, and detects committed offsets at which the group cannot resume.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ use crate::terminal::Counted;
 /// The maximum number of partitions whose lag is looked up in parallel.
 const LOOKUPS_MAX: usize = 16;
 
-/// The smallest change of the lag that counts as a trend, in milliseconds.
+/// The lag counts as steady if it changes by at most this many milliseconds.
 const STEADY_MS: u64 = 1_000;
 
 /// A group's committed offset in a partition, compared with the log.
@@ -60,7 +60,7 @@ impl Behind {
         self.place.log.high_watermark.get()
     }
 
-    /// Returns whether the lag grows; `None` if that is not known yet.
+    /// Returns whether the lag is growing, shrinking or steady; `None` if that is not known yet.
     pub(crate) fn trend(&self) -> Option<Trend> {
         Some(Trend::of(self.earlier_ms?, self.behind_ms?))
     }

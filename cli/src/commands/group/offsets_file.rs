@@ -85,7 +85,7 @@ fn parse_table(text: &str) -> Result<SavedOffsets, Malformed> {
     Ok(saved)
 }
 
-/// The positions of the fields in a line.
+/// Which column holds which field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Columns {
     /// The number of columns. `None` if the columns have no names: then each line is topic, partition and offset.

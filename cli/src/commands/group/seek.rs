@@ -26,8 +26,8 @@ use crate::terminal::{Counted, Output, Table, listed, note, or_dash};
 pub(crate) struct Seek {
     /// Name of the group. It is created if it does not exist.
     group: String,
-    /// New position: start, end, an offset N, +N, -N or @TIME. +N and -N count from the committed offset. An offset
-    /// outside the log is replaced by the nearest valid one.
+    /// New position: `start`, `end`, an offset N, +N, -N or @TIME. +N and -N are relative to the committed offset. An
+    /// offset outside the log is replaced by the nearest valid one.
     #[arg(long, value_name = "OFFSET", allow_hyphen_values = true, group = "place")]
     to: Option<Place>,
     /// Use the committed offsets of another group.
@@ -147,8 +147,8 @@ async fn skip_deleted(admin: &Admin, targets: &mut SavedOffsets) -> Result<(), C
     Ok(())
 }
 
-/// Resolves a target position to an offset in each partition of `topics`. Without topics, uses the partitions with a
-/// committed offset.
+/// Resolves a target position to an offset in each partition of `topics`. If `topics` is empty, uses the partitions for
+/// which the group has a committed offset.
 pub(crate) async fn places(
     admin: &Admin,
     before: &Offsets,

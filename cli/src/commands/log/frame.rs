@@ -21,7 +21,7 @@ pub(super) struct FrameLine<'a> {
 }
 
 impl FrameLine<'_> {
-    /// The heading above the columns of frames.
+    /// The column headings for a list of frames.
     pub(super) const HEADING: &'static str = "    position    raft index  term  committed                   offsets  \
                                               appended                  type         bytes  content";
 

@@ -46,7 +46,7 @@ fn kind_name(kind: IndexKind) -> &'static str {
     }
 }
 
-/// Returns the heading above the columns of entries.
+/// Returns the column headings for a list of index entries.
 pub(super) fn entries_heading(kind: IndexKind) -> &'static str {
     match kind {
         IndexKind::Offset => "       entry  relative offset  relative index      position",

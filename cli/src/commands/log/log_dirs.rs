@@ -10,10 +10,10 @@ use tidelog_proto::ids::TopicId;
 
 use crate::error::CommandError;
 
-/// The file that every log has.
+/// Every log directory contains this file.
 const CHECKPOINT_FILE: &str = "checkpoint";
 
-/// The file that a broker leaves in its data directory.
+/// A broker creates this file in its data directory.
 const LOCK_FILE: &str = "lock";
 
 /// The logs that a path refers to.
@@ -85,12 +85,12 @@ fn entries(dir: &Path) -> Result<Vec<PathBuf>, CommandError> {
     listed.map_err(CommandError::at(dir))
 }
 
-/// Makes a path absolute. A relative path may omit the directory names that give the topic ID and the partition.
+/// Makes a path absolute. The topic ID and the partition are read from directory names, which a relative path may lack.
 pub(super) fn absolute(path: &Path) -> Result<PathBuf, CommandError> {
     fs::canonicalize(path).map_err(CommandError::at(path))
 }
 
-/// Checks whether a process uses a data directory; `None` if that is not known.
+/// Checks whether a data directory is in use by a process; `None` if that is not known.
 pub(super) fn is_in_use(environment: &dyn Environment, data_dir: Option<&Path>) -> Option<bool> {
     DataDir::is_in_use(environment, data_dir?).ok()
 }

@@ -43,7 +43,7 @@ impl Verify {
     }
 }
 
-/// The output and the progress of a verification.
+/// A verification in progress, and where it prints to.
 struct Verifying {
     output: Output,
     progress: Progress,

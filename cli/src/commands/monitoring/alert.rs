@@ -31,7 +31,7 @@ impl AlertCommand {
     }
 }
 
-/// Checks whether an alert rule is about queues. In alerts of such a rule, `group_id` holds a queue name.
+/// Checks whether an alert rule is about queues. If so, the `group_id` of its alerts is a queue name.
 pub(crate) fn is_queue_rule(rule: &str) -> bool {
     rule.starts_with("queue-")
 }

@@ -19,7 +19,7 @@ use crate::options::{Options, Outcome};
 use crate::session::{ANSWER_TIMEOUT, Brokers, Connection, Interrupt, running};
 use crate::terminal::{ByteCount, Output, OutputFormat, Table, or_dash};
 
-/// The maximum number of rows in the topic table and in the group table when `top` is not in full-screen mode.
+/// Outside full-screen mode, the topic table and the group table each show at most this many rows.
 const ROWS_MAX: usize = 20;
 
 #[derive(Clone, Debug, Args)]
@@ -126,7 +126,8 @@ impl Snapshot {
         self.ends.iter().filter(move |((name, _), _)| name == topic).map(|(partition, end)| (partition, *end))
     }
 
-    /// Returns the produced and the fetched bytes per second of a broker; `None` if it was restarted or did not answer.
+    /// Returns how many bytes per second were produced to and fetched from a broker; `None` if the broker has restarted
+    /// or did not answer.
     fn traffic(&self, before: &Self, status: &BrokerStatus) -> Option<(u64, u64)> {
         let is_same =
             |other: &&BrokerStatus| (other.broker.id, other.started_ms) == (status.broker.id, status.started_ms);

@@ -64,7 +64,7 @@ pub(crate) struct Consume {
     /// record is rejected.
     #[arg(long, requires = "exec")]
     result: bool,
-    /// Maximum rate of records, such as 50 (per second) or 10/min.
+    /// Maximum rate at which to consume records, such as 50 (per second) or 10/min.
     #[arg(long, value_name = "N", value_parser = values::record_rate)]
     rate: Option<f64>,
     /// Maximum number of unacknowledged records that this consumer holds [default: up to 1000; with --exec, the value

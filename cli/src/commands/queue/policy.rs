@@ -13,7 +13,7 @@ use crate::flags::values;
 use crate::session::Connection;
 use crate::terminal::{Output, printable};
 
-/// The value that removes a limit or a filter.
+/// Passing this word to a flag removes the limit or filter that the flag sets.
 const NONE: &str = "none";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
@@ -82,7 +82,7 @@ pub(crate) struct Pause {
 }
 
 impl Policy {
-    /// Checks that no config is set both by its flag and by `--config`.
+    /// Rejects a config that is set twice: once by its own flag and once by `--config`.
     pub(super) fn check(&self) -> Result<(), UsageError> {
         let is_routed = self.filter.is_some() || self.unroutable || !self.binding.is_empty();
         let mut keys = self.flag_configs().map(|(key, _)| key).chain(is_routed.then_some("filter"));

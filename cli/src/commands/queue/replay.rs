@@ -15,7 +15,7 @@ use crate::ranges::offsets::{OffsetRange, Place};
 use crate::session::Connection;
 use crate::terminal::{Counted, Output};
 
-/// The states that a replay selects without `--state`.
+/// The record states to replay if `--state` is not given.
 const SETTLED: [RecordState; 5] =
     [RecordState::Done, RecordState::Dead, RecordState::Cancelled, RecordState::Dropped, RecordState::Forgotten];
 
@@ -26,10 +26,10 @@ const WAITING: [RecordState; 2] = [RecordState::Delayed, RecordState::Backoff];
 pub(crate) struct Replay {
     /// Name of the queue.
     queue: String,
-    /// First record: start, an offset N, +N (after the start), -N (before the end) or @TIME.
+    /// Where to start: `start`, an offset N, +N (N after the log start), -N (N before the log end) or @TIME.
     #[arg(long, value_name = "OFFSET", allow_hyphen_values = true)]
     from: Place,
-    /// End of the range (exclusive): end, or any position that --from accepts.
+    /// Where to stop (exclusive): `end`, or any position that --from accepts.
     #[arg(long, value_name = "OFFSET", default_value = "end", allow_hyphen_values = true)]
     to: Place,
     /// Replay only records in these states [default: done, dead, cancelled, dropped, forgotten]. You can also select
@@ -48,7 +48,7 @@ pub(crate) struct Replay {
 /// The flags that limit how many records a command changes, and how fast.
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct Pacing {
-    /// Maximum rate of records, such as 50 (per second) or 10/min.
+    /// Maximum rate at which to change records, such as 50 (per second) or 10/min.
     #[arg(long, value_name = "N", value_parser = values::record_rate)]
     rate: Option<f64>,
     /// Stop after N records.

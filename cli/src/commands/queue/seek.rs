@@ -16,8 +16,8 @@ use crate::terminal::{Confirmation, Output, Table};
 pub(crate) struct Seek {
     /// Name of the queue.
     queue: String,
-    /// New position: start, end, an offset N, +N, -N or @TIME. +N and -N count from the first record that the queue has
-    /// not finished processing. An offset outside the log is replaced by the nearest valid one.
+    /// New position: `start`, `end`, an offset N, +N, -N or @TIME. +N and -N are relative to the first record that the
+    /// queue has not finished processing. An offset outside the log is replaced by the nearest valid one.
     #[arg(long, value_name = "OFFSET", allow_hyphen_values = true)]
     to: Place,
     /// Partitions, such as 0,1 or 0-2 [default: all].
@@ -36,7 +36,7 @@ pub(crate) struct Seek {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Move {
     pub(crate) partition: u32,
-    /// The first unsettled offset before the seek.
+    /// The queue's position before the seek: the offset of its first unsettled record.
     pub(crate) from: u64,
     pub(crate) to: u64,
     pub(crate) unsettled_before: u64,

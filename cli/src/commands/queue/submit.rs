@@ -25,7 +25,7 @@ pub(crate) struct Submit {
     /// Value of the record [default: all bytes of the standard input].
     #[arg(short, long, value_name = "TEXT", allow_hyphen_values = true)]
     value: Option<String>,
-    /// File whose bytes are the value.
+    /// Read the value from this file.
     #[arg(long, conflicts_with = "value", value_parser = values::path())]
     file: Option<PathBuf>,
     /// Key of the record.

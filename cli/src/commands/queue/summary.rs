@@ -57,7 +57,7 @@ impl<'a> Queues<'a> {
         self.listings.iter().filter(|queue| !holds_dead_letters(queue)).collect()
     }
 
-    /// Looks up the counts of some queues. Counts that do not arrive within `timeout` are unknown.
+    /// Looks up the record counts of `queues`. A count that does not arrive within `timeout` is left unknown.
     pub(crate) async fn summaries(&self, queues: &[&QueueListing], timeout: Duration) -> Vec<Summary> {
         let deadline = Instant::now() + timeout;
         let lookups: Vec<_> = queues.iter().map(|queue| self.summary(queue, deadline)).collect();

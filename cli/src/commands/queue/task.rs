@@ -1,4 +1,4 @@
-//! `tidelog queue status` and `cancel`, and the status of a task as text and JSON.
+//! `tidelog queue status` and `cancel`. Also formats a task's status as text or JSON.
 
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -82,7 +82,7 @@ impl Cancel {
 }
 
 impl Waiting {
-    /// Waits for the end of a task, and writes the exact bytes of its result.
+    /// Waits for a task to finish, then writes its result byte for byte.
     pub(super) async fn write_result(self, task: &Task, output: &mut Output) -> Result<(), CommandError> {
         let id = task.id();
         if io::stderr().is_terminal() {
@@ -106,7 +106,7 @@ impl Waiting {
     }
 }
 
-/// Returns the ID that a record has in a queue.
+/// Returns the task ID of a record in `queue`.
 pub(super) fn task_id(queue: &str, record: &ConsumedRecord) -> TaskId {
     TaskId { queue: queue.to_owned(), partition: record.partition.get(), offset: record.offset.get() }
 }

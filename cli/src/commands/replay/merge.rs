@@ -22,7 +22,7 @@ pub(super) struct Merge {
     next: BTreeMap<u32, (ConsumedRecord, Consumer)>,
     /// The timestamp and partition of each record in `next`, earliest first.
     times: BinaryHeap<Reverse<(i64, u32)>>,
-    /// Partitions whose next record is not read yet.
+    /// Partitions whose next record still has to be read, each with its consumer.
     open: Vec<(u32, Consumer)>,
 }
 

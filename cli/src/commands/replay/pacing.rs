@@ -10,11 +10,11 @@ use tidelog_proto::text::{SizeError, parse_size};
 pub(crate) enum Speed {
     /// A multiple of the original speed.
     Times(u32),
-    /// No waits.
+    /// As fast as possible, without waiting between records.
     Max,
 }
 
-/// Bytes per second, never 0.
+/// A rate limit in bytes per second. It is never 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rate(u64);
 

@@ -16,7 +16,7 @@ pub(super) struct ReplayState {
     /// A string that describes the replay's source, range and target. Resuming from this state requires the same
     /// string.
     pub(super) identity: String,
-    /// The filter that selects records by timestamp, if the range has times.
+    /// If the range is bounded by times, the filter that selects its records by timestamp.
     pub(super) filter: Option<String>,
     /// The length of the target file; 0 for other targets.
     pub(super) bytes: u64,
@@ -40,7 +40,7 @@ pub(super) struct PartitionState {
 }
 
 impl ReplayState {
-    /// Counts a replayed record.
+    /// Adds a replayed record to the totals, and moves its partition's position past it.
     pub(super) fn advance(&mut self, record: &ConsumedRecord) {
         self.totals.add(record);
         if let Ok(at) = self.partitions.binary_search_by_key(&record.partition.get(), |state| state.partition) {
@@ -48,7 +48,7 @@ impl ReplayState {
         }
     }
 
-    /// Returns the number of remaining offsets.
+    /// Returns how many offsets remain to be replayed.
     pub(super) fn left(&self) -> u64 {
         self.partitions.iter().map(|state| state.end.get().saturating_sub(state.next.get())).sum()
     }

@@ -18,7 +18,7 @@ use crate::records::deliveries::Deliveries;
 use crate::records::output::RecordOutput;
 use crate::records::output_format::OutputRecord;
 
-/// Size of the buffer for a file.
+/// The size of the write buffer when the target is a file.
 const BUFFER_BYTES: usize = 256 * 1024;
 
 /// The target, as named on the command line.
@@ -80,7 +80,7 @@ impl fmt::Display for Into {
 }
 
 impl Target {
-    /// Opens the target at the position that an earlier replay reached.
+    /// Opens the target. A resumed replay continues where the earlier run stopped.
     pub(super) async fn open(
         into: &Into,
         format: OutputRecord,
@@ -131,7 +131,7 @@ impl Target {
                 buffer.clear();
                 Ok(())
             }
-            // The producer sends without a flush. This only checks for failed records.
+            // The producer needs no flush to send its records, so just check whether any have failed.
             Self::Topic(topic) => {
                 topic.deliveries.collect_ready();
                 topic.failure()

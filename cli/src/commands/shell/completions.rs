@@ -57,7 +57,7 @@ enum Named {
     Queue,
 }
 
-/// Makes every topic, group or queue argument complete with names from the cluster.
+/// Sets up shell completion for every argument that names a topic, group or queue. The names come from the cluster.
 fn with_names(command: Command) -> Command {
     let complete = |argument: Arg| {
         let named = match argument.get_id().as_str() {

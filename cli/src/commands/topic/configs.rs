@@ -1,4 +1,4 @@
-//! Configs on the command line.
+//! Parses and checks configs given on the command line.
 
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -40,7 +40,7 @@ fn short_retention(configs: &[(String, String)]) -> Option<String> {
 mod tests {
     use super::short_retention;
 
-    /// A user means seven days in seconds. Read as milliseconds, the value deletes all records after ten minutes.
+    /// The user gives seven days in seconds. Read as milliseconds, that would delete all records after ten minutes.
     #[test]
     fn retention_time_in_a_wrong_unit_is_noted() {
         let note_for = |key: &str, value: &str| short_retention(&[(key.to_owned(), value.to_owned())]);

@@ -47,7 +47,7 @@ pub(crate) fn heading(topic: &TopicDescription) -> (String, Value) {
     (text, object)
 }
 
-/// Describes how many replicas a topic gets once there are more brokers; empty if it already has all its replicas.
+/// Returns a note on how many replicas the topic will have once more brokers join; empty if it already has them all.
 pub(crate) fn more_replicas(wanted: Option<u32>) -> String {
     wanted.map(|wanted| format!(" ({wanted} once there are {wanted} brokers)")).unwrap_or_default()
 }

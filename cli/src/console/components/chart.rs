@@ -12,10 +12,11 @@ const HEIGHT: f64 = 100.0;
 /// The number of intervals between labels on the time axis.
 const MARKS: i64 = 4;
 
-/// The CSS classes of the lines, in their order.
+/// The CSS classes of the first and the second line.
 const STYLES: [&str; 2] = ["first", "second"];
 
-/// A line: its name, and its values by time in milliseconds. A value of `None` leaves a gap.
+/// One line of a chart: its name, and its points as pairs of time (in milliseconds) and value. A value of `None` leaves
+/// a gap.
 pub(crate) struct Line<'a> {
     pub(crate) name: &'a str,
     pub(crate) values: Vec<(i64, Option<f64>)>,
@@ -65,7 +66,7 @@ pub(crate) fn chart(title: &str, unit: &str, (from_ms, to_ms): (i64, i64), lines
     }
 }
 
-/// Rounds up to a positive round number for the top of the scale.
+/// Picks the top of the scale: a positive round number that is at least `value`.
 fn round_above(value: f64) -> f64 {
     let step = 10_f64.powf(value.max(1.0).log10().floor());
     [1.0, 2.0, 4.0, 6.0, 8.0, 10.0].map(|times| times * step).into_iter().find(|end| *end >= value).unwrap_or(value)

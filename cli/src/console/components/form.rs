@@ -47,7 +47,7 @@ impl Refusal {
     }
 }
 
-/// A form, with its input if it was rejected.
+/// A form to render. If it was just rejected, it also holds what the user entered.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Form<'a> {
     name: &'static str,

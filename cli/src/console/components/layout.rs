@@ -72,8 +72,8 @@ impl Layout<'_> {
     }
 }
 
-/// Embeds the page's own URL when a form was rejected. The address bar then shows the form's target URL, which
-/// `console.js` replaces with the embedded one.
+/// Embeds the page's own URL in a page that shows a rejected form. At that point the address bar shows the URL that the
+/// form was submitted to, so `console.js` replaces it with the embedded URL.
 pub(crate) fn refused(path: &[String], body: &Markup) -> Markup {
     let address: String = path.iter().map(|part| format!("/{}", encoded(part))).collect();
     html! { div id="page-address" data-address=(address) hidden {} (body) }

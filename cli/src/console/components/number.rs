@@ -50,7 +50,7 @@ pub(crate) fn size(bytes: u64) -> Markup {
 mod tests {
     use super::*;
 
-    /// Returns the text that a browser copies.
+    /// Returns the text that a user would get by copying `markup` in a browser.
     fn text(markup: &Markup) -> String {
         markup.0.split('<').filter_map(|part| part.split_once('>')).map(|(_, text)| text).collect()
     }

@@ -1,4 +1,4 @@
-//! Tables. On narrow screens they scroll sideways. Tables with long texts stack the cells of each row instead.
+//! Renders tables. On a narrow screen a table scrolls sideways, or, if it has long texts, stacks its cells vertically.
 
 use maud::{Markup, html};
 
@@ -25,7 +25,7 @@ pub(crate) const fn numbers(heading: &'static str) -> Column {
     Column(heading, Kind::Number)
 }
 
-/// Returns a column whose heading names the time zone.
+/// Returns a column for times. The time zone is appended to its heading.
 pub(crate) const fn times(heading: &'static str) -> Column {
     Column(heading, Kind::Time)
 }
@@ -50,7 +50,8 @@ pub(crate) fn table(
     shown(caption, columns, &rows.into_iter().collect::<Vec<_>>(), when_empty, false)
 }
 
-/// Shows rows with long texts. On a phone each row becomes a block, whose cells carry their headings.
+/// Renders a table for long texts. On a phone, each row becomes a block in which every cell is labelled with its column
+/// heading.
 pub(crate) fn stacked(caption: &str, columns: &[Column], rows: &[Vec<Markup>], when_empty: &str) -> Markup {
     shown(caption, columns, rows, when_empty, true)
 }

@@ -5,12 +5,12 @@ use maud::{Markup, html};
 use crate::ranges::timestamp::{Timestamp, now_ms};
 use crate::terminal::rounded_duration;
 
-/// Shows a time with milliseconds.
+/// Shows a time to the millisecond.
 pub(crate) fn moment(ms: i64) -> Markup {
     shown(ms, 0..23)
 }
 
-/// Shows a time with seconds.
+/// Shows a time to the second.
 pub(crate) fn moment_seconds(ms: i64) -> Markup {
     shown(ms, 0..19)
 }
@@ -33,7 +33,7 @@ fn shown(ms: i64, part: std::ops::Range<usize>) -> Markup {
     }
 }
 
-/// Shows how long ago a time was, with the time as a tooltip.
+/// Shows how long ago something happened. A tooltip gives the exact time.
 pub(crate) fn since(ms: i64) -> Markup {
     let utc = Timestamp(ms).to_string();
     let passed_ms = now_ms().saturating_sub(ms).max(0).unsigned_abs();
@@ -42,7 +42,7 @@ pub(crate) fn since(ms: i64) -> Markup {
     }
 }
 
-/// Shows the time zone of the page's times.
+/// Shows the name of the time zone in which the page displays times.
 pub(crate) fn zone() -> Markup {
     html! { span data-zone { "UTC" } }
 }

@@ -17,7 +17,7 @@ pub(super) struct QueueSample {
     accepted: u64,
 }
 
-/// The change of a queue between two samples.
+/// How a queue changed between two samples.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Flow {
     /// Records produced to the topic per second, including those that the queue skips.

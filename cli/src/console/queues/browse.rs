@@ -63,7 +63,7 @@ impl Found {
         self.next.is_none() && !self.is_timed_out
     }
 
-    /// Returns the text for a page without records.
+    /// Returns the message to show if the page has no records.
     pub(super) const fn when_empty(&self) -> &'static str {
         if self.is_timed_out { "None were found in time." } else { "There are none." }
     }

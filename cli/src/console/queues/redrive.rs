@@ -148,7 +148,7 @@ pub(super) async fn apply_to_one(
     Ok(action.address(queue, action.run(&letters, selection, Pace::default()).await?))
 }
 
-/// Selects the matching dead letters before the end offset of each partition.
+/// Selects the dead letters that match `filter`. In each partition, the selection stops at its offset in `ends`.
 fn selections(filter: Option<&str>, ends: &[u64]) -> Vec<RecordSelection> {
     let selection = |(partition, end): (u32, &u64)| RecordSelection {
         partition: Some(partition),

@@ -14,7 +14,7 @@ use crate::console::view::{Failure, Shown, View};
 use crate::flags::values;
 use crate::ranges::timestamp::clock;
 
-/// Shows the forms that find and submit a task.
+/// Renders two forms: one to look up a task, and one to submit a task.
 pub(super) fn section(view: View<'_>, queue: &str) -> Markup {
     let (form, address) = (Form::new("submit", view.refusal), format!("/queues/{queue}/tasks"));
     let input = |label, name, placeholder| form.input(Field { label, name, placeholder, ..Field::default() });
@@ -56,7 +56,7 @@ pub(super) async fn submit(queue: &Queue, fields: &Parameters) -> Result<String,
     Ok(format!("{}?done=submitted", address(task.id())))
 }
 
-/// Shows the task that the parameter `id` names.
+/// Shows the task whose ID is in the URL parameter `id`.
 pub(super) async fn find(view: View<'_>, queue: &Queue) -> Shown {
     let id = view.parameter("id").parse::<TaskId>().ok().filter(|id| id.queue == queue.name());
     let wanted = || Failure::NotFound(format!("There is no such task. An ID is such as {}/0/1842.", queue.name()));

@@ -15,7 +15,7 @@ use crate::console::view::page;
 use crate::ranges::timestamp::Timestamp;
 use crate::records::output_format::OutputRecord;
 
-/// The extensions and names of the file formats.
+/// The download formats, as pairs of file extension and display name.
 pub(super) const FORMATS: [(&str, &str); 2] = [("jsonl", "JSON"), ("csv", "CSV")];
 
 /// The limits of a download. They are needed because the broker builds the whole file in memory.

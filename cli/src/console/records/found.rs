@@ -56,7 +56,7 @@ impl<R> Found<R> {
     }
 }
 
-/// Parses offsets by partition, as in `0:12,1:34`.
+/// Parses a list of `PARTITION:OFFSET` pairs, such as `0:12,1:34`.
 pub(super) fn places(text: &str) -> Option<Places> {
     let end = |part: &str| {
         let (partition, offset) = part.split_once(':')?;
@@ -66,7 +66,7 @@ pub(super) fn places(text: &str) -> Option<Places> {
     text.split(',').filter(|part| !part.is_empty()).map(end).collect()
 }
 
-/// Formats offsets for [`places`].
+/// Formats offsets in the form that [`places`] parses.
 pub(super) fn places_text(places: &Places) -> String {
     places.iter().map(|(partition, offset)| format!("{partition}:{offset}")).collect::<Vec<_>>().join(",")
 }

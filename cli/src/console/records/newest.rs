@@ -21,14 +21,14 @@ use crate::ranges::offsets::Place;
 const GROWTH: u64 = 8;
 const FAST: Duration = Duration::from_millis(250);
 
-/// The found records, limited in number and bytes.
+/// The matches kept so far. Both their number and their total size are limited.
 struct Kept<R> {
     /// By partition and offset: the timestamp, the size in bytes, and the rendered record.
     records: BTreeMap<u32, BTreeMap<u64, (i64, usize, R)>>,
     count: usize,
     bytes: usize,
     limits: Limits,
-    /// The offset from which all matches are still kept, for each partition that has had a record dropped.
+    /// For each partition that has had a record dropped: the offset from which no match is missing.
     floors: Places,
 }
 
@@ -144,7 +144,7 @@ impl<R> Kept<R> {
         }
     }
 
-    /// Drops the records of a partition below an offset.
+    /// Drops a partition's records whose offsets are below `end`.
     fn drop_below(&mut self, number: u32, end: Offset) {
         let records = self.records.get(&number).into_iter().flatten();
         let dropped: Vec<u64> = records.map(|(offset, _)| *offset).take_while(|offset| *offset < end.get()).collect();

@@ -9,7 +9,8 @@ use crate::console::components::form::FieldError;
 use crate::error::CommandError;
 use crate::ranges::offsets::Place;
 
-/// Reads until a limit is reached. Partitions start at their offset in `next`, or else at `from`.
+/// Reads forwards until a limit is reached. A partition listed in `next` starts at that offset; the others start at
+/// `from`.
 pub(super) async fn find<R>(
     reader: &Reader<'_>,
     partitions: &[u32],

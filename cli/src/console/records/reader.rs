@@ -31,7 +31,7 @@ pub(super) struct Limits {
 /// The offsets to read in each partition: start inclusive, end exclusive.
 pub(super) type Ranges = BTreeMap<u32, (Offset, Offset)>;
 
-/// The result of reading ranges.
+/// How far [`Reader::read`] got in each partition.
 #[derive(Debug, Default)]
 pub(super) struct Pass {
     /// The next offset to read in each partition.
@@ -55,7 +55,7 @@ impl<'a> Reader<'a> {
         Self { client, topic, filter }
     }
 
-    /// Returns the selected partition; all if `asked` is empty.
+    /// Returns the partition whose number is in `asked`, or all partitions if `asked` is empty.
     pub(super) fn partitions(&self, asked: &str) -> Result<Vec<u32>, FieldError> {
         let number = |text: &str| {
             text.parse().map_err(|_| FieldError::new("partition", format!("{text:?} is not the number of a partition")))

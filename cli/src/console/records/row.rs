@@ -36,7 +36,7 @@ pub(super) fn row(record: &ConsumedRecord, shape: &str, may_write: bool) -> Vec<
     ]
 }
 
-/// Shows the parts of a record, with the headers that `is_shown` selects by name.
+/// Renders a record as a list of its parts. Includes a header only if `is_shown` accepts its name.
 pub(crate) fn facts(record: &ConsumedRecord, is_shown: fn(&str) -> bool) -> Markup {
     let headers = headers(record, is_shown);
     html! {

@@ -20,7 +20,7 @@ pub(super) struct Search<'a> {
     pub(super) partition: &'a str,
     /// A filter, or plain text to look for in keys and values.
     pub(super) text: &'a str,
-    /// The format of keys and values.
+    /// How to display keys and values.
     pub(super) shape: &'a str,
     /// Whether the whole topic is searched, which may take long.
     pub(super) is_long: bool,
@@ -71,7 +71,7 @@ impl<'a> Search<'a> {
         onward::find(reader, &partitions, (from, &next), limits, render).await
     }
 
-    /// Returns the URL of this search with more parameters.
+    /// Returns the URL of this search, with the parameters in `more` added.
     fn address(&self, more: &[(&str, &str)]) -> String {
         let fields = [("from", self.from), ("partition", self.partition), ("filter", self.text), ("as", self.shape)];
         let fields = fields.iter().chain(more).filter(|(_, value)| !value.is_empty());
@@ -94,7 +94,7 @@ impl<'a> Search<'a> {
         Self { from: "", ..*self }.address(&[("all", "1")]) + "#records"
     }
 
-    /// Returns the parameters of this page.
+    /// Returns the query string that leads to this page of results.
     pub(super) fn query(&self) -> String {
         self.address(&[("next", self.next), ("before", self.before)])
     }

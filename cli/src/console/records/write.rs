@@ -1,4 +1,4 @@
-//! Writes a record, new or as a copy of an existing one.
+//! Produces a record from a form. The record may be new, or a copy of an existing one.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for reading a single record.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The form's choices for the record value (as typed, empty or null), as pairs of submitted value and label.
+/// The form's three choices for the record value: as typed, empty or null. Each pair holds the submitted text and its
+/// label.
 const KINDS: [(&str, &str); 3] =
     [("", "as typed"), ("empty", "empty"), ("null", "null: deletes the key in a compacted topic")];
 

@@ -86,7 +86,7 @@ pub(super) fn delete_records_form(view: View<'_>, topic: &TopicDescription) -> M
     form.section("delete-records", "Delete records", &format!("/topics/{}/start", topic.name), &fields, &button)
 }
 
-/// Deletes the records of a partition before an offset, and returns the URL of the topic's page.
+/// Deletes all records before a given offset in one partition, and returns the URL of the topic's page.
 pub(crate) async fn delete_records(client: &Client, topic: &str, fields: &Parameters) -> Result<String, FieldError> {
     let partition =
         whole(fields, "partition")?.ok_or_else(|| FieldError::new("partition", "no partition is selected"))?;
@@ -115,7 +115,7 @@ pub(super) fn delete_form(view: View<'_>, topic: &TopicDescription) -> Markup {
     form.section("delete-topic", "Delete the topic", &action, &form.confirmation(topic.name.as_str()), &button)
 }
 
-/// Deletes a topic and returns the URL of the list.
+/// Deletes a topic and returns the URL of the topic list.
 pub(crate) async fn delete(client: &Client, topic: &str, fields: &Parameters) -> Result<String, FieldError> {
     check_confirmation("topic", topic, fields)?;
     client.admin().delete_topic(topic).await.map_err(refused(""))?;

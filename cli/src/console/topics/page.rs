@@ -20,7 +20,7 @@ const GROUPS_MAX: usize = 200;
 pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
     let admin = view.client.admin();
     let described = admin.describe_topic(topic).await?;
-    // The button "Follow" polls this section alone.
+    // The "Follow" button polls for just the records section, so skip the rest of the page.
     if view.parameter("section") == "records" {
         return Ok(records::section(view, &described).await);
     }

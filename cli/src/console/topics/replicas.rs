@@ -13,7 +13,7 @@ use crate::console::components::number::number;
 /// How long the page waits for a broker to describe topics.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum number of topics that one broker describes at once.
+/// Maximum number of concurrent requests to one broker for topic descriptions.
 const LOOKUPS_MAX: usize = 8;
 
 /// Replicas by topic, partition and broker.
@@ -49,7 +49,7 @@ impl Replicas {
         Self::ask(admin, std::slice::from_ref(topic), |partition| partition.replicas.clone()).await
     }
 
-    /// Fetches the state of the leader replica of each partition of `topics`.
+    /// Fetches the state of the leader replica for every partition in `topics`.
     pub(super) async fn of_leaders(admin: &Admin, topics: &[TopicDescription]) -> Self {
         Self::ask(admin, topics, |partition| partition.leader.into_iter().collect()).await
     }

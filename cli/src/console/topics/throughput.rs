@@ -16,13 +16,13 @@ const SHOWN_MS: i64 = 10 * 60_000;
 /// The minimum and maximum number of points in the chart.
 const INTERVALS: (usize, usize) = (5, 30);
 
-/// The approximate limit of offset lookups for a chart.
+/// Roughly how many offset lookups one chart may use.
 const LOOKUPS_MAX: usize = 900;
 
 /// How long the page waits for offsets, so that a partition without a leader does not delay it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The high watermark of a partition.
+/// The offset query that returns a partition's high watermark.
 pub(super) const LATEST: OffsetSpec = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
 
 pub(super) async fn section(admin: &Admin, topic: &TopicDescription) -> Markup {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct Renumbered {
     /// The original offset of the first restored record; `None` if the partition has no records.
     pub(super) old_start: Option<u64>,
-    /// The number of records, which is the new log end offset.
+    /// The number of restored records. This is also the new log end offset.
     pub(super) records: u64,
     /// Old committed offsets that the restore has not reached yet, so their new offsets are still unknown.
     waiting: BTreeSet<u64>,
@@ -23,7 +23,7 @@ impl Renumbered {
         Self { waiting: committed.into_iter().collect(), ..Self::default() }
     }
 
-    /// Assigns the next new offset to the record with this old offset. Old offsets must ascend.
+    /// Assigns the next new offset to the record that had `old_offset`. Call this in ascending order of old offsets.
     pub(super) fn add(&mut self, old_offset: u64) {
         self.old_start.get_or_insert(old_offset);
         while let Some(committed) = self.waiting.first().copied().filter(|committed| *committed <= old_offset) {

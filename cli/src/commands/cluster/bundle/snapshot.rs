@@ -23,7 +23,7 @@ const TIME_MAX: Duration = Duration::from_secs(120);
 pub(super) struct Snapshot {
     text: String,
     object: Map<String, Value>,
-    /// The metrics of each broker that returned them.
+    /// Each broker's metrics text. Brokers whose metrics could not be fetched are left out.
     metrics: Vec<(BrokerDescription, String)>,
     /// Each failed request, with the reason.
     pub(super) unanswered: Vec<String>,

@@ -24,7 +24,7 @@ pub(super) fn shares<const SECTIONS: usize>(rows: usize, needs: [usize; SECTIONS
     shares
 }
 
-/// The lines of one update.
+/// The screen lines that one update of `top` draws.
 #[derive(Debug)]
 pub(super) struct Frame {
     size: Size,
@@ -37,7 +37,7 @@ impl Frame {
         Self { size, lines: Vec::new(), left_out: 0 }
     }
 
-    /// Adds a table with at most `rows` rows, after a blank line if it is not the first one.
+    /// Adds a table with at most `rows` rows. A blank line separates it from the previous table.
     pub(super) fn add<const COLUMNS: usize>(&mut self, table: Table<COLUMNS>, rows: usize) {
         if !self.lines.is_empty() {
             self.lines.push(String::new());

@@ -1,4 +1,4 @@
-//! The terminal during `tidelog top`.
+//! Controls the terminal while `tidelog top` runs.
 
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
 
-/// The size if the terminal does not report one.
+/// The screen size to assume if the terminal does not report one.
 const DEFAULT_SIZE: Size = Size { rows: 24, columns: 80 };
 
 /// The size of the screen, in characters.

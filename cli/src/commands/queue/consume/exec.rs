@@ -25,7 +25,7 @@ const REJECTED: i32 = 65;
 /// `EX_UNAVAILABLE` of sysexits.h: this member cannot process the record now.
 const RELEASED: i32 = 69;
 
-/// The exit codes of a shell that cannot execute or find a command.
+/// A shell exits with one of these codes if it cannot execute or cannot find the command.
 const NOT_RUN: [i32; 2] = [126, 127];
 
 /// Keys are truncated to this many bytes in `TIDELOG_KEY`, because the operating system refuses to start a process with
@@ -57,7 +57,7 @@ enum Verdict {
     Revoked,
 }
 
-/// A processed record.
+/// The outcome of running the command for one record.
 struct Report {
     task: TaskId,
     attempt: u32,

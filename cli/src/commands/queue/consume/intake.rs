@@ -16,10 +16,10 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(10);
 pub(super) struct Intake {
     consumer: QueueConsumer,
     interrupt: Interrupt,
-    /// The number of remaining records; `None` for no limit.
+    /// How many more records `--count` allows; `None` for no limit.
     left: Option<u64>,
     idle_timeout: Option<Duration>,
-    /// The time between two records; zero without a rate.
+    /// The time between two records under `--rate`; zero if there is no rate limit.
     interval: Duration,
     /// The earliest time at which the rate limit allows the next record.
     due: Instant,

@@ -16,7 +16,8 @@ use tokio::time::timeout;
 /// The time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the output is read after the command has ended. A background process may keep the pipes open.
+/// How long to keep reading a command's output after it exits. The limit is needed because a background process may
+/// keep the pipes open.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The buffer size for reading a pipe. This many bytes are also kept from the end of a command's standard error.

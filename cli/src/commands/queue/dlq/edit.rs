@@ -25,7 +25,7 @@ pub(super) struct Edit {
     /// New value.
     #[arg(short, long, value_name = "TEXT", allow_hyphen_values = true)]
     value: Option<String>,
-    /// File whose bytes are the new value; `-` is standard input.
+    /// Read the new value from this file; `-` means standard input.
     #[arg(long, conflicts_with = "value", value_parser = values::path())]
     file: Option<PathBuf>,
     /// New key.

@@ -1,4 +1,4 @@
-//! The name of a dead letter on the command line.
+//! How the command line identifies a dead letter.
 
 use std::fmt;
 use std::str::FromStr;

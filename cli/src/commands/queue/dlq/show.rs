@@ -1,4 +1,4 @@
-//! Writes dead letters as text and JSON.
+//! Prints dead letters as text or JSON.
 
 use serde_json::{Value, json};
 use tidelog_client::{DeadLetter, DeadLetters, FailedAttempt, QueueRecord, RecordSelection};
