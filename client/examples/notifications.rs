@@ -30,7 +30,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     producer.close().await?;
 
     for (queue, count) in [(email, 3), (sms, 2), (other, 1)] {
-        // An urgent record cannot overtake the records that a consumer has prefetched.
+        // Prefetch only one record, because an urgent record cannot overtake records that are already prefetched.
         let (mut consumer, mut sent) = (queue.consumer().prefetch(1).build(), Vec::new());
         while sent.len() < count {
             let job = consumer.next().await.ok_or("the consumer has ended")??;

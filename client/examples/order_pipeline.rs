@@ -39,7 +39,8 @@ async fn reserve(job: JobContext, notification: Queue) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A stage may run twice after a crash. The next stage then drops the second event by its message ID.
+/// Builds an event with a message ID. If a stage runs twice after a crash, the next stage uses the ID to drop the
+/// duplicate.
 fn event(state: &'static str, id: u32, order: &[u8]) -> Record {
     Record::task(order.to_vec()).key(id.to_string()).header("state", state).message_id(format!("{state}-{id}"))
 }

@@ -1,4 +1,4 @@
-//! Sends large records to the last partition, and the others by their key: `partitioner orders [HOST:PORT]`.
+//! Sends large records to the last partition, and partitions the rest by key: `partitioner orders [HOST:PORT]`.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Reads all records that a topic has now, batch by batch, and exits: `replay_range orders [HOST:PORT]`.
+//! Reads the existing records of a topic batch by batch, then exits: `replay_range orders [HOST:PORT]`.
 
 #![forbid(unsafe_code)]
 

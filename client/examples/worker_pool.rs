@@ -22,7 +22,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     client.admin().create_topic(NewTopic::new(&topic).partitions(3)).await?;
     let queue = client.queue(&topic).topic(&topic).open().await?;
 
-    // The pool usually runs in other processes, until they receive a signal.
+    // In production, the pool would run in separate processes and stop on a signal.
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let pool = tokio::spawn(queue.worker().concurrency(4).rate(200.0).run_until(async { drop(stopped.await) }, square));
 

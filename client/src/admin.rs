@@ -48,7 +48,7 @@ impl Admin {
     }
 
     /// Sends a request about one topic, partition, broker or group, or about the cluster. Retries on any retriable
-    /// error, even one in the response body. `read` parses the response.
+    /// error, including errors reported inside the response body. `read` parses the response.
     async fn about<S: Stub, Q: Clone, T, A>(
         &self,
         subject: Subject,

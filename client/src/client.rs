@@ -89,7 +89,7 @@ impl Client {
         list_queues(&self.cluster).await
     }
 
-    /// Returns the handle of a queue that [`Client::queues`] has listed, without contacting a broker.
+    /// Turns an entry from [`Client::queues`] into a queue handle, without contacting a broker.
     ///
     /// # Errors
     /// If the listing has an invalid topic name.
@@ -120,7 +120,7 @@ impl ClientBuilder {
         /// Shortly before the interval ends, the client sends a small gRPC call to the broker. It sends an HTTP/2 ping
         /// only if that call gets no answer, because proxies close connections that ping often.
         ///
-        /// An idle queue consumer checks only after about seven intervals.
+        /// An idle queue consumer waits about seven intervals before it checks the broker.
         keep_alive_interval(connection.keep_alive_interval: Duration);
         /// Sets the timeout of a request, including its retries. Default: 30 s.
         request_timeout(metadata.request_timeout: Duration);
@@ -128,8 +128,8 @@ impl ClientBuilder {
         retries_max(retries_max: u32);
         /// Sets the wait between retries. Default: 100 ms, doubling up to 1 s.
         backoff(metadata.backoff: Backoff);
-        /// Sets the age at which metadata (brokers, topics and leaders) is refreshed even without an error. Default: 5
-        /// min.
+        /// Sets how old metadata (brokers, topics and leaders) may get before the client refreshes it, even if no error
+        /// has occurred. Default: 5 min.
         metadata_age_max(metadata.age_max: Duration);
         /// Sets whether brokers may create a missing topic when a producer or consumer asks for it. Default: `true`.
         ///

@@ -16,7 +16,8 @@ use crate::metadata::Metadata;
 use crate::metadata::cache::{MetadataCache, MetadataError};
 use crate::{BrokerError, CallError};
 
-/// The maximum number of concurrent long polls: half of a broker's default limit on calls per connection.
+/// The maximum number of concurrent long polls. It is half the number of calls that a broker allows per connection by
+/// default.
 pub(crate) const LONG_POLLS_MAX: usize = 64;
 
 /// State that a client shares with its producers, consumers and admins.
@@ -45,12 +46,12 @@ pub(crate) enum Target<'a> {
 }
 
 impl Cluster {
-    /// Returns the configured addresses, for errors that concern no single broker.
+    /// Returns the bootstrap addresses as text, for errors that are not about a specific broker.
     pub(crate) fn bootstrap_text(&self) -> String {
         self.bootstrap.join(",")
     }
 
-    /// Calls a broker once, without a timeout of its own. `tries` is the number of earlier tries.
+    /// Calls a broker once. Applies no timeout. `tries` is the number of earlier tries.
     pub(crate) async fn call_once<S: Stub, Q, T>(
         &self,
         target: Target<'_>,
@@ -92,7 +93,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the partition whose leader coordinates a group.
+    /// Returns the partition whose leader is the coordinator of `group`.
     pub(crate) async fn coordinator(&self, group: &GroupId) -> Result<(TopicName, PartitionId), CallError> {
         let topic = coordinator_topic();
         let found = self.metadata.topic(&topic, Instant::now() + self.request_timeout).await;

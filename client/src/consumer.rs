@@ -49,11 +49,11 @@ const TURN: Duration = Duration::from_millis(50);
 
 /// Reads partitions as a stream of records or batches.
 ///
-/// Returns the records of a partition in the order of their offsets, each once. When brokers stop or leaders change,
-/// the stream resumes at the next offset. Partitions take turns, batch by batch.
+/// Returns each record of a partition once, in offset order. When brokers stop or leaders change, the stream resumes at
+/// the next offset. Partitions take turns, batch by batch.
 ///
-/// An error stops only its partition, until [`Consumer::seek`]. The stream ends (`None`) when every partition has
-/// reached its end or is stopped.
+/// An error stops only the affected partition; [`Consumer::seek`] restarts it. The stream ends (`None`) when every
+/// partition has reached its end or is stopped.
 ///
 /// Dropping the consumer stops it without waiting; [`Consumer::close`] waits.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ pub struct Consumer {
     task: Option<JoinHandle<()>>,
 }
 
-/// The batch that the application processes.
+/// The batch that the application is currently processing.
 #[derive(Debug)]
 struct Current {
     slot: Slot,
@@ -80,8 +80,8 @@ struct Current {
     hold: Option<PartitionLease>,
 }
 
-/// The next batch for the application: the slot that identifies its partition, the batch, and, in a consumer group, the
-/// lease that keeps the partition assigned.
+/// The next batch for the application, with the slot of its partition. In a consumer group, it comes with a lease that
+/// keeps the partition assigned.
 type Found = (Slot, ConsumedBatch, Option<PartitionLease>);
 
 impl Consumer {
@@ -99,14 +99,15 @@ impl Consumer {
         Self { fetching, current: None, member, turn_ends: TURN, task: Some(task) }
     }
 
-    /// Returns the next record. `None` means that no partition has more records to read without a seek.
+    /// Returns the next record, or `None` once every partition has reached its end or is stopped. A seek can restart
+    /// reading.
     ///
     /// Cancel safe: dropping this future before it is ready loses no record.
     pub async fn next(&mut self) -> Option<Result<ConsumedRecord, ConsumeError>> {
         std::future::poll_fn(|context| self.poll_record(context)).await
     }
 
-    /// Returns the next batch, or the remaining records of the batch that [`Consumer::next`] has started.
+    /// Returns the next batch. If [`Consumer::next`] has returned part of a batch, returns the rest of that batch.
     ///
     /// Cancel safe: dropping this future before it is ready loses no record.
     pub async fn next_batch(&mut self) -> Option<Result<ConsumedBatch, ConsumeError>> {
@@ -188,7 +189,8 @@ impl Consumer {
         }
     }
 
-    /// Commits the positions, which marks all returned records as processed. Waits until the commit is replicated.
+    /// Commits the current position of each partition, so that all records returned so far count as processed. Waits
+    /// until the commit is replicated.
     ///
     /// # Errors
     /// If the consumer is not in a group, or the commit was refused or failed, see [`CommitError`].
@@ -199,7 +201,7 @@ impl Consumer {
         self.member.as_ref().ok_or(CommitError::NoGroup)?.commits.commit(None).await
     }
 
-    /// Commits these offsets, independent of the positions.
+    /// Commits the given offsets, regardless of the consumer's current positions.
     ///
     /// # Errors
     /// See [`Consumer::commit`]; also if an offset is beyond the log end.
@@ -218,8 +220,8 @@ impl Consumer {
         member.commits.commit(Some(offsets)).await
     }
 
-    /// Marks a record and all earlier ones of its partition as processed. The next commit includes them, at the latest
-    /// after the auto-commit interval. Does nothing without a group or with [`AutoCommit::Off`].
+    /// Marks a record, and all earlier records of its partition, as processed. They are committed within one
+    /// auto-commit interval. Does nothing without a group or with [`AutoCommit::Off`].
     pub fn mark_processed(&self, record: &ConsumedRecord) {
         let next = record.offset.next();
         let mark = |progress: &CommitPosition| match &self.member {
@@ -266,8 +268,8 @@ impl Consumer {
         self.fetching.member_wake.notify_one();
     }
 
-    /// Notes that the application is done with the records returned so far, which it signals by asking for more. Drops
-    /// the current batch if its partition was revoked.
+    /// Called when the application asks for more records, which means that it is done with those returned so far.
+    /// Updates the partition's progress, and drops the current batch if the partition was revoked.
     fn settle(&mut self) {
         let Some(Current { records, next, hold, .. }) = &self.current else { return };
         if let Some(hold) = hold {

@@ -1,4 +1,4 @@
-//! Errors that brokers return, and errors of whole calls.
+//! Errors that brokers return, and errors that fail an entire call.
 
 pub(crate) mod broker;
 pub(crate) mod call;

@@ -24,7 +24,7 @@ pub(crate) struct Metadata {
     /// The racks of the brokers that have one.
     racks: BTreeMap<BrokerId, Arc<str>>,
     topics: BTreeMap<TopicName, Arc<Topic>>,
-    /// Set if all known brokers now belong to another cluster.
+    /// The error to report once all known brokers turn out to belong to another cluster; `None` otherwise.
     replaced: Option<CallError>,
 }
 
@@ -68,7 +68,7 @@ impl Metadata {
         self.brokers.iter().map(|(id, address)| (*id, address))
     }
 
-    /// Returns the address of a broker for clients.
+    /// Returns the address at which clients reach a broker.
     pub(crate) fn address(&self, broker: BrokerId) -> Option<&Arc<str>> {
         self.brokers.get(&broker)
     }
@@ -89,7 +89,7 @@ impl Metadata {
         Some(Route { topic_id: topic.id, broker, address, is_follower: false })
     }
 
-    /// Returns the broker that serves readers in `rack`: a replica in that rack, or the leader.
+    /// Returns the broker that a consumer in `rack` should read from: a replica in that rack, or else the leader.
     pub(crate) fn route_near(&self, topic: &TopicName, partition: PartitionId, rack: &str) -> Option<Route> {
         let leader = self.route(topic, partition)?;
         let is_near = |broker: &&BrokerId| self.racks.get(broker).is_some_and(|there| **there == *rack);
@@ -103,7 +103,7 @@ impl Metadata {
     }
 
     /// Returns a copy of this snapshot without the brokers at `address`; `None` if no broker has that address. Used
-    /// when a broker of another cluster answers there.
+    /// when the address turns out to belong to another cluster.
     pub(crate) fn without_broker_at(&self, address: &str) -> Option<Self> {
         let mut metadata = self.clone();
         metadata.brokers.retain(|_, known| **known != *address);
@@ -182,8 +182,8 @@ impl Metadata {
         self.topics.insert(received.name.clone(), Arc::new(received));
     }
 
-    /// Returns a copy of this snapshot in which the partition has the leader that a broker's error named. Returns
-    /// `None` if the cached leader epoch is at least as new.
+    /// Returns a copy of this snapshot with a new leader for one partition. The leader comes from the hint in a
+    /// broker's error. Returns `None` if the cached leader epoch is at least as new.
     pub(crate) fn with_leader(&self, name: &TopicName, partition: PartitionId, leader: &Leader) -> Option<Self> {
         let epoch = leader.leader_epoch?;
         let topic = self.topics.get(name)?;

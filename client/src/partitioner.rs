@@ -27,11 +27,11 @@ pub struct PartitionRequest<'a> {
     pub available: &'a [PartitionId],
 }
 
-/// Chooses a partition for every record that does not name one.
+/// Chooses a partition for every record that does not specify its own.
 ///
 /// The partitioner must not block, because it runs under the producer's lock.
 pub trait Partitioner: Debug + Send + 'static {
-    /// Returns a partition below `partition_count`. With a higher number, `send` fails.
+    /// Returns the record's partition, which must be below `partition_count`. Otherwise `send` fails.
     fn partition(&mut self, request: &PartitionRequest<'_>) -> PartitionId;
 }
 

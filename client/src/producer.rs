@@ -47,7 +47,7 @@ use crate::metadata::cache::MetadataError;
 use crate::partitioner::Partitioner;
 use crate::{CallError, Record, RecordRef};
 
-/// The length of the queue of `flush` and `close` calls. Further calls wait for room.
+/// How many `flush` and `close` calls can be queued. Further calls wait for room.
 const COMMANDS_MAX: usize = 16;
 
 /// Sends records to topics.
@@ -109,8 +109,9 @@ impl Producer {
         taken
     }
 
-    /// Accepts many records for one topic, in order. The effect is that of calling [`Producer::send`] for each record,
-    /// but small records cost a fraction of the processor time. `max_block` limits each wait for room in the buffer.
+    /// Accepts many records for one topic, in order. It has the same effect as calling [`Producer::send`] for each
+    /// record, but takes far less CPU time if the records are small. `max_block` applies separately to each wait for
+    /// buffer space.
     ///
     /// Not cancel safe: if this future is dropped before it is ready, the first records may still be sent.
     ///
@@ -183,7 +184,8 @@ impl Producer {
         Ok(())
     }
 
-    /// Returns the metadata of a topic. Sets `deadline` only if it has to wait, which saves reading the clock.
+    /// Returns the metadata of a topic. Sets `deadline` only if the topic is not cached, so that the common case does
+    /// not read the clock.
     async fn topic(&self, name: &str, deadline: &mut Option<Instant>) -> Result<Arc<Topic>, SendError> {
         match self.cluster.metadata.known_topic(name) {
             Some(topic) => Ok(topic),
@@ -192,7 +194,8 @@ impl Producer {
         }
     }
 
-    /// Reserves `bytes` of the buffer. Waits until `deadline`, or for `max_block` if there is none.
+    /// Reserves `bytes` of the buffer. Waits for room until `deadline`, or for up to `max_block` if no deadline is
+    /// given.
     async fn room(
         &self,
         topic: &Topic,
@@ -231,7 +234,7 @@ impl Producer {
     }
 
     /// Closes the producer and all its clones: accepts no more records, and waits until each accepted record is
-    /// acknowledged or has failed. Without acks, waits until the brokers have received the records.
+    /// acknowledged or has failed. With `Acks::None`, waits until the brokers have received the records.
     ///
     /// # Errors
     /// [`SendError::Closed`] if the producer is already closed.

@@ -1,12 +1,12 @@
-//! Progress bars on the standard error, if that is a terminal.
+//! Progress bars, drawn on standard error if it is a terminal.
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 
-/// No bar is shown for fewer bytes than this, because the work finishes too quickly.
+/// Inputs smaller than this get no bar, because they finish too quickly.
 const SHOWN_FROM_BYTES: u64 = 64 * 1024 * 1024;
 
-/// A bar that shows progress, rate and remaining time. It is hidden if the standard error is not a terminal, with
-/// `--quiet`, and for short work.
+/// A bar that shows progress, rate and remaining time. It is hidden if standard error is not a terminal, if `--quiet`
+/// is set, or if the work is short.
 #[derive(Debug)]
 pub(crate) struct Progress {
     bar: ProgressBar,
@@ -17,7 +17,7 @@ impl Progress {
         Self::input(Some(total_bytes), is_quiet || total_bytes < SHOWN_FROM_BYTES)
     }
 
-    /// Shows a number of bytes whose total is unknown.
+    /// Creates a spinner that counts bytes, for work of unknown size.
     pub(crate) fn bytes(is_quiet: bool) -> Self {
         Self::input(None, is_quiet)
     }
@@ -57,7 +57,7 @@ impl Progress {
         Self { bar: bar.with_style(style.with_key("rate", rate).progress_chars("=> ")) }
     }
 
-    /// Advances the bar, in the unit that it was created with.
+    /// Advances the bar. The amount is in the bar's own unit, such as bytes or records.
     pub(crate) fn advance(&self, bytes: u64) {
         self.bar.inc(bytes);
     }

@@ -86,7 +86,7 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
     }
 }
 
-/// Shortens a text to `width` characters. The middle is removed, because names often differ at their end.
+/// Shortens a text to `width` characters. Cuts out the middle, because names often differ in their last characters.
 fn shortened(text: &str, width: usize) -> String {
     let length = text.chars().count();
     if length <= width {

@@ -1,4 +1,4 @@
-//! Alerts: in the list, in the console and at the webhook.
+//! Alerts, as shown by `alert list` and the console, and as sent to the webhook.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;

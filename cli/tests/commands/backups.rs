@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::broker::Broker;
 use crate::process::poll;
 
-/// Returns the number of records, the bytes and the checksum that a replay of a topic reports.
+/// Replays a topic, and returns the reported record count, byte count and checksum.
 fn contents(broker: &Broker, topic: &str) -> serde_json::Value {
     let into = broker.path(&format!("{topic}.copy"));
     let report = &broker.json(&format!("replay {topic} --from start --to end --into file:{into}"), "replayed")[0];

@@ -1,4 +1,4 @@
-//! `tidelog bench`: its results, also while a broker stalls.
+//! The results of `tidelog bench`, including runs in which a broker stalls.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ fn number(object: &Value, path: &str) -> f64 {
     object.pointer(path).and_then(Value::as_f64).unwrap_or_else(|| panic!("{path} in {object}"))
 }
 
-/// Reads the output of a bench until its end: the report, and the number of records in each second.
+/// Reads all output of a benchmark run. Returns the final report, and the record count of each second.
 fn report_of(bench: &mut Process) -> (Value, Vec<f64>) {
     let objects = bench.lines().map(|line| serde_json::from_str(&line).unwrap());
     let (reports, others): (Vec<Value>, Vec<Value>) = objects.partition(|object: &Value| object["type"] == "bench");
@@ -39,7 +39,7 @@ fn a_bench_counts_stored_records_and_shows_a_stall_in_its_latencies() {
     // The upper bound is loose: on a busy machine, records from the one-second warm-up may arrive late and be counted.
     assert!((950.0..=1250.0).contains(&records), "{report}");
     assert_eq!(number(&report, "/failed"), 0.0, "{report}");
-    // On a busy machine, the last records may not be sent before the end.
+    // On a busy machine, the run may end before the last records are sent.
     let unsent = number(&report, "/unsent");
     assert!(unsent < 50.0, "{report}");
     // An eighth of the records were due while the broker was paused, and half of those waited at least 250 ms. The
@@ -49,7 +49,7 @@ fn a_bench_counts_stored_records_and_shows_a_stall_in_its_latencies() {
     assert!(number(&report, "/latency_ms/p99") > 300.0, "{report}");
     assert!(number(&report, "/latency_ms/p50") < slowest / 2.0, "{report}");
 
-    // The broker has stored all records that were sent, and the clients have received as many acks.
+    // The broker must have stored every record that was sent, and the ack counts must roughly add up to that number.
     let seconds: f64 = seconds.iter().sum();
     let stored = broker.done("consume measured -o :end --meta-only").lines().count() as f64;
     assert!((stored + unsent - 5000.0).abs() < 1.0, "{stored} records are stored, {unsent} were not sent");

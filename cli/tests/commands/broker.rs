@@ -1,4 +1,4 @@
-//! A broker as a child process, which ends with its test.
+//! Runs a broker as a child process, and kills it when the test ends.
 
 use std::net::TcpListener;
 use std::ops::Deref;
@@ -32,7 +32,7 @@ impl Deref for Broker {
     }
 }
 
-/// Returns addresses where nothing listens.
+/// Returns addresses that no process is listening on.
 pub(crate) fn free_addresses<const N: usize>() -> [String; N] {
     let listeners = std::array::from_fn::<_, N, _>(|_| TcpListener::bind("127.0.0.1:0").unwrap());
     listeners.map(|listener| listener.local_addr().unwrap().to_string())
@@ -58,7 +58,7 @@ impl Broker {
         Self::start_by(command, dir)
     }
 
-    /// Starts a broker again on its directory.
+    /// Restarts a broker on its existing directory.
     pub(crate) fn again(dir: TempDir) -> Self {
         Self::start_by(serve(&dir.path().join("data"), ""), dir)
     }
@@ -97,7 +97,7 @@ impl Broker {
         (self.process.wait(), self.dir)
     }
 
-    /// Limits the number of open files of the broker.
+    /// Limits how many files the broker may have open.
     pub(crate) fn limit_open_files(&self, limit: u64) {
         let limit = Rlimit { current: Some(limit), ..getrlimit(Resource::Nofile) };
         prlimit(Some(Pid::from_child(&self.process.0)), Resource::Nofile, limit).unwrap();

@@ -1,4 +1,4 @@
-//! `cluster bundle`: the files for support.
+//! `cluster bundle`, which collects diagnostic files into a support bundle.
 
 use std::collections::BTreeMap;
 use std::fs::File;

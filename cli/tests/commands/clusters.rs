@@ -23,7 +23,7 @@ fn health_reports_a_healthy_cluster_and_an_offline_one() {
     }
 }
 
-/// The partitioned broker is cut off only from the other brokers, so the health check can still reach it.
+/// A network partition separates one broker from its peers, but not from clients, so the health check still reaches it.
 #[test]
 fn health_reports_a_partitioned_broker_and_an_offline_one_receives_no_replicas() {
     let cluster = DevCluster::up(3);

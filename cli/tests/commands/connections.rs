@@ -1,4 +1,4 @@
-//! Addresses of clusters, and the errors for wrong ones.
+//! Cluster addresses, and the errors that wrong addresses cause.
 
 use serde_json::json;
 

@@ -28,7 +28,7 @@ fn pages_show_the_cluster_and_escape_the_content_of_records() {
         ("/topics?name=payments", "No topic has this in its name"),
         ("/topics/orders", "<title>orders · Topics · Tidelog</title>"),
         ("/topics/orders", "&lt;script&gt;alert(1)&lt;/script&gt;"),
-        // A coordinate in the throughput chart, for one record in an interval of 20 seconds.
+        // The throughput chart must contain this coordinate, which stands for one record in 20 seconds.
         ("/topics/orders", " 95.1"),
         ("/topics/orders?from=start&partition=&filter=header.region+%3D%3D+%22us%22", "There are none."),
         ("/topics/orders?from=start&filter=value+~+%22^.script%22&as=hex", "3c 73 63 72 69 70 74 3e"),
@@ -150,11 +150,11 @@ fn the_console_writes_records_and_resets_offsets_if_changes_are_allowed() {
     // Produce a record whose key has a line break, which the form's key field cannot represent.
     broker.done("produce orders -p 1 -k 'a\nb' --value v");
     for (path, expected) in [
-        // The form is prefilled with the record. If the fields cannot represent the record, the form holds its
-        // position.
+        // The form is prefilled with the record. If the record does not fit the form's fields, the form refers to it by
+        // partition and offset instead.
         ("/topics/orders?again=1:0", "region: eu\n</textarea>"),
         ("/topics/orders?again=1:3", "name=\"again\" value=\"1:3\""),
-        // A page reports the offsets where it ended; a request from those offsets shows only newer records.
+        // Each page reports the offsets that it has read up to. Passing them back shows only newer records.
         ("/topics/orders?next=0:0,1:0", "data-next=\"0:0,1:4\""),
         ("/topics/orders?next=0:0,1:4", "There are none."),
         ("/topics/orders?next=a", "is not a list of offsets"),

@@ -12,7 +12,7 @@ const RECORDS: usize = 4000;
 /// The number of extra records that are produced one by one after the initial bulk load.
 const LATER: usize = 8;
 
-/// Produces records whose values are their numbers, starting at `from`.
+/// Produces numbered records. Each value is the record's number, counting from `from`.
 fn fill(cluster: &DevCluster, from: usize) {
     cluster.produce("t -z none", (from..from + RECORDS).map(|number| format!("{number:0>500}\n")).collect::<String>());
 }
@@ -100,7 +100,7 @@ fn a_broker_with_old_or_damaged_metadata_does_not_start_until_it_is_replaced() {
     fs::rename(&copy, &dir).unwrap();
     refused("older copy");
 
-    // A damaged snapshot of the metadata can be rebuilt from the log; a damaged log cannot.
+    // The broker can rebuild a damaged metadata snapshot from the metadata log, but cannot rebuild that log.
     cluster.done("dev kill 3");
     let metadata = dir.join("00000000-0000-0000-0000-000000000000/0");
     for state in fs::read_dir(metadata.join("state")).unwrap() {

@@ -1,4 +1,4 @@
-//! A cluster of `tidelog dev` for one test.
+//! Runs a `tidelog dev` cluster for one test.
 
 use std::fs;
 use std::ops::Deref;
@@ -10,14 +10,14 @@ use tempfile::TempDir;
 use crate::process::PATIENCE;
 use crate::shell::Shell;
 
-/// A cluster of `tidelog dev` with its own home directory. Commands connect to it.
+/// A `tidelog dev` cluster with its own home directory. Its methods run commands against this cluster.
 pub(crate) struct DevCluster {
     pub(crate) home: TempDir,
     shell: Shell,
     _turn: MutexGuard<'static, ()>,
 }
 
-/// Only one cluster runs at a time: the port of a stopped broker is free, so another cluster could take it.
+/// Lets only one cluster run at a time. Otherwise another cluster could take the port of a stopped broker.
 static TURN: Mutex<()> = Mutex::new(());
 
 impl Deref for DevCluster {

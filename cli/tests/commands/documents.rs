@@ -1,5 +1,5 @@
-//! Runs every `tidelog` command in the README, in the manuals and in all help texts, in the order of the text.
-//! Only addresses, paths and process ids are replaced.
+//! Runs every `tidelog` command that appears in the README, the manuals and the help texts, in the order written. Only
+//! addresses, paths and process ids are replaced.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -59,10 +59,10 @@ const BEFORE: [(&str, &str); 21] = [
     ("tidelog dev up", "tidelog dev purge --yes"),
 ];
 
-/// A command that may fail here, because it needs permanently lost brokers. Other tests cover it.
+/// This command is allowed to fail here, because it works only after brokers are lost for good. Other tests cover it.
 const MAY_BE_REFUSED: &str = "tidelog cluster recover";
 
-/// A user with a home directory and the brokers that were started there.
+/// A simulated user: a home directory, and the brokers started from it.
 struct User<'a> {
     home: &'a Path,
     /// The running brokers, keyed by broker id. A broker started without an id is keyed by its command line.
@@ -100,7 +100,8 @@ impl<'a> User<'a> {
         command.args(["-c", line]).current_dir(self.home).env_clear().stdin(Stdio::null());
         command.env("PATH", format!("{}:{}", program.display(), std::env::var("PATH").unwrap()));
         command.env("HOME", self.home).env("TIDELOG_LOG", "warn").env("TIDELOG_DISK_RESERVE_BYTES", "0");
-        // Use free ports: the documents assume one machine per broker, but here all brokers share one with other tests.
+        // Use free ports. The documents assume one machine per broker, but here all brokers and other tests share a
+        // machine.
         command.env("TIDELOG_LISTEN", "127.0.0.1:0").env("TIDELOG_HTTP_LISTEN", "127.0.0.1:0");
         command.env("TIDELOG_DATA_DIR", self.home.join("served"));
         command

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::sample_log::{SampleLog, TIME_MS, flip};
 use crate::shell::{Run, Shell, run};
 
-/// The timestamp of all records, as it is shown.
+/// The timestamp that all records have, formatted as in the dump.
 const TIME: &str = "2023-11-14T22:13:20.123Z";
 
 const JSON: &str = "--output json";
@@ -133,7 +133,7 @@ fn files_that_do_not_belong_to_a_log_are_rejected_with_a_hint() {
 fn a_closed_standard_output_is_not_an_error() {
     let sample = SampleLog::new();
     let line = format!("log dump --records {}", sample.files("log")[0].display());
-    // Close the output after one line, as `head -1` does, and also before reading anything.
+    // Close the pipe early: first after one line, as `head -1` does, then without reading anything.
     for count in [1, 0] {
         let mut dumping = Shell::default().spawn(&line);
         assert_eq!(dumping.lines().take(count).count(), count);

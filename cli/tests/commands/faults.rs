@@ -18,7 +18,7 @@ const FAULTS: [&str; 5] = ["kill", "pause", "cut", "transfer", "restart"];
 /// How many times each kind of fault is injected, in the order used by `faults`. `just faults` uses higher counts.
 const ROUNDS: &str = "2,1,2,1,1";
 
-/// How long a pause or a cut lasts: longer than any election timeout.
+/// How long a broker stays paused or cut off: longer than any election timeout.
 const FAULT: Duration = Duration::from_millis(3500);
 
 /// The longest allowed gap between acks during a rolling restart. It leaves time for elections and broker startup, but
@@ -33,7 +33,7 @@ fn faults() -> Vec<&'static str> {
     FAULTS.into_iter().zip(rounds).flat_map(|(fault, count)| vec![fault; count]).collect()
 }
 
-/// Injects a fault at a broker, and heals it.
+/// Injects a fault into one broker, and then undoes the fault.
 fn hurt(cluster: &DevCluster, fault: &str, victim: u32, random: &mut fastrand::Rng) {
     match fault {
         "kill" => {
@@ -77,7 +77,7 @@ async fn every_record_is_stored_once_and_in_order_while_brokers_fail() {
     for fault in faults {
         // Discard the gaps in traffic measured so far, so that the next reading covers only this fault.
         let _ = load.take_gaps();
-        // Look up the partition leaders as targets, because a fault at a leader affects the most clients.
+        // Look up the partition leaders to target them, because a failing leader affects the most clients.
         let partitions = cluster.json(&format!("topic describe {LOAD_TOPIC}"), "partition");
         let leaders = partitions.iter().filter_map(|partition| u32::try_from(partition["leader"].as_u64()?).ok());
         let victim = random.choice(leaders.collect::<Vec<_>>()).expect("a partition has a leader");
@@ -104,7 +104,7 @@ async fn every_record_is_stored_once_and_in_order_while_brokers_fail() {
     check_replicas(&cluster);
 }
 
-/// Checks that the replicas of every partition are equal byte for byte, up to the end of the shorter one.
+/// Checks that the replicas of every partition are byte-for-byte identical, up to the end of the shorter log.
 fn check_replicas(cluster: &DevCluster) {
     let exported = |broker: u32, partition: u32| {
         let target = cluster.home.path().join(format!("{broker}-{partition}.log"));

@@ -38,7 +38,7 @@ fn set(broker: &Broker, group: &str, [first, second]: [u64; 2]) {
     broker.done(&format!("group seek {group} --from-file {file}"));
 }
 
-/// Returns the partitions in the output of a command, by number.
+/// Runs a command, and returns the partitions in its JSON output, keyed by partition number.
 fn partitions(broker: &Broker, line: &str) -> BTreeMap<u64, Value> {
     broker.json(line, "partition").into_iter().map(|it| (it["partition"].as_u64().unwrap(), it)).collect()
 }

@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(30);
 /// minutes.
 const SECONDS: u64 = 20;
 
-/// The longest allowed pause in consuming a partition whose owner does not change: two heartbeat intervals of 3 s.
+/// How long a partition may go unread while it keeps the same owner: two heartbeat intervals of 3 s.
 const GAP_MAX: Duration = Duration::from_secs(6);
 
 /// A pause that exceeds the session timeout, so that the paused member is removed from the group.
@@ -47,7 +47,7 @@ struct Arrival {
 /// The records that the members have consumed and printed, by partition.
 type Arrivals = Arc<Mutex<BTreeMap<u32, Vec<Arrival>>>>;
 
-/// Prints an event with its time, to analyse a failure.
+/// Prints an event with its time, to help analyse test failures.
 fn tell(what: &str) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     eprintln!("{:>7.3}: {what}", now.as_secs_f64() % 1000.0);
@@ -105,10 +105,11 @@ impl Member {
     }
 }
 
-/// A partition's owner, if any, and when it took over: the interval between the observations before and after.
+/// A partition's owner, if any, and when it took over. The time is a range, because the takeover happened between two
+/// observations.
 type Owner = (Option<String>, Range<Instant>);
 
-/// Observations of the group.
+/// What the test has learned from polling the group's description.
 #[derive(Debug, Default)]
 struct Observed {
     /// The committed offsets, by partition.
@@ -250,7 +251,7 @@ async fn a_silent_member_loses_its_partitions_when_its_session_expires() {
     load.finish().await;
 }
 
-/// The committed offsets of a partition: the last acknowledged one, and the last attempted one.
+/// Two commits of a partition: the last offset that was acknowledged, and the last one that the member tried to commit.
 #[derive(Clone, Copy, Debug, Default)]
 struct Commits {
     acked: u64,

@@ -13,13 +13,13 @@ pub(crate) fn ask(address: &str, request: &str, body: &str) -> (u16, String) {
     (answer.split(' ').nth(1).unwrap().parse().unwrap(), answer)
 }
 
-/// Requests a page with the header `Host`, and returns the status and the body.
+/// Requests a page with the `Host` header set to `host`. Returns the status and the body.
 pub(crate) fn get(address: &str, path: &str, host: &str) -> (u16, String) {
     let (status, answer) = ask(address, &format!("GET {path} HTTP/1.1\r\nhost: {host}"), "");
     (status, answer.split_once("\r\n\r\n").unwrap().1.to_owned())
 }
 
-/// Sends a form from a page of `origin`.
+/// Posts a form with the `Origin` header set to `origin`.
 pub(crate) fn post(address: &str, path: &str, origin: &str, fields: &str) -> (u16, String) {
     ask(address, &format!("POST {path} HTTP/1.1\r\nhost: {address}\r\norigin: http://{origin}"), fields)
 }

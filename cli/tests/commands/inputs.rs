@@ -1,4 +1,4 @@
-//! Input files of `produce`, and ranges of `consume` and `replay`.
+//! The input files that `produce` reads, and the offset ranges that `consume` and `replay` accept.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -117,7 +117,7 @@ fn a_copy_through_json_equals_its_source() {
 fn a_range_of_times_contains_all_records_of_that_time() {
     let broker = Broker::start();
     broker.done("topic create t");
-    // The timestamps are not in order. Each number is the minute after 10:00.
+    // The timestamps are out of order. Each number says how many minutes after 10:00 the timestamp is.
     let line = |minute: u32| format!("2026-03-01T10:{minute:02}:00Z {minute}\n");
     broker.produce("t -f '%T %v'", [10, 50, 12, 13, 35].map(line).concat());
     let (from, to) = ("@2026-03-01T10:05:00Z", "2026-03-01T10:40:00Z");

@@ -12,7 +12,7 @@ use crate::broker::free_addresses;
 use crate::process::{Process, poll};
 use crate::shell::{Shell, run};
 
-/// A running broker with its own log file. Commands connect to it.
+/// A running broker with its own log file. Its methods run commands against this broker.
 struct Running {
     process: Process,
     shell: Shell,
@@ -62,7 +62,8 @@ impl Running {
     }
 }
 
-/// Regression test: brokers with data ignored `--join`, so a majority at new addresses never formed.
+/// Regression test: brokers that already had data ignored `--join`. If most brokers moved to new addresses, they never
+/// formed a quorum.
 #[test]
 fn brokers_find_each_other_after_all_addresses_change() {
     let dir = tempfile::tempdir().unwrap();
@@ -73,7 +74,7 @@ fn brokers_find_each_other_after_all_addresses_change() {
     running[0].done("produce t --value kept");
     running.into_iter().for_each(Running::end);
 
-    // The first broker never had --join. It learns the new addresses from the others.
+    // The first broker was never started with `--join`. It learns the new addresses from the other brokers.
     let running = [start(&dir, 1, new_one, ""), start(&dir, 2, new_two, new_one), start(&dir, 3, new_three, new_one)];
     running[0].wait_until_healthy(3);
     assert_eq!(running[0].done("consume t -o :end"), "kept\n");
@@ -140,7 +141,7 @@ fn brokers_that_all_join_each_other_explain_that_one_must_start_without_join() {
         poll("the log names the remedy", || broker.log().contains(remedy).then_some(()));
     }
     drop(first);
-    // The remedy that the error message suggests works.
+    // Follow the advice in the error message, and check that it works.
     start(&dir, 1, one, "").wait_until_healthy(2);
 }
 
@@ -162,7 +163,7 @@ fn a_topic_gets_its_missing_replicas_when_more_brokers_join() {
     poll("every partition has three replicas", || (replicas("early") == [3, 3]).then_some(()));
     first.wait_until_healthy(3);
     assert_eq!(replicas("single"), [1], "the topic was created with one replica");
-    // Regression test: added partitions got the topic's original replica count instead of its current one.
+    // Regression test: when partitions were added, they got the topic's original replica count, not its current one.
     first.done("cluster reassign single/0 1,2");
     first.done("topic add-partitions single 2");
     poll("the new partition has as many replicas as the old one", || (replicas("single") == [2, 2]).then_some(()));

@@ -77,7 +77,7 @@ async fn partitions_move_and_a_lost_disk_is_replaced_under_load() {
     restart(1);
     cluster.done("dev up -n 4");
 
-    // All replicas of broker 1, which leads some partitions, move to the new broker.
+    // Move all replicas from broker 1, which leads some partitions, to the new broker.
     for partition in 0..PARTITIONS {
         let moved = cluster.done(&format!("cluster reassign {LOAD_TOPIC}/{partition} 4,2,3"));
         assert!(moved.contains("was moved to brokers 4, 2, 3"), "{moved}");
@@ -103,7 +103,7 @@ async fn partitions_move_and_a_lost_disk_is_replaced_under_load() {
     cluster.done("dev restart 2");
     cluster.wait_until_healthy();
 
-    // The replaced broker counts for the majority again, so another one may fail.
+    // The replaced broker counts towards the quorum again, so the cluster can tolerate losing another broker.
     cluster.done("dev kill 3");
     load.progress("the end of another broker").await;
     cluster.done("dev restart 3");

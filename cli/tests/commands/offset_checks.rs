@@ -32,7 +32,7 @@ fn offsets_after_the_log_are_rejected_and_offsets_before_it_are_raised() {
     ] {
         seek(&broker, text).is_refused(message);
     }
-    // Rejected resets create no group.
+    // A rejected reset must not create the group.
     broker.refuses("group describe g", "tidelog group list");
 
     seek(&broker, "t,0,5");

@@ -1,4 +1,4 @@
-//! Helpers for child processes that end with their test, and for waiting on conditions.
+//! Test helpers: child processes that are killed when the test ends, and polling for conditions.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::os::unix::process::ExitStatusExt as _;
@@ -66,7 +66,7 @@ pub(crate) fn poll<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Lets time pass where a test has no condition to wait for.
+/// Sleeps. Use it only where a test has no condition to wait for.
 #[expect(clippy::disallowed_methods, reason = "there is no condition to wait for")]
 pub(crate) fn pass(time: Duration) {
     std::thread::sleep(time);

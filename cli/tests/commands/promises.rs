@@ -1,4 +1,4 @@
-//! Compatibility: released JSON fields and HTTP routes still exist.
+//! Checks that the JSON fields and HTTP routes of earlier releases still exist.
 
 use std::collections::BTreeSet;
 

@@ -13,7 +13,7 @@ use crate::process::Process;
 
 const LINES: u32 = 5000;
 
-/// The advice on how to resume, for a run that stored only its first record.
+/// The hint on how to resume that `produce` prints if it stored only the first record.
 const RESUMES: &str = "1 record was stored; the rest of standard input was not sent; to resume there, add --skip 1 to";
 
 #[test]
@@ -114,7 +114,7 @@ fn relative_times_select_records_by_their_age() {
 fn every_form_of_offsets_finds_its_records() {
     let broker = Broker::start();
     broker.done("topic create t");
-    // Ten records, one second apart, from 50 s after the start of 1970.
+    // Ten records, one second apart, starting 50 s after the Unix epoch.
     let input: String = (0..10).map(|number| format!("{} v{number}\n", 1000 * number + 50_000)).collect();
     broker.produce("t -f '%T %v'", input);
     broker.done("topic delete-records t/0 --before 2");

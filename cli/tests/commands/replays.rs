@@ -123,7 +123,7 @@ fn an_interrupted_replay_into_a_file_is_resumed() {
     assert!(!fs::exists(broker.path("out.replay")).unwrap());
 }
 
-/// Starts a broker with 1 MB in two partitions, with many equal records.
+/// Starts a broker and produces 1 MB to two partitions. Many of the records are identical.
 fn larger_broker() -> Broker {
     let value = "v".repeat(99);
     broker_with("%p %T %v", (0..10_000).map(|number| format!("{} {} {value}\n", number % 2, number / 100)))
@@ -175,7 +175,7 @@ fn a_killed_replay_into_a_topic_is_resumed_without_loss_or_duplicates() {
     let broker = larger_broker();
     broker.done("topic create copy -p 2");
     let totals_of_killed = replay_with_crashes(&broker, "topic:copy");
-    // The checksum does not depend on partitions.
+    // The checksum must stay the same when the records go to a topic with a different partition count.
     broker.done("topic create other -p 3");
     assert_eq!(totals(&broker, "replay copy --from start --to end --into topic:other"), totals_of_killed);
     check_copy(&broker);

@@ -22,7 +22,7 @@ pub(crate) const TIME_MS: i64 = 1_700_000_000_123;
 
 const TOPIC_ID: TopicId = TopicId::new([0x11; 16]);
 
-/// A data directory with one log of several segments, after a clean shutdown.
+/// A cleanly shut down data directory that holds one log with several segments.
 pub(crate) struct SampleLog {
     _temporary: TempDir,
     pub(crate) data_dir: PathBuf,

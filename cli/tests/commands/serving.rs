@@ -99,7 +99,7 @@ fn configs_are_checked_and_printed_without_a_broker() {
     Shell::with("log=info log_format=json bootstrap=h:1 context=c").done(&line);
 }
 
-/// Restarts the broker that created the cluster, which must not create a second cluster.
+/// Restarts the broker that created the cluster. The restart must not create a second cluster.
 #[test]
 fn a_broker_may_restart_at_another_address() {
     let founder = Broker::start();
@@ -131,7 +131,7 @@ fn a_second_signal_ends_a_broker_at_once() {
     assert!(matches!(code, 0 | 1), "{code}");
 }
 
-/// Shells start processes with a soft limit of 1024 open files, and a partition needs three.
+/// Shells start processes with a soft limit of 1024 open files, and each partition needs three files.
 #[test]
 fn a_broker_raises_its_soft_limit_of_open_files() {
     let dir = tempfile::tempdir().unwrap();
@@ -169,7 +169,8 @@ fn health_names_the_limit_of_open_files_if_partitions_cannot_open() {
         let names_limit = health.contains("cannot open all of its partitions: its limit is 1");
         (names_limit && health.contains("a broker with a replica has reached its limit of open files")).then_some(())
     });
-    // The broker must also name the limit if the two connections of the health check take its last descriptors.
+    // The broker must also report the descriptor limit when the health check's two connections use up its last free
+    // descriptors.
     let health = poll("the broker answers", || {
         broker.leave_descriptors_free(2);
         Some(broker.run("cluster health").stdout).filter(|health| health.contains("has opened"))

@@ -1,4 +1,4 @@
-//! Runs the program like a user.
+//! Runs the `tidelog` binary the way a user would.
 
 use std::env;
 use std::io::Write as _;
@@ -23,7 +23,7 @@ impl Run {
         command.output().unwrap().into()
     }
 
-    /// Parses the standard output as one JSON object in each line.
+    /// Parses each line of standard output as a JSON object.
     pub(crate) fn objects(&self) -> Vec<Value> {
         self.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
@@ -63,12 +63,12 @@ impl Shell {
         Self { variables: variables.collect(), bootstrap: None }
     }
 
-    /// Uses the cluster at an address.
+    /// Returns a shell whose commands connect to `address`.
     pub(crate) fn at(address: &str) -> Self {
         Self { bootstrap: Some(address.to_owned()), variables: Vec::new() }
     }
 
-    /// Uses a home directory, which stores contexts and the local cluster.
+    /// Sets the home directory, where commands store contexts and the local cluster.
     pub(crate) fn in_home(mut self, home: &Path) -> Self {
         self.variables.push(("HOME".to_owned(), home.display().to_string()));
         self
@@ -96,7 +96,7 @@ impl Shell {
         Run::of(&mut self.command(line))
     }
 
-    /// Runs a command that must succeed without messages, and returns its standard output.
+    /// Runs a command, and returns its standard output. It must succeed and print nothing to standard error.
     #[track_caller]
     pub(crate) fn done(&self, line: &str) -> String {
         silent(line, self.run(line)).stdout
@@ -120,7 +120,7 @@ impl Shell {
         Process::spawn(self.command(line).stdout(Stdio::piped()).stderr(Stdio::piped()))
     }
 
-    /// Runs a command with a standard input.
+    /// Runs a command with `input` on its standard input.
     pub(crate) fn run_with_input(&self, line: &str, input: impl AsRef<[u8]>) -> Run {
         let mut command = self.command(line);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

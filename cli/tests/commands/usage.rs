@@ -72,7 +72,7 @@ fn contradictory_and_invalid_arguments_are_usage_errors() {
         ("log dump", "--help"),
         ("log", "--help"),
         ("", "--help"),
-        // For a flag of another tool, the error suggests the Tidelog equivalent.
+        // If the user passes a flag from another tool, the error suggests the Tidelog equivalent.
         ("topic describe --topic orders", "name the topic without a flag"),
         ("group seek g --to-earliest", "use --to start"),
         ("consume t --max-messages 3", "use --count N"),

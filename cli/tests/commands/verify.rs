@@ -18,7 +18,7 @@ fn verify_text(dir: &Path) -> Run {
     run(&format!("log verify {}", dir.display()))
 }
 
-/// Checks that `log verify` reports exactly one damage, at `position` in `file`. Returns that finding as JSON.
+/// Checks that `log verify` finds damage in exactly one place: at `position` in `file`. Returns that finding as JSON.
 #[track_caller]
 fn only_damage(sample: &SampleLog, file: &Path, position: u64) -> Value {
     let run = verify(&sample.dir);

@@ -61,9 +61,9 @@ pub struct BrokerStatus {
     pub data_dir: Option<DataDirStatus>,
     /// The active alerts.
     pub alerts: Vec<Alert>,
-    /// The number of further alerts that are not listed in `alerts`.
+    /// How many more alerts are active than `alerts` lists.
     pub alerts_left_out: u32,
-    /// The latest elections that the broker won, newest first.
+    /// The most recent leader elections that this broker won, newest first.
     pub elections: Vec<Election>,
     /// The offline or under-replicated partitions that have a replica on the broker.
     pub troubled_partitions: Vec<TroubledPartition>,
@@ -71,11 +71,12 @@ pub struct BrokerStatus {
     pub troubled_partitions_left_out: u32,
     /// The records and bytes that were produced and fetched since the broker started.
     pub traffic: Traffic,
-    /// The broker's file descriptor limit. Set only while partitions cannot be opened because the limit is reached.
+    /// The broker's file descriptor limit. Set only while the broker has hit that limit and cannot open partitions.
     pub exhausted_descriptors_max: Option<u64>,
 }
 
-/// The number of records and bytes produced to and fetched from a broker. Bytes are the sizes of the batches as sent.
+/// How many records and bytes clients have produced to a broker and fetched from it. The byte counts measure batches as
+/// they were sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Appended records.
@@ -95,9 +96,9 @@ pub struct TroubledPartition {
     pub topic: String,
     /// The number of the partition.
     pub partition: PartitionId,
-    /// Whether the partition is offline: the broker knows of no leader that reaches a quorum.
+    /// Whether the partition is offline: as far as this broker knows, no leader is in contact with a quorum.
     pub is_without_leader: bool,
-    /// The brokers whose replicas lag far behind or do not answer. Only the leader reports them.
+    /// The brokers whose replicas lag far behind or do not answer. Only the partition's leader fills in this list.
     pub missing: Vec<BrokerId>,
 }
 
@@ -119,11 +120,11 @@ pub struct Election {
 pub struct Alert {
     /// The alert rule, such as `group-lag`.
     pub rule: String,
-    /// The consumer group with the problem; `None` if it concerns the broker.
+    /// The affected consumer group; `None` if the alert is about the broker itself.
     pub group_id: Option<String>,
     /// The description of the problem.
     pub message: String,
-    /// The start of the problem in milliseconds since the Unix epoch, by the broker's clock.
+    /// When the problem began, in milliseconds since the Unix epoch, by the broker's clock.
     pub since_ms: i64,
 }
 
@@ -134,9 +135,9 @@ pub struct DataDirStatus {
     pub total_bytes: u64,
     /// The free bytes of the file system.
     pub free_bytes: u64,
-    /// The number of free bytes below which the broker refuses to append records.
+    /// The broker refuses to append records while the disk has fewer free bytes than this.
     pub reserve_bytes: u64,
-    /// The bytes of all logs.
+    /// The total size of all logs in bytes.
     pub log_bytes: u64,
 }
 
@@ -172,8 +173,8 @@ impl Admin {
         .await
     }
 
-    /// Raises the cluster version to the newest that the brokers support, enabling that version's features. Cannot be
-    /// undone.
+    /// Raises the cluster version to the newest one that the brokers support, which enables that version's features.
+    /// The upgrade cannot be undone.
     ///
     /// # Errors
     /// If a registered broker does not support that version (the error names it), or no broker answers.
@@ -258,8 +259,8 @@ impl Admin {
         self.about(subject, Target::Any, AdminClient::assign_replicas, request, read).await
     }
 
-    /// Declares the data directory of a broker lost, so that the broker can start with an empty one. Its replicas are
-    /// rebuilt from the other brokers. Partitions without another replica are lost.
+    /// Declares that a broker has lost its data directory, so that the broker may start with an empty one. Its replicas
+    /// are rebuilt from the other brokers. Partitions without another replica are lost.
     ///
     /// # Errors
     /// If the broker does not exist.
@@ -275,7 +276,7 @@ impl Admin {
     /// Call it again until it returns [`BrokerRemoval::Done`]. An interrupted removal can be resumed at any time.
     ///
     /// # Errors
-    /// If the broker does not exist, or a partition has as many replicas as there are brokers.
+    /// If the broker does not exist, or a partition has a replica on every broker, so that there is nowhere to move it.
     pub async fn remove_broker(&self, broker: BrokerId) -> Result<BrokerRemoval, AdminError> {
         let request = v1::RemoveBrokerRequest { broker_id: broker.get() };
         self.about(Subject::Broker(broker), Target::Any, AdminClient::remove_broker, request, |answer| {

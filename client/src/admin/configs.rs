@@ -12,11 +12,11 @@ use crate::cluster::Target;
 pub struct ConfigEntry {
     /// The key of the config.
     pub key: String,
-    /// The value as text; `None` if it is secret, or unset without a default.
+    /// The value as text; `None` if the config is secret, or if it is not set and has no default.
     pub value: Option<String>,
     /// The source of the value.
     pub source: ConfigSource,
-    /// Whether a change needs a restart of the broker.
+    /// Whether the broker must be restarted to change this config.
     pub read_only: bool,
     /// Whether the value is secret.
     pub sensitive: bool,

@@ -8,7 +8,7 @@ use tidelog_proto::ids::{BrokerId, PartitionId, TopicName, TopicNameError};
 use crate::error::broker::AboutTopic;
 use crate::{BrokerError, CallError};
 
-/// The subject of a request.
+/// What a request is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
     /// The cluster as a whole.

@@ -14,7 +14,7 @@ use super::{Admin, AdminError, CheckedOffset, Refusal, Subject, topic_name, topi
 use crate::cluster::Target;
 use crate::{CallError, OffsetCommit};
 
-/// A consumer group in a list.
+/// A summary of a consumer group, as returned when groups are listed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupListing {
     /// The name of the group.
@@ -23,7 +23,7 @@ pub struct GroupListing {
     pub member_count: u32,
     /// The number of partitions with a committed offset.
     pub offset_count: u32,
-    /// The lag from the coordinator's last periodic measurement, some seconds old; `None` if unknown.
+    /// The group's lag when the coordinator last measured it, typically a few seconds ago; `None` if unknown.
     pub lag: Option<GroupLag>,
 }
 
@@ -32,7 +32,7 @@ pub struct GroupListing {
 pub struct GroupLag {
     /// The number of records after the committed offsets.
     pub records: u64,
-    /// The age in milliseconds of the oldest record after the committed offsets.
+    /// The age of the oldest record that the group has not committed, in milliseconds.
     pub age_ms: u64,
 }
 
@@ -47,7 +47,7 @@ pub struct GroupDescription {
     pub assignor: Assignor,
     /// The members, ordered by id.
     pub members: Vec<GroupMember>,
-    /// All partitions with a reader or a committed offset, ordered by topic and number.
+    /// All partitions that are assigned to a member or have a committed offset, ordered by topic and partition number.
     pub partitions: Vec<GroupPartition>,
 }
 
@@ -68,7 +68,7 @@ pub struct GroupMember {
     pub topic_pattern: Option<String>,
 }
 
-/// A partition of a group: its reader and its committed offset.
+/// A partition that a group consumes, with its assigned member and its committed offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupPartition {
     /// The id of the topic.
@@ -81,12 +81,12 @@ pub struct GroupPartition {
     pub member_id: Option<String>,
     /// The committed offset, if any.
     pub committed: Option<CommittedOffset>,
-    /// An earlier sample of the committed offset, one or two minutes old; `None` if unknown. The second value is the
-    /// time of the sample by the coordinator's clock, in milliseconds since the Unix epoch.
+    /// What the committed offset was one or two minutes ago, and when it was sampled; `None` if unknown. The time is in
+    /// milliseconds since the Unix epoch, by the coordinator's clock.
     pub earlier: Option<(Offset, i64)>,
 }
 
-/// The committed offset of a group in a partition.
+/// The offset that a group has committed for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedOffset {
     /// The offset of the next record to read.
@@ -103,7 +103,7 @@ impl Admin {
     /// Lists the consumer groups of the cluster, ordered by name.
     ///
     /// # Errors
-    /// If a coordinator is offline or does not answer. The list would otherwise lack that coordinator's groups.
+    /// If any coordinator is offline or does not answer, because its groups would be missing from the list.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>, AdminError> {
         let mut coordinators = self.coordinators().await?;
         loop {
@@ -157,8 +157,8 @@ impl Admin {
         self.at_coordinator(group_id, GroupsClient::describe_group, request, |answer| Ok(described(answer)?)).await
     }
 
-    /// Sets committed offsets of a group that has no members. Creates the group if it does not exist. An offset below
-    /// the log start is replaced by the log start offset.
+    /// Sets the committed offsets of a group, which must have no members. Creates the group if it does not exist. An
+    /// offset below the log start is replaced by the log start offset.
     ///
     /// # Errors
     /// If the group has members, a partition does not exist, or an offset is beyond the log end. Nothing is changed

@@ -4,7 +4,7 @@ use tidelog_proto::ids::Offset;
 
 use crate::OffsetRange;
 
-/// The position of an offset relative to the log of its partition.
+/// Where an offset lies relative to its partition's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OffsetCheck {
@@ -12,7 +12,7 @@ pub enum OffsetCheck {
     InLog,
     /// The record at the offset was deleted.
     BelowLogStart {
-        /// The number of deleted offsets from this offset to the log start offset.
+        /// How many offsets were deleted between this offset and the log start offset.
         deleted: u64,
     },
     /// The offset is beyond the log end, so it belongs to another topic or cluster.
@@ -32,7 +32,8 @@ impl OffsetRange {
         }
     }
 
-    /// Returns the lag of a consumer at `offset`, not counting deleted records; `None` beyond the log end.
+    /// Returns the lag of a consumer at `offset`, not counting deleted records. Returns `None` if `offset` is beyond
+    /// the log end.
     #[must_use]
     pub fn lag(self, offset: Offset) -> Option<u64> {
         let next = offset.max(self.log_start_offset);

@@ -16,15 +16,15 @@ use crate::{BrokerError, OffsetCheck, OffsetCommit, OffsetRange};
 pub struct Lag {
     /// The high watermark: the offset after the last committed record.
     pub end: Offset,
-    /// The number of offsets in the log that the consumer has not read. In compacted topics, there may be fewer
-    /// records.
+    /// How many offsets in the log the consumer has not read yet. In a compacted topic, the number of unread records
+    /// may be lower.
     pub records: u64,
     /// The time when the first unread record was appended, in milliseconds since the Unix epoch, by the leader's clock;
     /// `None` if the consumer has read everything.
     pub since_ms: Option<i64>,
 }
 
-/// A consumer's offset compared with the log of its partition.
+/// The result of comparing a consumer's offset with the partition's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReaderPlace {
@@ -40,7 +40,7 @@ pub struct ReaderPlace {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CheckedOffset {
-    /// The offset to commit, raised to the log start offset if it was below.
+    /// The offset to commit. If the original offset was below the log start, this is the log start offset.
     pub commit: OffsetCommit,
     /// The number of deleted offsets between the original offset and the log start offset; 0 if the offset is in the
     /// log.
@@ -81,11 +81,11 @@ impl Admin {
     /// Checks that a group can resume at these offsets, and returns them in the same order. An offset below the log
     /// start is replaced by the log start offset.
     ///
-    /// `topic_ids` maps each topic name to the id that the topic had when the offsets were saved, if known. It is used
-    /// to detect topics that were deleted and created again.
+    /// `topic_ids` is used to detect topics that were deleted and created again. It holds the id that each topic had
+    /// when the offsets were saved, where known.
     ///
     /// # Errors
-    /// If a topic has another id now, a partition does not exist, an offset is beyond the log end, or a leader does not
+    /// If a topic's id has changed, a partition does not exist, an offset is beyond the log end, or a leader does not
     /// answer.
     pub async fn check_offsets(
         &self,

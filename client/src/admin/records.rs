@@ -1,4 +1,4 @@
-//! Offsets and deletion of records.
+//! Looks up offsets and deletes records.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ const QUERIES_MAX: usize = 1000;
 pub enum OffsetSpec {
     /// The log start offset.
     Earliest,
-    /// The end of the records that are readable at this isolation level.
+    /// The offset after the last record that is readable at this isolation level.
     Latest(IsolationLevel),
     /// The first record with this or a later timestamp, in milliseconds since the Unix epoch.
     Timestamp(i64),
@@ -56,7 +56,7 @@ pub struct ListedOffset {
 }
 
 impl Admin {
-    /// Looks up an offset at the leader of the partition.
+    /// Asks the partition's leader for an offset.
     ///
     /// # Errors
     /// If the partition does not exist, or its leader does not answer.
@@ -64,8 +64,7 @@ impl Admin {
         self.list(topic, partition, &[spec], spec.isolation_level(), None).await?.remove(0).map(listed_offset)
     }
 
-    /// Looks up several offsets at the leader of a partition, all with the same isolation level. Returns one result per
-    /// lookup.
+    /// Asks a partition's leader for several offsets, all with the same isolation level. Returns one result per lookup.
     pub(super) async fn list(
         &self,
         topic: &str,
@@ -96,7 +95,7 @@ impl Admin {
         Ok(results.into_iter().map(|listed| listed.map_err(refused)).collect())
     }
 
-    /// Looks up many offsets at the leaders of their partitions. Returns the results in the order of the queries.
+    /// Looks up many offsets by asking each partition's leader. Returns the results in the order of the queries.
     pub async fn list_offsets<T: Into<String>>(
         &self,
         queries: impl IntoIterator<Item = (T, u32, OffsetSpec)>,
@@ -158,8 +157,8 @@ impl Admin {
     }
 }
 
-/// Parses the result of one offset lookup. A retriable error becomes the outer error, so that the whole request is sent
-/// again.
+/// Parses the result of one offset lookup. Returns a retriable error in the outer `Result`, so that the whole request
+/// is sent again.
 fn read_listed(result: v1::ListOffsetsResult) -> Result<Result<v1::ListedOffset, BrokerError>, Refusal> {
     match result.result {
         None => Err(FieldError::Missing { field: "results.result" }.into()),

@@ -81,7 +81,7 @@ unscripted! {
     upgrade_cluster(v1::UpgradeClusterRequest) -> v1::UpgradeClusterResponse;
 }
 
-/// Starts a fake broker that returns the errors in `refusals` in reverse order.
+/// Starts a fake broker that returns the errors in `refusals`, last one first.
 async fn start(refusals: Vec<ErrorCode>) -> (Admin, Arc<Mutex<Vec<ErrorCode>>>) {
     let refusals = Arc::new(Mutex::new(refusals));
     let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();

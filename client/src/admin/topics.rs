@@ -1,4 +1,4 @@
-//! Topics: creation, description, partitions and deletion.
+//! Creates, describes and deletes topics, and adds partitions.
 
 use std::collections::BTreeSet;
 
@@ -54,12 +54,12 @@ pub struct CreatedTopic {
     pub partition_count: u32,
     /// The number of replicas of each partition.
     pub replication_factor: u32,
-    /// The replication factor that the topic grows to once enough brokers have joined; `None` if it equals
-    /// `replication_factor`.
+    /// The replication factor that the topic will reach once enough brokers have joined; `None` if it has reached that
+    /// factor already.
     pub replicas_wanted: Option<u32>,
 }
 
-/// A topic in a list.
+/// A summary of a topic, as returned when topics are listed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicListing {
     /// The name of the topic.
@@ -85,8 +85,8 @@ pub struct TopicDescription {
     pub internal: bool,
     /// The target number of replicas of each partition.
     pub replication_factor: u32,
-    /// The replication factor that the topic grows to once enough brokers have joined; `None` if it equals
-    /// `replication_factor`.
+    /// The replication factor that the topic will reach once enough brokers have joined; `None` if it has reached that
+    /// factor already.
     pub replicas_wanted: Option<u32>,
     /// The partitions, ordered by number.
     pub partitions: Vec<PartitionDescription>,
@@ -107,18 +107,18 @@ pub struct PartitionDescription {
     pub replicas: Vec<BrokerId>,
     /// Whether a reassignment to the brokers in `replicas` is still in progress.
     pub is_moving: bool,
-    /// The replica on the broker that answered; `None` if it has none.
+    /// The state of the answering broker's own replica; `None` if that broker holds no replica.
     pub replica: Option<ReplicaDescription>,
 }
 
-/// A replica of a partition at the time of the answer.
+/// The state of a replica at the moment when its broker answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaDescription {
     /// The first offset in the log, inclusive.
     pub log_start_offset: Offset,
-    /// The end of the offsets that are known to be committed, exclusive.
+    /// The offset after the last record that this replica knows to be committed.
     pub high_watermark: Offset,
-    /// The offset of the next record.
+    /// The offset that the next appended record will get.
     pub log_end_offset: Offset,
     /// The size of the replica's files on disk in bytes.
     pub log_bytes: u64,
@@ -187,7 +187,7 @@ impl Admin {
         self.describe(topic, Target::Any).await
     }
 
-    /// Describes a topic from the view of `broker`: the replicas that it holds, and the leaders that it knows of.
+    /// Describes a topic as `broker` sees it, with that broker's own replicas and the leaders that it knows of.
     ///
     /// # Errors
     /// See [`Admin::describe_topic`]; also if the broker does not exist.
@@ -195,8 +195,8 @@ impl Admin {
         self.describe(topic, Target::Broker(broker)).await
     }
 
-    /// Describes a topic with the offsets and sizes that the partitions' leaders report. The topic is first described
-    /// by an arbitrary broker; if a leader does not answer, its partitions keep the values from that first description.
+    /// Describes a topic, and asks each partition's leader for offsets and sizes. If a leader does not answer, the
+    /// values for its partitions come from an arbitrary broker.
     ///
     /// # Errors
     /// See [`Admin::describe_topic`].
@@ -232,7 +232,7 @@ impl Admin {
     /// before.
     ///
     /// # Errors
-    /// If the topic does not exist or already has as many partitions, or no broker answers.
+    /// If the topic does not exist or already has at least `partition_count` partitions, or no broker answers.
     pub async fn create_partitions(&self, topic: &str, partition_count: u32) -> Result<(), AdminError> {
         let name = topic_name(topic)?;
         let topics = vec![v1::TopicPartitionCount { topic: Some(topic_ref(&name)), partition_count }];

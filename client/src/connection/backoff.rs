@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// The current time, measured from the start of the producer or consumer, and a random number in `0..1` for jitter. The
-/// state machines take both as input, which keeps them deterministic.
+/// The current time and a random number, passed to the state machines to keep them deterministic. The time counts from
+/// the start of the producer or consumer. The number lies in `0..1` and is used for jitter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
     pub(crate) now: Duration,
@@ -70,14 +70,14 @@ impl Default for Backoff {
     }
 }
 
-/// The largest shift of a wait in either direction, as a fraction of the wait.
+/// The maximum jitter: a wait is lengthened or shortened by up to this fraction.
 const SPREAD: f64 = 0.2;
 
-/// The cap on a wait that a broker requests. It is needed because the requested wait may be wrong, or the broker may
-/// stop before the wait ends.
+/// The longest wait that a broker may request. The cap is needed because the broker's estimate may be wrong, or the
+/// broker may stop before the wait ends.
 const REQUESTED_MAX: Duration = Duration::from_secs(30);
 
-/// The number of doublings after which every wait is at its maximum. Prevents an overflow.
+/// Caps how often a wait is doubled, to prevent an overflow. By then, every wait has reached its maximum.
 const DOUBLINGS_MAX: u32 = 20;
 
 #[cfg(test)]

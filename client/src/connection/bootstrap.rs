@@ -1,4 +1,4 @@
-//! Parses the broker addresses that users write.
+//! Parses user-supplied broker addresses.
 
 use crate::CallError;
 

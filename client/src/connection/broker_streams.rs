@@ -15,10 +15,10 @@ use crate::metadata::Route;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct StreamId(pub(crate) u64);
 
-/// The open streams to the brokers, which send requests of type `R`. Dropping this value aborts all of them.
+/// The open streams to the brokers. Each stream carries requests of type `R`. Dropping this value aborts all streams.
 #[derive(Debug)]
 pub(crate) struct BrokerStreams<R> {
-    /// The length of the request queue of each stream.
+    /// How many requests each stream can queue.
     requests_max: usize,
     by_broker: BTreeMap<BrokerId, OpenStream<R>>,
     next_id: u64,
@@ -81,7 +81,7 @@ impl<R> BrokerStreams<R> {
         });
     }
 
-    /// Closes the request side of all streams. Each ends after the broker has processed its queued requests.
+    /// Closes the sending side of all streams. Each stream ends once the broker has processed its queued requests.
     pub(crate) fn close_requests(&mut self) {
         for open in self.by_broker.values_mut() {
             open.requests = mpsc::channel(1).0;
@@ -98,8 +98,8 @@ impl<R> BrokerStreams<R> {
 }
 
 impl<R> OpenStream<R> {
-    /// Checks whether the stream has room for a request. Returns false for a stream that has ended; its task reports
-    /// the loss soon.
+    /// Checks whether the stream has room for a request. Returns false if the stream has ended; the stream's task will
+    /// soon report it as lost.
     pub(crate) fn has_room(&self) -> bool {
         !self.requests.is_closed() && self.requests.capacity() > 0
     }
@@ -117,7 +117,8 @@ impl<R> Drop for BrokerStreams<R> {
 pub(crate) fn requests<R>(mut queue: mpsc::Receiver<R>, taken: impl Fn()) -> impl Stream<Item = R> {
     stream::poll_fn(move |context| {
         let polled = queue.poll_recv(context);
-        // Only this function frees room. So if two places are free now, the queue was not full before.
+        // Only this function takes requests out of the queue. So if two or more places are free now, the queue was not
+        // full before this poll.
         if polled.is_ready() && queue.capacity() <= 1 {
             taken();
         }

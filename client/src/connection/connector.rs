@@ -1,4 +1,4 @@
-//! Opens connections: over TCP, or with the application's function.
+//! Opens connections, either over TCP or through a function that the application supplies.
 
 use std::fmt;
 use std::io;
@@ -14,7 +14,7 @@ use tower::service_fn;
 pub(crate) struct Connector(Arc<dyn Fn(&Endpoint) -> Channel + Send + Sync>);
 
 impl Connector {
-    /// Opens connections by `connect`, which receives `host:port`.
+    /// Creates a connector that opens each connection by calling `connect` with `host:port`.
     pub(crate) fn new<F, S>(connect: impl Fn(String) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = io::Result<S>> + Send + 'static,

@@ -53,7 +53,8 @@ pub(crate) struct ConnectionSettings {
     pub(crate) keep_alive_interval: Duration,
 }
 
-/// Channels by address. Each is one connection, which opens on first use and reopens after a failure.
+/// The gRPC channels, keyed by broker address. Each channel is one connection, which opens on first use and reopens
+/// after a failure.
 #[derive(Debug)]
 pub(crate) struct Connections {
     pub(crate) settings: ConnectionSettings,
@@ -103,8 +104,7 @@ impl Connections {
         Ok(channel)
     }
 
-    /// Stops [`Connections::member_channel`] from returning an unresponsive connection, so that new streams get a new
-    /// one.
+    /// Retires an unresponsive connection, so that [`Connections::member_channel`] opens a fresh one for later streams.
     pub(crate) fn retire(&self, channel: &Arc<Channel>) {
         self.for_members.lock().retain(|_, known| known.as_ptr() != Arc::as_ptr(channel));
     }
@@ -156,9 +156,9 @@ impl Connections {
 
     /// Waits for the next message of a stream. Meanwhile, periodically sends a small keep-alive call to the broker.
     ///
-    /// The client pings only a silent connection, so no ping is sent while the broker answers these calls. This matters
-    /// because gRPC servers and proxies close connections that ping more than once in 5 minutes without a call (gRFC
-    /// A8).
+    /// These calls replace HTTP/2 pings: the client pings only a silent connection, and the broker's answers break the
+    /// silence. Pings are avoided because gRPC servers and proxies close connections that ping more than once in 5
+    /// minutes without a call (gRFC A8).
     pub(crate) async fn awaited<T>(&self, address: &str, message: impl Future<Output = T>) -> T {
         let mut message = pin!(message);
         loop {

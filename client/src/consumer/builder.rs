@@ -69,8 +69,8 @@ impl ConsumerBuilder {
         }
     }
 
-    /// Limits the consumer to records that match an expression over their keys, headers and timestamps, such as
-    /// `header.region == "eu"`. Brokers skip batches without a match. See [`Filter`] for the syntax.
+    /// Makes the consumer return only records that match a filter, such as `header.region == "eu"`. A filter can test
+    /// keys, headers and timestamps; see [`Filter`] for the syntax. Brokers skip batches without a match.
     pub fn filter(mut self, filter: impl Into<String>) -> Self {
         self.filter = Some(filter.into());
         self
@@ -103,7 +103,7 @@ impl ConsumerBuilder {
         start(start: Position);
     }
 
-    /// Makes the consumer a static member: a restarted consumer with the same id takes over its partitions at once.
+    /// Makes the consumer a static member. If it restarts with the same id, it gets its partitions back at once.
     ///
     /// The partitions stay assigned for the session timeout, even after [`Consumer::close`].
     pub fn instance_id(mut self, instance_id: impl Into<String>) -> Self {
@@ -111,7 +111,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets a client id that is shown in lists of members.
+    /// Sets the client id that identifies this consumer when the group's members are listed.
     pub fn client_id(mut self, client_id: impl Into<String>) -> Self {
         self.subscription.client_id = client_id.into();
         self
@@ -153,19 +153,19 @@ impl ConsumerBuilder {
     setters! {
         /// Sets which records are visible. Default: all committed records.
         isolation_level(fetch.isolation: IsolationLevel);
-        /// Sets what happens if a position is not in the log. Default: an error.
+        /// Sets what happens if the offset to read lies outside the log. Default: an error.
         out_of_range(fetch.out_of_range: OutOfRange);
-        /// Sets the maximum size of buffered and requested batches over all partitions. Default: 16 MiB. Each broker
-        /// may exceed the limit by one batch.
+        /// Limits the bytes that the consumer has buffered or requested, summed over all partitions. Default: 16 MiB.
+        /// Each broker may exceed the limit by one batch.
         buffer_bytes(fetch.buffer_bytes: u32);
         /// Sets the limits for decompressing a batch. Default: 64 MiB and a ratio of 1000:1.
         decode_limits(fetch.decode_limits: DecodeLimits);
     }
 
-    /// Sets the consumer's rack, zone or room. A partition with a replica there is read from that replica. By default,
-    /// and for all other partitions, the consumer reads from the leader.
+    /// Sets the consumer's rack, zone or room. If a partition has a replica in the same rack, the consumer reads from
+    /// that replica. Otherwise, or if no rack is set, it reads from the leader.
     ///
-    /// Replicas may lag slightly. The racks of the brokers are set by their config `rack`.
+    /// Followers may lag slightly behind the leader. A broker's rack is set by its `rack` config.
     pub fn rack(mut self, rack: impl Into<Arc<str>>) -> Self {
         self.rack = Some(rack.into());
         self

@@ -122,7 +122,7 @@ pub enum ConsumeError {
         topic: TopicName,
         /// The number of the partition.
         partition: PartitionId,
-        /// The position, if it was an offset.
+        /// The requested offset; `None` if the position was not given as an offset.
         position: Option<Offset>,
         /// The readable offsets, if reported.
         range: Option<OffsetRange>,
@@ -181,7 +181,7 @@ impl ConsumeError {
         }
     }
 
-    /// Checks whether seeking to the same position may succeed.
+    /// Checks whether a retry, by seeking to the same position, may succeed.
     #[must_use]
     pub fn is_retriable(&self) -> bool {
         match self {

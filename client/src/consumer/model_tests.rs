@@ -34,7 +34,7 @@ enum Op {
     Step,
     /// A broker pushes the next batch of a partition on a stream.
     Push(usize, usize),
-    /// The next message of a broker arrives on a stream.
+    /// The consumer receives the next message on a stream.
     Deliver(usize),
     /// A stream breaks.
     Break(usize),
@@ -140,7 +140,7 @@ impl Cluster {
         }
     }
 
-    /// Sets the position of an open partition, or closes the partition with an error.
+    /// Moves an open partition to `position`. Closes it instead if the leader has moved or the offset is out of range.
     fn place(&mut self, stream: usize, fetch_id: u32, position: Position) {
         let open = &mut self.streams[stream];
         let Some(session) = open.sessions.get_mut(&fetch_id) else { return };
@@ -233,7 +233,7 @@ struct World {
     /// The next expected offset of each partition.
     expected: Vec<u64>,
     paused: BTreeSet<usize>,
-    /// The first offset of the last returned batch of each partition.
+    /// For each partition, the first offset of the batch that was returned last.
     last_from: Vec<u64>,
     end: Option<u64>,
 }
@@ -367,7 +367,7 @@ impl World {
         }
     }
 
-    /// Ends a run: without further faults, lets the application read all remaining records.
+    /// Ends a run: stops injecting faults, and lets the application read all remaining records.
     fn finish(&mut self) {
         for partition in 0..PARTITIONS {
             self.apply(&Op::Resume(partition));

@@ -1,4 +1,4 @@
-//! Start positions, and the reaction to positions that are not in the log.
+//! Where a consumer starts reading, and what it does if that position is outside the log.
 
 use tidelog_proto::ids::Offset;
 
@@ -11,7 +11,8 @@ pub enum Position {
     End,
     /// The record at this offset. If compaction has removed that record, reading starts at the next existing record.
     Offset(Offset),
-    /// The first record with this or a later timestamp, in milliseconds since the Unix epoch. `End` if there is none.
+    /// The first record with this or a later timestamp, in milliseconds since the Unix epoch. If there is no such
+    /// record, reading starts at the end of the log.
     Timestamp(i64),
 }
 

@@ -88,7 +88,7 @@ impl ConsumedBatch {
         &self.batch
     }
 
-    /// Returns the offset after the last requested record of this batch, where reading continues.
+    /// Returns the offset at which reading continues: just after the last requested record of this batch.
     #[must_use]
     pub fn next_offset(&self) -> Offset {
         let next = self.batch.header().next_offset();
@@ -98,7 +98,8 @@ impl ConsumedBatch {
     /// Decodes the requested records, in order.
     ///
     /// # Errors
-    /// If the batch cannot be decompressed within the consumer's limits. The iterator returns errors of single records.
+    /// If the batch cannot be decompressed within the consumer's limits. Errors in individual records come from the
+    /// iterator instead.
     pub fn records(&self) -> Result<ConsumedRecords, BatchError> {
         let header = self.batch.header();
         Ok(ConsumedRecords {

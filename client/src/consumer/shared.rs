@@ -32,7 +32,7 @@ pub(crate) struct ConsumerShared {
 #[derive(Debug)]
 pub(crate) struct FetchingState {
     pub(crate) fetcher: Fetcher,
-    /// The waker of a consumer that waits for a batch.
+    /// Wakes the consumer while it is waiting for a batch.
     pub(crate) reader: Option<Waker>,
     pub(crate) is_closed: bool,
     /// The error that ended the consumer's stream of records, kept until the application receives it.
@@ -65,7 +65,7 @@ impl ConsumerShared {
         Duration::from_micros(self.alive_until.load(Ordering::Acquire))
     }
 
-    /// Sets the time until which the member's session is valid; `None` without a session.
+    /// Sets when the member's session expires; `None` if there is no session.
     pub(crate) fn set_alive(&self, until: Option<Instant>) {
         let micros = |until: Instant| u64::try_from(until.saturating_duration_since(self.started).as_micros()).ok();
         self.alive_until.store(until.and_then(micros).unwrap_or(u64::MAX), Ordering::Release);

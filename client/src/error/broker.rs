@@ -12,11 +12,11 @@ use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Sequence, T
 pub struct BrokerError {
     /// The error code; `None` if this version of the client does not know it.
     pub code: Option<ErrorCode>,
-    /// The number of the error code, known or not.
+    /// The numeric error code. It is set even if the client does not know the code.
     pub code_number: i32,
     /// A human-readable description. Its text may change between versions.
     pub message: String,
-    /// How long the broker asks the client to wait before the next try, if at all.
+    /// How long the broker asked the client to wait before retrying; `None` if it asked for no wait.
     pub retry_after: Option<Duration>,
     /// Whether the broker marked the error as retriable. Used for codes that this version does not know.
     retriable_by_sender: bool,
@@ -63,7 +63,7 @@ pub struct Leader {
 pub struct OffsetRange {
     /// The first readable offset, inclusive.
     pub log_start_offset: Offset,
-    /// The end of the committed records, exclusive.
+    /// The offset after the last committed record.
     pub high_watermark: Offset,
 }
 
@@ -87,7 +87,7 @@ impl BrokerError {
         self.code.map_or(self.retriable_by_sender, ErrorCode::retriable)
     }
 
-    /// Returns the broker that can serve the request instead, if the broker reported one.
+    /// Returns the current leader, if the error names one. The request can be sent there instead.
     #[must_use]
     pub fn leader(&self) -> Option<&Leader> {
         self.details.as_ref()?.leader.as_ref()

@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 use crate::BrokerError;
 use crate::connection::bootstrap::fault;
 
-/// A call to a broker failed as a whole. Unless the broker refused the call, it may have taken effect.
+/// A call to a broker failed as a whole. The call may still have taken effect, unless the broker refused it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// No broker answered before the timeout.
@@ -18,7 +18,7 @@ pub enum CallError {
         .after.as_millis()
     )]
     TimedOut {
-        /// The broker of the last try: `host:port`.
+        /// The broker that was tried last: `host:port`.
         address: String,
         /// The timeout.
         after: Duration,
@@ -40,7 +40,7 @@ pub enum CallError {
         #[source]
         error: BrokerError,
     },
-    /// The call ended with a gRPC status and no specific error.
+    /// The call failed with a plain gRPC status that carries no Tidelog error.
     #[error(
         "call to broker {address} ended with gRPC status {grpc_status}: {message}; check that the address is a \
          broker's gRPC port"
@@ -133,7 +133,7 @@ impl CallError {
     }
 }
 
-/// Returns the end of the error message, which says why the address is invalid.
+/// Returns the part of the error message that explains why the address is invalid.
 fn address_fault(address: &str) -> String {
     fault(address).map_or_else(|| " is not host:port".to_owned(), |fault| format!(": {fault}"))
 }

@@ -1,4 +1,4 @@
-//! Keeps the metadata up to date. One task combines all requests for a refresh.
+//! Keeps the metadata up to date. A single task runs all refreshes, and merges concurrent requests into one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,24 +16,24 @@ use crate::connection::pool::Connections;
 use crate::metadata::{Errors, Metadata, Topic};
 use crate::{BrokerError, CallError, Leader};
 
-/// The capacity of the queue of refresh requests. If it is full, a caller waits for room only if it needs the result.
-/// Other requests are dropped, because a refresh is coming anyway.
+/// How many refresh requests can be queued. If the queue is full, a caller that needs the result waits for room. Other
+/// requests are dropped, because a refresh is coming anyway.
 const REQUESTS_MAX: usize = 256;
 
-/// The minimum interval between two refreshes, so that many simultaneous failures cost one refresh. Requests for a new
-/// topic do not wait for it.
+/// The minimum interval between two refreshes, so that many simultaneous failures cause only one refresh. The first
+/// lookup of a topic is exempt.
 pub(crate) const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
-/// The longest wait for one broker's answer before the next broker is tried. Brokers answer from memory, and a hung
-/// broker must not delay the refresh.
+/// How long to wait for one broker's answer before trying the next broker. It can be short because brokers answer from
+/// memory, and it keeps a hung broker from delaying the refresh.
 const BROKER_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// The longest wait for a metadata response if the broker may first have to create the topic and wait for leader
 /// elections.
 const CREATION_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
-/// How long a topic may be unknown to the brokers before it counts as missing. A new topic is known to all brokers well
-/// within this time.
+/// How long the client keeps looking up an unknown topic before reporting it as missing. A new topic reaches all
+/// brokers well within this time.
 const UNKNOWN_TOPIC_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 5_000 });
 
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +52,7 @@ pub(crate) enum MetadataError {
     Topic(BrokerError),
 }
 
-/// A request for a refresh, or several ones combined.
+/// One refresh request, or several merged into one.
 #[derive(Default)]
 struct RefreshRequest {
     topics: Vec<TopicName>,

@@ -1,4 +1,4 @@
-//! Partitions by the hash of the key, like Kafka's Java client.
+//! Chooses a record's partition by hashing its key, like Kafka's Java client.
 
 use tidelog_proto::ids::PartitionId;
 use tidelog_proto::key_hash::partition_for_key;
@@ -8,7 +8,7 @@ use super::{PartitionRequest, Partitioner, Sticky};
 /// Assigns records by the hash of their key, so records with equal keys share a partition. Records without a key go to
 /// [`Sticky`]. This is the default.
 ///
-/// Keys go to the same partitions as with Kafka's Java client while the number of partitions stays the same.
+/// Given the same number of partitions, a key goes to the same partition as with Kafka's Java client.
 #[derive(Clone, Debug, Default)]
 pub struct KeyHash {
     without_key: Sticky,

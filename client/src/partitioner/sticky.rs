@@ -15,7 +15,7 @@ pub struct Sticky {
     by_topic: BTreeMap<TopicName, Stay>,
 }
 
-/// The current partition of a topic, and the bytes that it has received since the last change.
+/// The partition that a topic's records currently go to, and how many bytes it has received since it was chosen.
 #[derive(Clone, Copy, Debug)]
 struct Stay {
     partition: PartitionId,

@@ -37,7 +37,7 @@ pub(super) struct GatheredBatch<T> {
     number: BatchNumber,
     builder: BatchBuilder,
     tokens: T,
-    /// The trace context of the batch's first record whose trace is sampled.
+    /// The trace context of the first sampled record in the batch.
     trace: Option<TraceContext>,
     created_at: Duration,
     /// The bytes that the batch's records occupy in the producer's buffer.
@@ -120,7 +120,7 @@ impl<T: Default> Accumulator<T> {
         }
     }
 
-    /// Returns the slot of a partition, which is the index of its queue. Creates the queue on first use.
+    /// Returns the slot of a partition: the index of the partition's queue. Creates the queue on first use.
     pub(super) fn slot(&mut self, topic: &TopicName, partition: PartitionId) -> Slot {
         if let Some(slot) = self.slots.get(topic).and_then(|of_topic| of_topic.get(&partition)) {
             return *slot;
@@ -243,7 +243,8 @@ impl<T: Default> Accumulator<T> {
         taken
     }
 
-    /// Closes all batches, so that they are sent without lingering. Returns the number of the next batch.
+    /// Closes all batches, so that they are sent without lingering. Returns the number that the next new batch will
+    /// get.
     pub(super) fn close_batches(&mut self) -> BatchNumber {
         for slot in &self.filled {
             for batch in &mut self.queues[slot.0].batches {

@@ -1,4 +1,4 @@
-//! An encoded batch, as the producer tracks it through all retries until its outcome is known.
+//! An encoded batch, and the state that the producer keeps for it across retries until its outcome is known.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use tidelog_proto::ids::Offset;
 
 use crate::ProduceError;
 
-/// The index of a partition among those that this producer has written to.
+/// The index of a partition in the producer's list of the partitions that it has written to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Slot(pub(super) usize);
 
-/// The number of a batch, in the order of creation over all partitions.
+/// Numbers the batches in the order of their creation. All partitions share one counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct BatchNumber(pub(super) u64);
 
@@ -22,8 +22,8 @@ pub(super) struct Batch<T> {
     pub(super) slot: Slot,
     pub(super) number: BatchNumber,
     pub(super) records: RecordBatch,
-    /// The producer id, epoch and sequence. `None` without idempotence, and until the batch has a sequence in the
-    /// current epoch.
+    /// The producer id, epoch and sequence. `None` if idempotence is off, or if the batch has no sequence in the
+    /// current epoch yet.
     pub(super) stamp: Option<ProducerStamp>,
     pub(super) trace: Option<TraceContext>,
     pub(super) tokens: T,
@@ -54,7 +54,7 @@ pub(super) struct Appended {
     pub(super) log_append_time_ms: Option<i64>,
 }
 
-/// The result of a finished batch, and the tokens through which it is reported for each record.
+/// The result of a finished batch, with the tokens needed to report that result for each record.
 #[derive(Debug)]
 pub(super) struct Completion<T> {
     pub(super) tokens: T,
@@ -62,5 +62,5 @@ pub(super) struct Completion<T> {
     pub(super) result: Result<Appended, ProduceError>,
 }
 
-/// A batch that was encoded, or the failure to encode it.
+/// The result of encoding: the encoded batch, or a completion that reports the error.
 pub(super) type Encoded<T> = Result<Batch<T>, Completion<T>>;

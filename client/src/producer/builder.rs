@@ -16,8 +16,8 @@ use crate::partitioner::{KeyHash, Partitioner, RoundRobin, Sticky};
 use crate::setters::setters;
 use crate::{Producer, ProducerConfigError};
 
-/// The maximum number of batches in flight for one partition. It equals the number of recent batches that a broker
-/// remembers per producer to detect retries.
+/// The maximum number of batches in flight for one partition. A broker can detect a retry only among a producer's most
+/// recent batches, and it remembers this many.
 const IN_FLIGHT_MAX: usize = 16;
 
 /// The default of `in_flight_max`. Eight full batches take only 2 MiB, so a stalled partition does not block the other
@@ -27,7 +27,7 @@ const IN_FLIGHT: usize = 8;
 /// The size at which a request is full: large enough that its overhead is negligible, small enough for frequent acks.
 const REQUEST_BYTES: usize = 1024 * 1024;
 
-/// How long the producer waits for an ack beyond the request timeout. After that, the stream counts as stuck.
+/// How much longer than the request timeout the producer waits for an ack. After that, the stream counts as stuck.
 const ACK_GRACE: Duration = Duration::from_secs(5);
 
 /// An upper bound for the bytes that a request adds around a single batch. The batch size limit leaves this much room,
@@ -88,8 +88,8 @@ impl ProducerBuilder {
         compression(batches.compression: Compression);
         /// Sets the size at which a batch is full, before compression. Default: 256 KiB.
         batch_bytes(batches.batch_bytes: u32);
-        /// Sets the maximum size of a batch that contains a single large record. Default: 1 MiB, the default limit of
-        /// topics.
+        /// Sets the size limit for a record that exceeds `batch_bytes` and so gets a batch of its own. Default: 1 MiB,
+        /// which is also the default limit of a topic.
         batch_bytes_max(batches.batch_bytes_max: u32);
         /// Sets the size of the buffer for records that are not acknowledged yet. `send` waits while it is full.
         /// Default: 32 MiB.
@@ -107,13 +107,13 @@ impl ProducerBuilder {
     setters! {
         /// Sets how many batches of one partition may be in flight, at most 16. Default: 8.
         in_flight_max(sending.in_flight_max: usize);
-        /// Sets when brokers acknowledge a record. Default: when it is committed. Levels other than `All` disable
-        /// idempotence.
+        /// Sets when brokers acknowledge a record. Default: once the record is committed. Levels other than `All`
+        /// disable idempotence.
         acks(sending.acks: Acks);
         /// Sets whether brokers recognise retries, so that each record is stored exactly once and in order. Default:
         /// `true`.
         idempotent(sending.is_idempotent: bool);
-        /// Sets the time limit for the acknowledgement of a record, including all retries. Default: 120 s.
+        /// Sets how long a record may take to be acknowledged, including all retries. Default: 120 s.
         delivery_timeout(sending.delivery_timeout: Duration);
         /// Sets how long `send` may wait for metadata of the topic and for room in the buffer. Default: 60 s.
         max_block(max_block: Duration);

@@ -10,8 +10,8 @@ use super::delivery::{BatchDeliveries, Delivery};
 use super::send_span::SendSpan;
 use crate::{ProduceError, SendError};
 
-/// Resolves when each of its records is acknowledged or has failed for good. If records have failed, the result is the
-/// error of the first one. Dropping it does not affect the records.
+/// A future that resolves once every record is acknowledged or has failed for good. If any records fail, it returns the
+/// first one's error. Dropping the future does not affect the records.
 ///
 /// To learn the offset or the error of each record, use [`Deliveries::each`].
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ use crate::{ProduceError, SendError};
 pub struct Deliveries {
     /// The records, in the order in which they were accepted.
     runs: Vec<Run>,
-    /// The number of runs, from the start, whose result is known.
+    /// How many entries at the front of `runs` have a known result.
     resolved: usize,
     first_error: Option<ProduceError>,
     /// The tracing span of the call, which ends when this future resolves; `None` if the call is not traced.
@@ -40,7 +40,7 @@ struct Run {
 pub struct SendAllError {
     /// Why the record was rejected.
     pub error: SendError,
-    /// The deliveries of the earlier records. Their number is the index of the rejected record.
+    /// The deliveries of the records before the rejected one. Their count is also the index of the rejected record.
     pub accepted: Box<Deliveries>,
 }
 
@@ -76,7 +76,7 @@ impl Deliveries {
         }
     }
 
-    /// Attaches a span that ends with the deliveries.
+    /// Attaches a tracing span, which ends when this future resolves.
     #[cfg(feature = "opentelemetry")]
     pub(super) fn within(self, span: Option<SendSpan>) -> Self {
         Self { span, ..self }

@@ -19,7 +19,8 @@ pub struct RecordMetadata {
     pub topic: TopicName,
     /// The partition of the record.
     pub partition: PartitionId,
-    /// The offset of the record. `None` with `Acks::None`, or if an earlier try was stored and its offset is unknown.
+    /// The offset of the record. `None` with `Acks::None`. Also `None` if an earlier try had already stored the record
+    /// and the broker no longer knows the offset.
     pub offset: Option<Offset>,
     /// The timestamp in milliseconds since the Unix epoch. It is the record's own timestamp, unless the topic is
     /// configured to use the log append time.
@@ -43,7 +44,7 @@ pub struct Delivery {
 
 #[cfg(feature = "opentelemetry")]
 impl Delivery {
-    /// Attaches a span that ends with the delivery.
+    /// Attaches a tracing span, which ends when the delivery resolves.
     pub(super) fn within(self, span: Option<SendSpan>) -> Self {
         let mut delivery = self;
         delivery.span = span;
@@ -52,7 +53,8 @@ impl Delivery {
 }
 
 impl Delivery {
-    /// Returns the delivery of the record `distance` places later in the same batch, which has the same timestamp.
+    /// Returns the delivery for a later record of the same batch, `distance` records after this one. Both records must
+    /// have the same timestamp.
     pub(super) fn later(&self, distance: u32) -> Self {
         Self::new(Arc::clone(&self.batch), self.place + distance, self.timestamp_ms)
     }
@@ -173,8 +175,8 @@ impl BatchDeliveries {
         Delivery::new(Arc::clone(outcome), place, timestamp_ms)
     }
 
-    /// Adds the next record without a delivery of its own, if `first.later(distance)` can serve as its delivery.
-    /// Returns whether the record was added.
+    /// Adds the next record without creating a `Delivery` for it. This works only if the delivery can be derived
+    /// afterwards with `first.later(distance)`. Returns whether the record was added.
     pub(super) fn extend(&mut self, first: &Delivery, distance: u32, timestamp_ms: i64) -> bool {
         let is_next = self.outcome.as_ref().is_some_and(|outcome| Arc::ptr_eq(outcome, &first.batch))
             && first.place + distance == self.records

@@ -1,4 +1,4 @@
-//! Decides when, and to which brokers, the batches of all partitions of a producer are sent. Does no I/O.
+//! Decides when a producer sends each batch, and to which broker. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
@@ -26,13 +26,13 @@ pub(super) struct SendSettings {
     pub(super) request_bytes: usize,
     /// The time limit from the creation of a batch to its ack, including all retries.
     pub(super) delivery_timeout: Duration,
-    /// The time without an ack after which a stream counts as stuck.
+    /// A stream counts as stuck if a batch waits this long for its ack.
     pub(super) ack_timeout: Duration,
     pub(super) backoff: Backoff,
 }
 
-/// The start time and the results of a round: one pass over all partitions, in which each stream gets at most one
-/// request.
+/// The inputs and results of one round. A round is a pass over all partitions that builds at most one request per
+/// stream.
 #[derive(Debug)]
 pub(super) struct Round<'a, T> {
     now: Duration,
@@ -88,7 +88,7 @@ impl<T: Default> Dispatcher<T> {
         }
     }
 
-    /// Takes from the accumulator the batches that can be sent now. The caller encodes them and passes them to
+    /// Removes the batches that can be sent now from the accumulator. The caller encodes them and passes them to
     /// [`Dispatcher::send`] in the same order.
     pub(super) fn gather(
         &mut self,
@@ -221,7 +221,7 @@ impl<T: Default> Dispatcher<T> {
         (Some(partition), done)
     }
 
-    /// Drops the producer id if a partition can no longer use it.
+    /// Discards the current producer id if any partition has marked it as unusable.
     fn drop_retired_identity(&mut self) {
         let present = self.identity.map(|(id, _)| id);
         if present.is_some() && self.windows.values().any(|window| window.retired == present) {

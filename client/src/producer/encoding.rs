@@ -9,8 +9,8 @@ use tokio::task::spawn_blocking;
 use super::accumulator::GatheredBatch;
 use super::batch::Encoded;
 
-/// The smallest total size of batches for which encoding is spread over several threads. Below it, starting a helper
-/// thread takes longer than the encoding itself.
+/// Encoding is spread over several threads only if the batches add up to at least this size. For less data, starting a
+/// helper thread takes longer than the encoding itself.
 const HELPED_BYTES_MIN: usize = 64 * 1024;
 
 /// Encodes batches on up to `at_once` processors. Returns them in the same order.

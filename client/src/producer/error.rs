@@ -126,7 +126,7 @@ impl SendError {
     }
 }
 
-/// A record that `send` had accepted was not stored, or it is unknown whether it was stored.
+/// `send` accepted the record, but storing it failed or the outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProduceError {
     /// The broker refused the batch of the record.
@@ -138,7 +138,7 @@ pub enum ProduceError {
         partition: PartitionId,
         /// The broker's error.
         error: BrokerError,
-        /// Whether an earlier try without an answer may have stored the record.
+        /// Whether the record may be in the log anyway, because an earlier try got no answer.
         may_be_stored: bool,
     },
     /// The broker is unreachable, or the producer got no producer id.
@@ -160,13 +160,13 @@ pub enum ProduceError {
         partition: PartitionId,
         /// The delivery timeout.
         after: Duration,
-        /// Whether the record was sent and may be stored.
+        /// Whether the record was sent, and so may be in the log.
         may_be_stored: bool,
         /// The last failure, if any.
         cause: Option<Box<ProduceError>>,
     },
-    /// The record was sent and may be stored. It was not sent again, because an earlier batch of its partition failed
-    /// for good, and the broker could no longer recognise a retry.
+    /// The record was sent and may be in the log. The producer did not retry it: an earlier batch of its partition had
+    /// failed for good, so the broker could no longer detect a duplicate.
     #[error(
         "{topic}/{partition}: an earlier batch failed, this record may or may not be stored; look for it before you \
          send it again"
@@ -197,7 +197,7 @@ pub enum ProduceError {
 
 impl ProduceError {
     /// Checks whether sending the record again may succeed. The producer has already retried until the delivery
-    /// timeout. If the record may be stored, another `send` may store it twice.
+    /// timeout. If the record is already in the log despite the error, another `send` stores it twice.
     #[must_use]
     pub fn is_retriable(&self) -> bool {
         match self {
@@ -208,7 +208,7 @@ impl ProduceError {
         }
     }
 
-    /// Checks whether the record may be stored despite the error.
+    /// Checks whether the record may have been stored despite the error.
     #[must_use]
     pub const fn may_be_stored(&self) -> bool {
         match self {

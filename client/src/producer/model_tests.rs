@@ -29,17 +29,17 @@ enum Op {
     /// Appends a record of this size to a partition.
     Append(u32, usize),
     Step,
-    /// The broker of a stream appends its next batch.
+    /// The broker appends the next batch that was sent on a stream.
     Serve(usize),
     /// The next ack of a stream arrives.
     Deliver(usize),
     /// A stream breaks. Its batches may still be appended later.
     Break(usize),
-    /// A batch of a broken stream is appended late.
+    /// The broker belatedly appends a batch that was sent before its stream broke.
     ServeLate(usize),
     /// The next batch is refused.
     Refuse(ErrorCode),
-    /// The next batch is appended, but answered with an error.
+    /// The broker appends the next batch, but answers with an error.
     GiveUp(ErrorCode),
     /// A partition gets another leader.
     MoveLeader(u32),
@@ -332,7 +332,7 @@ impl World {
         self.step();
     }
 
-    /// Lets the broker of the first stream answer its next batches.
+    /// Lets the broker answer the next `batches` batches on the first stream.
     fn answer_next(&mut self, batches: usize) {
         for _ in 0..batches {
             self.cluster.serve(0);
@@ -380,7 +380,7 @@ impl World {
         panic!("the producer does not finish");
     }
 
-    /// Checks the guarantees of the producer at the end.
+    /// Checks the producer's guarantees at the end of a run.
     fn check(&self, is_idempotent: bool) {
         let kept = (self.accumulator.buffered_bytes, self.accumulator.reserved_bytes);
         assert_eq!(kept, (0, 0), "the buffer is empty");

@@ -11,8 +11,8 @@ use crate::connection::broker_streams::{BrokerStreams, StreamId, ended_by_broker
 use crate::connection::pool::Connections;
 use crate::metadata::Route;
 
-/// The length of the request queue of a stream. It is long enough to keep the connection busy until the sender task
-/// runs again, and short enough that a slow broker delays only its own partitions.
+/// How many requests a stream can queue: enough to keep the connection busy until the sender task runs again, but few
+/// enough that a slow broker delays only its own partitions.
 const REQUESTS_MAX: usize = 4;
 
 /// An event that a produce stream reports to the sender task.
@@ -54,7 +54,7 @@ impl ProduceStreams {
     fn start(&mut self, route: &Route) -> StreamId {
         let (connections, gathering) = (Arc::clone(&self.connections), Arc::clone(&self.gathering));
         let (events, address) = (self.events.clone(), Arc::clone(&route.address));
-        // A previous stream to the broker's old address need not be aborted: it ends after its last request.
+        // If the broker's address has changed, the old stream need not be aborted: it ends after its last request.
         let (id, _) = self.open.start(route, |id, queue| async move {
             let ended = run(&connections, &address, queue, gathering, &events).await;
             let error = ended.err().unwrap_or_else(|| ended_by_broker(&address));

@@ -1,4 +1,4 @@
-//! The span of a record, from `send` until its acknowledgement, in the trace of the application.
+//! The tracing span that covers a record from `send` to its acknowledgement. It is part of the application's trace.
 
 use std::fmt::Display;
 
@@ -19,7 +19,7 @@ impl SendSpan {
     /// Starts a tracing span for records of `topic`, and returns the trace context to send with them. If the trace is
     /// not sampled, returns `parent_context` and no span.
     ///
-    /// The parent is `parent_context`, or the current span of the application.
+    /// The span's parent is `parent_context` if given, and otherwise the application's current span.
     pub(super) fn start(topic: &str, parent_context: Option<TraceContext>) -> (Option<TraceContext>, Option<Self>) {
         let parent = parent_context.map_or_else(Context::current, |context| {
             let (trace_id, span_id) = (TraceId::from_bytes(context.trace_id), SpanId::from_bytes(context.span_id));
@@ -44,7 +44,8 @@ impl SendSpan {
         (trace, Some(Self(span)))
     }
 
-    /// Passes the span to `attach`, with the delivery. If a record was not accepted, ends the span with the error.
+    /// If `taken` is a delivery, calls `attach` to attach the span to it. If `taken` is an error, ends the span with
+    /// that error.
     pub(super) fn follow<D, E: Display>(
         span: Option<Self>,
         taken: Result<D, E>,

@@ -1,4 +1,4 @@
-//! The task of a producer: does the I/O that the state machines request.
+//! The producer's background task, which does the I/O that the state machines request.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::connection::broker_streams::StreamId;
 use crate::metadata::Metadata;
 use crate::{BrokerError, CallError, ProduceError};
 
-/// The length of the queue for events of all streams. If it is full, streams stop reading from their brokers.
+/// The capacity of the event queue that all streams share. While it is full, streams stop reading from their brokers.
 const EVENTS_MAX: usize = 64;
 
 /// How long the task sleeps if nothing is due.
@@ -58,7 +58,7 @@ pub(super) struct SenderTask {
     flushes: VecDeque<(BatchNumber, oneshot::Sender<()>)>,
     /// The pending calls of `close`.
     closes: Vec<oneshot::Sender<()>>,
-    /// The topics with an unknown leader in this step.
+    /// The topics for which the current step could not find a partition's leader.
     unrouted: BTreeSet<TopicName>,
     settings: SendSettings,
     is_closing: bool,
@@ -295,7 +295,7 @@ impl SenderTask {
         self.complete(waiting.into_iter().map(|batch| batch.failed(refused)).collect());
     }
 
-    /// Resolves the deliveries and releases their room in the buffer.
+    /// Resolves the deliveries of finished batches, and frees their buffer space.
     fn complete(&self, done: Vec<Completion<BatchDeliveries>>) {
         let mut bytes = 0;
         for completion in done {

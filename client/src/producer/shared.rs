@@ -64,7 +64,7 @@ impl ProducerShared {
     /// Appends each record to the open batch of its partition, and stops at the first one that is rejected.
     ///
     /// `join` creates the delivery of a record; it receives the batch's deliveries, the partition and the timestamp.
-    /// `room` holds the buffer space for all records. The share of the accepted ones stays reserved until the sender
+    /// `room` holds the buffer space for all records. The space for accepted records stays reserved until the sender
     /// task releases it.
     pub(super) fn append(
         &self,
@@ -114,8 +114,8 @@ impl GatheringState {
         let partition = match (record.partition, &mut self.partitioner) {
             (Some(partition), _) => partition,
             (None, None) => return Err(SendError::NoPartition { topic: topic.name.clone() }),
-            // Partition a keyless record by its message ID. Queues detect duplicates only within a partition, so
-            // records with the same ID must go to the same partition.
+            // If a record has no key, choose its partition by its message ID. Queues detect duplicates only within a
+            // partition, so records with the same ID must go to the same partition.
             (None, Some(_)) if let Some(id) = record.keyless_message_id() => partition_for_key(id, partition_count),
             (None, Some(partitioner)) => partitioner.partition(&PartitionRequest {
                 topic: &topic.name,

@@ -38,12 +38,12 @@ pub(super) struct Window<T> {
     /// The producer id, epoch and sequence of the next batch. `None` without idempotence, or before they are assigned.
     place: Option<(ProducerId, ProducerEpoch, Sequence)>,
     /// Whether the broker has acknowledged a batch with the current producer id and epoch. Until it has, only one batch
-    /// may be in flight. A broker accepts any sequence from an unknown producer. If it refused the first batch, it
-    /// could therefore append the second one out of order.
+    /// may be in flight, because a broker accepts any sequence from an unknown producer. With two in flight, it could
+    /// refuse the first batch and append the second one out of order.
     is_known: bool,
     to_send: VecDeque<Batch<T>>,
     in_flight: VecDeque<Batch<T>>,
-    /// The stream with the batches in flight, if any.
+    /// The stream on which the in-flight batches were sent, if there are any.
     pub(super) stream: Option<StreamId>,
     is_draining: bool,
     reset: Reset,
@@ -75,7 +75,7 @@ impl<T: Default> Window<T> {
         }
     }
 
-    /// Checks whether no batch is in flight or waits to be sent.
+    /// Checks that the window is empty: no batch is in flight or waiting to be sent.
     pub(super) fn is_idle(&self) -> bool {
         self.to_send.is_empty() && self.in_flight.is_empty()
     }
@@ -99,7 +99,7 @@ impl<T: Default> Window<T> {
         self.is_idempotent && self.place.is_none()
     }
 
-    /// Starts with sequence 0 of this producer id and epoch.
+    /// Switches to this producer id and epoch, and restarts the sequence at 0.
     pub(super) fn start_epoch(&mut self, id: ProducerId, epoch: ProducerEpoch) {
         self.place = Some((id, epoch, Sequence::new(0)));
         self.is_known = false;
@@ -156,7 +156,7 @@ impl<T: Default> Window<T> {
         self.in_flight.back()
     }
 
-    /// Completes a batch that was sent without acks.
+    /// Completes the batch that was just sent with `Acks::None`, as no ack will arrive.
     pub(super) fn complete_unacked(&mut self) -> Option<Completion<T>> {
         let batch = self.in_flight.pop_back()?;
         self.stream = None;
@@ -202,7 +202,7 @@ impl<T: Default> Window<T> {
         let failure = ProduceError::Refused { topic, partition, error: error.clone(), may_be_stored };
         match error.code {
             Some(ErrorCode::DuplicateSequence) if self.is_idempotent => {
-                // An earlier try is in the log, but its offset is unknown.
+                // An earlier try has already stored the batch, but its offset is unknown.
                 return Some(batch.finished(Ok(Appended::default())));
             }
             Some(ErrorCode::OutOfOrderSequence) if self.is_idempotent => {
@@ -231,7 +231,7 @@ impl<T: Default> Window<T> {
         self.retry_later(batch, moment, backoff, retry_after)
     }
 
-    /// Returns a batch to `to_send`. It is sent again when no batch is in flight.
+    /// Puts a batch back into `to_send`. It is sent again once no batch is in flight.
     fn retry_later(
         &mut self,
         batch: Batch<T>,
@@ -253,7 +253,8 @@ impl<T: Default> Window<T> {
         None
     }
 
-    /// Schedules a new producer epoch. Giving up a batch that already has a sequence leaves a gap in the sequences.
+    /// Schedules a new producer epoch. This is needed after a batch with an assigned sequence is given up, because that
+    /// leaves a gap in the sequences.
     fn skip_sequence(&mut self) {
         if self.is_idempotent {
             self.reset = self.reset.max(Reset::Epoch);

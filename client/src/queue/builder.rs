@@ -13,7 +13,7 @@ use super::records::list::resolve_position;
 use crate::cluster::{Cluster, Target};
 use crate::{Admin, Position};
 
-/// The value of the config `filter` that selects all records.
+/// The value that disables the `filter` config, so that the queue delivers all records.
 const NO_FILTER: &str = "none";
 
 /// Opens a [`Queue`], and creates it if it does not exist.
@@ -28,7 +28,7 @@ pub struct QueueBuilder {
     is_unroutable: bool,
 }
 
-/// Where in its topic a new queue starts to deliver.
+/// The position in the topic from which a new queue starts delivering.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum QueueStart {
     /// The oldest record of each partition.
@@ -52,7 +52,7 @@ pub struct OpenedQueue {
     pub queue: Queue,
     /// Whether the call created the queue.
     pub created: bool,
-    /// The number of existing offsets that a new queue skips because they are before its start position.
+    /// How many existing offsets lie before the start position of a new queue, and are therefore skipped.
     pub skipped: u64,
 }
 
@@ -69,7 +69,8 @@ impl QueueBuilder {
         self
     }
 
-    /// Sets where in its topic a new queue starts. Default: at the first record produced after the queue is created.
+    /// Sets the position in the topic from which a new queue starts delivering. Default: the first record produced
+    /// after the queue is created.
     #[must_use]
     pub fn start(mut self, start: QueueStart) -> Self {
         self.start = Some(start);
@@ -117,7 +118,7 @@ impl QueueBuilder {
         self
     }
 
-    /// Delivers only the records that no other queue on the topic selects with its filter.
+    /// Delivers only the records that match none of the filters of the topic's other queues.
     ///
     /// The other queues' filters are read once, when this queue is opened. If they change, open this queue with
     /// `unroutable` again.

@@ -15,8 +15,8 @@ use super::member::command::Command;
 use super::member::task::{MemberSettings, MemberTask};
 use crate::CallError;
 
-/// The maximum prefetch. On reconnecting, a consumer reports all records that it holds, and the report is limited to
-/// this many records.
+/// The maximum prefetch. When a consumer reconnects, it must report all records that it holds, and brokers accept at
+/// most this many in a report.
 const PREFETCH_MAX: usize = 100_000;
 
 /// Configures a [`QueueConsumer`].
@@ -36,8 +36,8 @@ pub struct QueueConsumerBuilder {
 pub struct QueueConsumer {
     member_id: String,
     prefetch: usize,
-    /// The jobs from the background task. The channel can be unbounded, because the prefetch limits the jobs here and
-    /// in `received`.
+    /// Receives jobs from the background task. The channel can be unbounded, because the prefetch already limits how
+    /// many jobs are in the channel and in `received` together.
     deliveries: mpsc::UnboundedReceiver<Result<Vec<Job>, QueueError>>,
     received: VecDeque<Job>,
     commands: mpsc::UnboundedSender<Command>,
@@ -63,8 +63,8 @@ impl QueueConsumerBuilder {
         self
     }
 
-    /// Sets a limit on the total size of the unsettled records from one broker. At the limit, that broker pauses
-    /// delivery to this consumer. Default: 8 MiB.
+    /// Limits the total size of the unsettled records that the consumer holds from each broker. A broker pauses
+    /// delivery to this consumer when it reaches the limit. Default: 8 MiB.
     #[must_use]
     pub fn prefetch_bytes(mut self, bytes: u32) -> Self {
         self.settings.bytes_max = bytes.max(1);
@@ -109,8 +109,8 @@ impl QueueConsumer {
     /// Waits for the next record. Skips prefetched records that were revoked or cancelled. Cancel-safe.
     ///
     /// # Errors
-    /// If the consumer has ended for good, such as after the deletion of the queue. Later calls return `None`. The
-    /// consumer retries after all other errors instead of returning them.
+    /// If the consumer has stopped for good, for example because the queue was deleted. Later calls return `None`.
+    /// Other errors are never returned, because the consumer retries after them.
     pub async fn next(&mut self) -> Option<Result<Job, QueueError>> {
         loop {
             if let Some(job) = self.start_job() {
@@ -127,7 +127,7 @@ impl QueueConsumer {
     /// both `max` and the prefetch. Cancel-safe.
     ///
     /// # Errors
-    /// If the consumer has ended for good, such as after the deletion of the queue.
+    /// If the consumer has stopped for good, for example because the queue was deleted.
     pub async fn next_batch(&mut self, max: usize, linger: Duration) -> Result<JobBatch, QueueError> {
         let max = max.clamp(1, self.prefetch);
         loop {

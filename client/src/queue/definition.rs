@@ -1,4 +1,4 @@
-//! The handle of a queue: its definition, and calls to its leaders.
+//! The queue handle, which holds a queue's definition and calls the leaders of its partitions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub struct QueueListing {
     /// The dead-letter topic, which receives the records that the queue gives up on; `None` if such records are
     /// dropped.
     pub dead_letter_topic: Option<String>,
-    /// All effective configs by key: the value, and whether it is the default.
+    /// All effective configs, by key. Each entry holds the value, and whether that value is the default.
     pub configs: BTreeMap<String, (String, bool)>,
 }
 
@@ -70,7 +70,7 @@ impl Queue {
         self.topic.as_str()
     }
 
-    /// Returns the definition at the time when the queue was opened.
+    /// Returns the queue's definition as it was when the queue was opened.
     #[must_use]
     pub fn listing(&self) -> &QueueListing {
         &self.listing
@@ -119,14 +119,14 @@ impl Queue {
         self.cluster.metadata.known_topic(self.topic()).ok_or_else(deleted)
     }
 
-    /// Returns the metadata of the topic after a refresh.
+    /// Refreshes the topic's metadata and returns it.
     pub(super) async fn current_topic(&self) -> Result<Arc<Topic>, QueueError> {
         self.cluster.retried(|_| self.cluster.metadata.find((*self.topic).clone())).await?;
         self.known_topic()
     }
 
-    /// Returns the call target for the leader of a partition. Fails at once if the partition does not exist, because
-    /// the call itself would treat that error as retriable.
+    /// Returns the call target for the leader of a partition. Fails at once if the partition does not exist; a call to
+    /// a missing partition would otherwise keep retrying.
     pub(super) async fn leader(&self, partition: u32) -> Result<Target<'_>, QueueError> {
         let id = PartitionId::new(partition);
         if !self.known_topic().is_ok_and(|topic| partition < topic.partition_count()) {

@@ -19,7 +19,7 @@ const LEADER_WAIT: Duration = Duration::from_millis(500);
 /// The delivery state of a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueDescription {
-    /// The partitions with a leader, by number.
+    /// The partitions that have a leader, ordered by number.
     pub partitions: Vec<QueuePartition>,
     /// The connected members, by ID.
     pub members: Vec<QueueMember>,
@@ -30,14 +30,14 @@ pub struct QueueDescription {
 pub struct QueuePartition {
     /// The partition.
     pub partition: u32,
-    /// The number of records that were never delivered. Includes unread records that may turn out to be delayed or
-    /// filtered out.
+    /// The number of records that have not been delivered yet. This includes records that the leader has not read,
+    /// which may turn out to be delayed or filtered out.
     pub undelivered: u64,
     /// Records that are ready for redelivery as soon as a consumer has room for them.
     pub available: u64,
     /// Records that are locked by consumers and being processed.
     pub acquired: u64,
-    /// Records that wait for their next attempt.
+    /// Records that have failed and are waiting for their next attempt.
     pub backoff: u64,
     /// Records that are being moved to the dead-letter topic.
     pub dead: u64,
@@ -58,11 +58,11 @@ pub struct QueuePartition {
     pub cancelled: u64,
     /// Records that were dropped as duplicates.
     pub duplicates: u64,
-    /// Unsettled records that retention or `DeleteRecords` deleted.
+    /// Records that retention or `DeleteRecords` deleted before they were settled.
     pub missed: u64,
-    /// Unsettled records that compaction removed after the queue had read them.
+    /// Records that compaction removed after the queue had read them, but before they were settled.
     pub compacted: u64,
-    /// The lowest offset that may be unsettled.
+    /// All records below this offset are settled.
     pub first_unsettled_offset: u64,
     /// The partition's high watermark.
     pub end_offset: u64,

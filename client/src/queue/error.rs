@@ -28,7 +28,7 @@ pub enum QueueError {
         /// The reason.
         reason: String,
     },
-    /// The queue ended the member's connection for good.
+    /// The queue has permanently disconnected this member.
     #[error("the queue refused this member: {0}")]
     Refused(BrokerError),
     /// A lookup of offsets failed.
@@ -43,7 +43,7 @@ pub enum QueueError {
     /// The producer for tasks cannot be started.
     #[error(transparent)]
     Producer(#[from] ProducerConfigError),
-    /// The task is stored and will be delivered. Its ID is unknown: the ID contains the record's offset, and the
+    /// The task is stored and will be delivered, but its ID is unknown. The ID contains the record's offset, and the
     /// response with that offset was lost.
     #[error("the task is stored in partition {partition}, but the response with its offset was lost")]
     UnknownOffset {
@@ -56,7 +56,7 @@ pub enum QueueError {
         /// The name of the queue.
         name: String,
     },
-    /// A new queue cannot start at the offsets of a consumer group.
+    /// A new queue was told to start at a consumer group's offsets, but the group has committed none for the topic.
     #[error("group {group} has no committed offsets in topic {topic}; choose another start")]
     NoCommittedOffsets {
         /// The name of the group.

@@ -17,10 +17,10 @@ use super::error::SettleError;
 use super::member::command::{Command, Reply, Settlement};
 
 /// A delivered record that the application must settle: accept, retry, release or reject. The record is locked for this
-/// consumer, which by default renews the lock until the job is settled.
+/// consumer. By default, the consumer keeps renewing the lock until the job is settled.
 ///
-/// Each settling method returns once a majority of the replicas has synced the outcome. It waits while the partition
-/// has no leader. A dropped job is released: the queue delivers the record again, at once.
+/// Each method that settles the job returns once a majority of the replicas has synced the outcome to disk. It waits
+/// while the partition has no leader. Dropping a job releases it: the queue redelivers the record at once.
 #[derive(Debug)]
 pub struct Job {
     context: JobContext,
@@ -65,7 +65,7 @@ impl Job {
         self.fail(Failure::retry(reason)).await
     }
 
-    /// Reports a failure like [`Job::retry`], with a delay until the next delivery.
+    /// Reports a failure like [`Job::retry`], but redelivers the record after `delay`.
     ///
     /// # Errors
     /// If the delay exceeds 7 days, the lock is lost, or the consumer is closed.
@@ -98,7 +98,8 @@ impl Job {
         self.settle(failure.outcome()).await
     }
 
-    /// Extends the lock, up to `lock_max_ms` after the delivery. Only needed if automatic renewal is off.
+    /// Renews the lock. A lock cannot last longer than `lock_max_ms` from the delivery. Only needed if automatic
+    /// renewal is off.
     ///
     /// # Errors
     /// If the lock is lost, or the consumer is closed.
@@ -110,8 +111,8 @@ impl Job {
         renewed.await.unwrap_or(Err(SettleError::Closed))
     }
 
-    /// Sends an outcome without waiting for confirmation. If `checked` is an error, reports a failed attempt instead. A
-    /// release would cause an immediate redelivery, and the same error would repeat without a backoff.
+    /// Sends an outcome without waiting for confirmation. If `checked` is an error, reports a failed attempt instead.
+    /// Releasing the record would be wrong: it would be redelivered at once, and hit the same error with no backoff.
     pub(super) fn settle_nowait(mut self, checked: Result<Outcome, SettleError>) {
         self.send(checked.unwrap_or_else(|error| outcome::retry(error.to_string(), None)), Reply::None);
     }

@@ -1,6 +1,6 @@
 //! The background task of a queue consumer.
 //!
-//! - `held` (records and their outcomes) and `credit` (the division of the prefetch) are state machines without I/O
+//! - `held` (tracks records and outcomes) and `credit` (splits the prefetch among brokers) are I/O-free state machines
 //! - `task`, `streams` and `liveness` do the I/O; `command` is what jobs and the consumer send to the task
 
 pub(super) mod command;

@@ -1,9 +1,9 @@
-//! The pages of queues over HTTP.
+//! The console's queue pages, tested over HTTP.
 
 use crate::broker::Broker;
 use crate::http::{get, post, text};
 
-/// Every form below `/queues`.
+/// Every form whose path starts with `/queues`.
 const FORMS: [&str; 13] = [
     "",
     "/emails/configs",

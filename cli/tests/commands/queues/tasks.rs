@@ -24,7 +24,7 @@ fn the_exit_code_of_a_command_settles_its_record() {
     assert_eq!(broker.column("queue records emails --state backoff", "record", "reason")[0], "exit code 75: busy");
     broker.refuses("queue status emails/0/3 --wait", "task emails/0/3 is dead");
 
-    // A mistyped command must not use up the attempts of all records.
+    // A mistyped `--exec` command must be refused. Otherwise it would use up every record's delivery attempts.
     broker.refuses("queue consume emails --exec ./missing.sh", "cannot run the command of --exec");
     assert_eq!(broker.task("emails/0/4")["attempts"], 0);
 }

@@ -19,7 +19,7 @@ pub(crate) use crate::connection::broker_streams::StreamId;
 pub(crate) struct Credit {
     buffer_bytes: i64,
     shares: i64,
-    /// The buffered bytes, including those from lost streams.
+    /// The total bytes in the buffer, including batches that arrived on streams that have since been lost.
     pub(crate) buffered_bytes: i64,
     streams: BTreeMap<StreamId, Balance>,
 }
@@ -33,8 +33,8 @@ struct Balance {
     buffered_bytes: i64,
 }
 
-/// While a stream has credit left, more is granted only in amounts of at least `1 / GRANT_PART` of its share of the
-/// buffer. This limits the number of messages.
+/// Avoids many small grants: while a stream has credit left, a grant must be at least `1 / GRANT_PART` of the stream's
+/// share of the buffer.
 const GRANT_PART: i64 = 4;
 
 impl Credit {
@@ -80,7 +80,7 @@ impl Credit {
         }
     }
 
-    /// Removes a batch from the buffered bytes, because it was taken or dropped.
+    /// Subtracts a batch from the buffered bytes after the application has taken it, or after it was dropped.
     pub(crate) fn release(&mut self, stream: StreamId, bytes: usize) {
         self.buffered_bytes -= signed(bytes);
         debug_assert!(self.buffered_bytes >= 0, "released bytes were buffered before");
@@ -98,7 +98,7 @@ impl Credit {
         Some(bytes)
     }
 
-    /// Checks whether any stream is due for a grant.
+    /// Checks whether any stream should be granted more credit now.
     pub(crate) fn has_grants(&self) -> bool {
         self.streams.keys().any(|stream| self.due(*stream).is_some())
     }

@@ -43,9 +43,9 @@ pub(crate) struct Fetcher {
     /// stream.
     by_fetch_id: HashMap<u32, Slot>,
     next_fetch_id: u32,
-    /// Fetch ids that are open at a broker but no longer needed.
+    /// The fetch ids that still have to be closed at their broker, because they are no longer needed.
     to_close: Vec<(StreamId, u32)>,
-    /// The partition whose batches are returned next.
+    /// The index of the partition whose turn it is to return a batch.
     turn: usize,
 }
 
@@ -239,8 +239,8 @@ impl Fetcher {
         if let Phase::Open { is_confirmed, .. } = &mut assignment.phase {
             *is_confirmed = true;
         }
-        // Replace a start position such as `End` or a timestamp with the offset that the broker resolved. If the stream
-        // breaks before the first record, reading then resumes at the same offset.
+        // The start position may be `End` or a timestamp. Replace it with the offset that the broker resolved it to, so
+        // that reading resumes at the same offset if the stream breaks before the first record.
         if offset_of(assignment.next).is_none() {
             assignment.next = Position::Offset(position);
             if assignment.ready.is_empty() {
@@ -336,8 +336,8 @@ impl Fetcher {
         None
     }
 
-    /// Handles the loss of a stream, and returns the topics that were read on it. Buffered batches are kept, and each
-    /// partition is later reopened at the offset after them.
+    /// Handles the loss of a stream, and returns the topics that were read on it. Buffered batches are kept. Each
+    /// partition is reopened later, at the offset that follows its last buffered batch.
     pub(crate) fn stream_lost(&mut self, lost: StreamId, moment: Moment) -> BTreeSet<TopicName> {
         self.credit.close(lost);
         self.to_close.retain(|(stream, _)| *stream != lost);
@@ -373,8 +373,8 @@ impl Fetcher {
                 let next = batch.header().next_offset();
                 let end = assignment.end;
                 assignment.position = Some(end.map_or(next, |end| next.min(end)));
-                // Control batches and empty batches are never buffered. If this was the last buffered batch, advance
-                // the position past any that followed it.
+                // Control batches and empty batches are never buffered. So once the buffer is empty, advance the
+                // position past any such batches that the broker has sent since.
                 if assignment.ready.is_empty()
                     && end.is_none()
                     && let Some(next) = offset_of(assignment.next)
@@ -403,7 +403,7 @@ impl Fetcher {
         self.assignments[slot.0].seek(to);
     }
 
-    /// Pauses a partition. `at` is the position within a batch, if the application has taken only a part of it.
+    /// Pauses a partition. If the application has read only part of a batch, `at` is the offset at which to resume.
     pub(crate) fn pause(&mut self, slot: Slot, at: Option<Offset>) {
         if self.assignments[slot.0].phase == Phase::Revoked {
             return;
@@ -442,7 +442,7 @@ impl Fetcher {
     }
 }
 
-/// Checks whether a partition could not be opened because its leader was unknown, and the leader is known now.
+/// Checks whether a partition was waiting for its leader to become known, and the leader is known now.
 fn has_found_route(assignment: &Assignment, streams: &impl FetchStreams) -> bool {
     assignment.is_unrouted && streams.route(&assignment.topic, assignment.partition, true).is_some()
 }

@@ -32,7 +32,7 @@ pub(crate) enum Ready {
     Failed(ConsumeError),
 }
 
-/// The state of reading a partition.
+/// The phase that a partition is in while the consumer reads it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// The partition is not open at any broker. The fetcher opens it as soon as possible.
@@ -45,7 +45,7 @@ pub(crate) enum Phase {
         is_confirmed: bool,
         /// When the last `open` or `seek` was sent.
         sent_at: Duration,
-        /// Whether a `seek` must be sent.
+        /// Whether the application has changed the position, and the `seek` still has to be sent to the broker.
         must_seek: bool,
     },
     /// The broker has pushed all records below the end of the requested range.
@@ -64,7 +64,7 @@ pub(crate) enum Phase {
 pub(crate) struct Assignment {
     pub(crate) topic: Arc<TopicName>,
     pub(crate) partition: PartitionId,
-    /// The id of the topic when the partition was first opened.
+    /// The id that the topic had when the partition was first opened.
     pub(crate) topic_id: Option<TopicId>,
     /// The offset at which reading stops, exclusive; `None` to read indefinitely.
     pub(crate) end: Option<Offset>,
@@ -73,7 +73,7 @@ pub(crate) struct Assignment {
     /// The offset of the next record to return; `None` until a broker has resolved the start position.
     pub(crate) position: Option<Offset>,
     pub(crate) phase: Phase,
-    /// Increases with every `seek`, to recognise batches that were pushed before it.
+    /// Incremented by every `seek`, so that batches pushed before the seek can be recognised as stale.
     pub(crate) generation: u32,
     pub(crate) is_paused: bool,
     pub(crate) ready: VecDeque<Ready>,
@@ -112,7 +112,7 @@ impl Assignment {
         }
     }
 
-    /// Checks whether the next position is at or beyond the end.
+    /// Checks whether the next offset to fetch has reached `end`.
     pub(crate) fn is_past_end(&self) -> bool {
         offset_of(self.next).zip(self.end).is_some_and(|(next, end)| next >= end)
     }
@@ -122,7 +122,7 @@ impl Assignment {
         matches!(self.phase, Phase::Finished | Phase::Failed | Phase::Revoked) && self.ready.is_empty()
     }
 
-    /// Sets when the partition is opened again after another failure.
+    /// Counts a failure, and schedules the next try to open the partition.
     pub(crate) fn retry_later(&mut self, error: Option<&BrokerError>, backoff: Backoff, moment: Moment) {
         self.failures = self.failures.saturating_add(1);
         let requested = error.and_then(|error| error.requested_delay(self.failures));

@@ -1,4 +1,4 @@
-//! The interface of a fetcher: its streams, events and results.
+//! The fetcher's inputs and outputs: the streams it uses, the events it handles, and the work it requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -66,11 +66,11 @@ pub(crate) struct FetchStep {
     pub(crate) stuck: BTreeSet<StreamId>,
     /// The streams to close, because they have no open partitions.
     pub(crate) idle: BTreeSet<StreamId>,
-    /// The time of the next step, unless an event occurs before.
+    /// When the next step is due. An event may trigger it earlier.
     pub(crate) wakes_at: Option<Duration>,
 }
 
-/// A partition whose known leader is stale.
+/// A partition whose cached leader is out of date.
 #[derive(Debug)]
 pub(crate) struct Stale {
     pub(crate) topic: TopicName,
@@ -84,7 +84,7 @@ impl FetchStep {
         self.wakes_at = Some(self.wakes_at.map_or(at, |earlier| earlier.min(at)));
     }
 
-    /// Adds the command that opens a partition at its next position.
+    /// Adds a command that opens a partition, starting at the next position to fetch.
     pub(crate) fn open(
         &mut self,
         stream: StreamId,

@@ -14,10 +14,10 @@ use crate::connection::broker_streams::{BrokerStreams, StreamId, ended_by_broker
 use crate::consumer::shared::{ConsumerShared, wake_reader};
 use crate::metadata::{Metadata, Route};
 
-/// The length of the request queue of a stream. While the queue is full, the fetcher holds back further requests.
+/// How many requests a stream can queue. While the queue is full, the fetcher holds back further requests.
 const REQUESTS_MAX: usize = 16;
 
-/// The open streams, with the metadata that determines their brokers.
+/// The open fetch streams, and the metadata that says which broker to fetch from.
 pub(crate) struct OpenFetchStreams {
     cluster: Arc<Cluster>,
     fetching: Arc<ConsumerShared>,
@@ -25,7 +25,7 @@ pub(crate) struct OpenFetchStreams {
     pub(crate) open: BrokerStreams<v1::FetchRequest>,
     /// The metadata snapshot that the current call of `Fetcher::step` uses to find brokers.
     pub(crate) metadata: Arc<Metadata>,
-    /// The rack of the consumer, to read from replicas in the same rack.
+    /// The consumer's rack, if set. Replicas in the same rack are preferred for reading.
     rack: Option<Arc<str>>,
 }
 
@@ -51,8 +51,8 @@ impl OpenFetchStreams {
             old.task.abort();
             let reason = "the broker has another address now".to_owned();
             let error = CallError::Unreachable { address: old.address.to_string(), reason };
-            // Report the replaced stream as lost, from a new task. The current task is the reader of the `lost` queue,
-            // so it would deadlock if it waited for room there.
+            // Spawn a task to report the replaced stream as lost. The current task must not do that itself: it reads
+            // the `lost` queue, so waiting for room there would deadlock.
             let lost = self.lost.clone();
             tokio::spawn(async move {
                 let _ = lost.send((old.id, error)).await;

@@ -1,4 +1,4 @@
-//! Commands that the consumer sends to the background task that maintains its group membership.
+//! Commands from the consumer to its membership task, the background task that keeps it in its group.
 
 use std::sync::Arc;
 use std::time::Duration;

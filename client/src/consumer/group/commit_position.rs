@@ -1,4 +1,4 @@
-//! The progress of an application in a partition that it reads as a group member.
+//! Tracks how far a group member's application has processed a partition.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -7,14 +7,14 @@ use parking_lot::Mutex;
 use tidelog_proto::ids::Offset;
 use tokio::sync::Notify;
 
-/// Stands for an unknown offset: no broker has resolved the start position yet. Greater than all offsets.
+/// Stands in for the offset until a broker has resolved the start position. It is greater than any real offset.
 const UNKNOWN: u64 = u64::MAX;
 
 /// Tracks how far the application has read and processed a partition, to determine the offset to commit. The consumer
 /// updates the tracker, and the membership task reads it.
 #[derive(Debug)]
 pub(crate) struct CommitPosition {
-    /// The offset to commit: all records below are processed.
+    /// The offset to commit. The application has processed all records below it.
     done: AtomicU64,
     /// The offset after the last taken record. A returned record counts as taken once the application asks for the next
     /// one.
@@ -59,7 +59,8 @@ impl CommitPosition {
         *self.passed.lock() = (next, next);
     }
 
-    /// Notes that the offsets from the last buffered batch up to `next` contain no records for the application.
+    /// Notes that the fetcher has skipped ahead to `next`, because nothing since the last buffered batch was meant for
+    /// the application.
     pub(crate) fn pass(&self, next: Offset) {
         self.passed.lock().1 = next;
     }
@@ -86,7 +87,7 @@ impl CommitPosition {
         self.mark(Offset::new(self.taken.load(Ordering::Acquire)));
     }
 
-    /// Sets the offset to commit, even to a lower one.
+    /// Sets the offset to commit, even if that moves it backwards.
     pub(crate) fn set_done(&self, next: Offset) {
         self.done.store(next.get(), Ordering::Release);
     }

@@ -1,4 +1,4 @@
-//! The state of a consumer group member that persists across reconnections to the coordinator.
+//! The state that a consumer group member keeps when it reconnects to the coordinator.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(crate) struct Member {
     pub(crate) is_member: bool,
     /// When the session expires; `None` without a session.
     pub(crate) alive_until: Option<Instant>,
-    /// The deadline for leaving the group; `None` while the consumer is in use.
+    /// The deadline for leaving the group; `None` until the consumer is closed or dropped.
     pub(crate) leave_until: Option<Instant>,
     /// The commits that are waiting to be sent or answered, oldest first.
     pub(crate) waiting: VecDeque<PendingCommit>,
@@ -34,7 +34,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Waits until the next try to reach the coordinator. Returns false if the task should end instead.
+    /// Waits until it is time to try the coordinator again. Returns false if the task should end instead.
     pub(crate) async fn wait(&mut self, next_try: Instant) -> bool {
         loop {
             let now = Instant::now();
@@ -73,7 +73,7 @@ impl Member {
         }
     }
 
-    /// Sends an event to the application, if it listens and its queue has room.
+    /// Sends an event to the application, if it has registered a listener and the listener's queue has room.
     fn send_event(&self, rebalance: Rebalance) {
         if let Some(listener) = &self.listener {
             drop(listener.try_send(rebalance));
@@ -117,7 +117,7 @@ impl Member {
         }
     }
 
-    /// Extends the session: the group reassigns no partitions of this member before `until`.
+    /// Extends the session to `until`. Before then, the group will not reassign this member's partitions.
     pub(crate) fn extend_session(&mut self, until: Instant) {
         self.alive_until = self.alive_until.max(Some(until));
         self.fetching.set_alive(self.alive_until);

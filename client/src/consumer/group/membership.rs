@@ -16,7 +16,7 @@ use crate::Position;
 use crate::consumer::fetch::fetcher::Fetcher;
 use crate::consumer::fetch::partition::{Assignment, Slot};
 
-/// The records whose offsets a group member commits automatically.
+/// Selects which records a group member commits automatically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AutoCommit {
     /// All records that the application has taken. A returned record counts as taken once the application asks for the
@@ -36,7 +36,7 @@ pub(crate) struct GroupSettings {
     /// The request to join the group, without the id of the member.
     pub(crate) subscription: v1::MemberSubscription,
     pub(crate) session_timeout: Duration,
-    /// The start position in partitions without a committed offset.
+    /// Where to start reading a partition that has no committed offset.
     pub(crate) start: Position,
     pub(crate) auto_commit: AutoCommit,
     pub(crate) auto_commit_interval: Duration,
@@ -45,14 +45,14 @@ pub(crate) struct GroupSettings {
 /// The key of a partition in the group protocol.
 pub(crate) type Key = (TopicId, PartitionId);
 
-/// A partition that the member reads or has not released yet.
+/// A partition that the member holds: it is either being read, or revoked but not yet released.
 #[derive(Debug)]
 struct Held {
     slot: Slot,
     topic: Arc<TopicName>,
     progress: Arc<CommitPosition>,
     committed: Option<Offset>,
-    /// The offset at which reading started, if there was a committed one.
+    /// The committed offset at which reading started; `None` if the group had no committed offset.
     start_offset: Option<Offset>,
     /// Where reading starts if the group has no committed offset.
     start: Position,
@@ -67,7 +67,8 @@ pub(crate) struct Membership {
     partitions: BTreeMap<Key, Held>,
     /// The group epoch of the newest assignment, sent with every commit.
     pub(crate) epoch: u64,
-    /// The sequence number of the newest assignment. The member sends this number with each report of its partitions.
+    /// The sequence number of the newest assignment. The member includes it whenever it reports which partitions it
+    /// reads.
     number: u64,
     /// Whether the set of partitions that the member reads has changed since the last report to the coordinator.
     has_changed: bool,
@@ -76,14 +77,14 @@ pub(crate) struct Membership {
     has_lost: bool,
 }
 
-/// The changes that an assignment made.
+/// The partitions that were added or revoked when an assignment was applied.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) assigned: Vec<AssignedPartition>,
     pub(crate) revoked: Vec<(AssignedPartition, Arc<CommitPosition>)>,
 }
 
-/// An offset to commit in a partition.
+/// An offset to commit for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ToCommit {
     pub(crate) key: Key,
@@ -136,7 +137,7 @@ impl Membership {
         read.map(|(key, held)| held.named(*key)).collect()
     }
 
-    /// Returns the offsets to commit: for all partitions if `of_all` is set, otherwise only the urgent ones.
+    /// Returns the offsets to commit. If `of_all` is set, includes every partition; otherwise only urgent commits.
     ///
     /// A commit is urgent if its partition is revoked. It is also urgent if the partition has no committed offset yet,
     /// because the next owner must know where this member started.
@@ -158,9 +159,9 @@ impl Membership {
     /// Prepares a commit of offsets that the application passed explicitly, and marks the records below them as
     /// processed.
     ///
-    /// Returns `None` if a partition is not assigned, or if an offset is stale. A stale offset lies below the offset
-    /// where reading started, although the application did not seek back. It must therefore stem from an earlier
-    /// assignment of the partition.
+    /// Returns `None` if a partition is not assigned, or if an offset is stale. An offset is stale if it is below the
+    /// point where reading started, and the application has not moved back with a seek. Such an offset must come from
+    /// an earlier assignment of the partition.
     pub(crate) fn named(&self, offsets: &[OffsetCommit]) -> Option<Vec<ToCommit>> {
         let find = |it: &OffsetCommit| {
             let is_it = |(key, held): &(&Key, &Held)| held.topic.as_str() == it.topic && key.1.get() == it.partition;
@@ -227,7 +228,7 @@ impl Membership {
         std::mem::take(&mut self.has_lost)
     }
 
-    /// Returns a report of the partitions that the member reads, if they have changed since the last one.
+    /// Returns a report of the partitions that the member reads; `None` if they are the same as in the last report.
     pub(crate) fn take_report(&mut self) -> Option<v1::MemberReading> {
         std::mem::take(&mut self.has_changed).then(|| v1::MemberReading {
             assignment: self.number,
@@ -240,7 +241,7 @@ impl Membership {
         (self.number, self.has_changed) = (0, true);
     }
 
-    /// Releases all partitions at once, because other members may read them already.
+    /// Releases all partitions immediately, because other members may already be reading them.
     pub(crate) fn lose(&mut self, fetcher: &mut Fetcher) {
         let mut has_lost = self.has_lost;
         for held in std::mem::take(&mut self.partitions).into_values() {
@@ -251,14 +252,14 @@ impl Membership {
         *self = Self { has_lost, ..Self::default() };
     }
 
-    /// Checks whether a revoked partition is not released yet.
+    /// Checks whether any revoked partition is still waiting to be released.
     pub(crate) fn is_revoking(&self) -> bool {
         self.partitions.values().any(|held| held.progress.is_revoked())
     }
 }
 
 impl Held {
-    /// Starts to read a partition at its committed offset, or at `start`.
+    /// Starts to read a partition at its committed offset, or at `start` if it has none.
     fn start(
         key: Key,
         topic: Arc<TopicName>,

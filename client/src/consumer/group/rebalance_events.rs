@@ -12,7 +12,7 @@ use super::commands::{Commits, OffsetCommit};
 use super::commit_position::PartitionLease;
 use crate::CommitError;
 
-/// The length of the event queue. If it is full, further events are dropped.
+/// How many rebalance events can be queued. While the queue is full, further events are dropped.
 const EVENTS_MAX: usize = 64;
 
 /// A partition that is assigned to a group member.
@@ -31,8 +31,8 @@ pub enum Rebalance {
     Assigned {
         /// The new partitions.
         partitions: Vec<AssignedPartition>,
-        /// The group epoch. It is higher than the epochs of all previous readers of these partitions, so other systems
-        /// can use it as a fencing token.
+        /// The group epoch. It is higher than the epoch of any member that read these partitions before, so external
+        /// systems can use it as a fencing token.
         epoch: u64,
     },
     /// The group revoked these partitions. Dropping the [`Revocation`] releases them to other members.
@@ -42,7 +42,8 @@ pub enum Rebalance {
     Lost(Vec<AssignedPartition>),
 }
 
-/// Revoked partitions that another member waits for. The consumer returns no more records of them.
+/// Partitions that were revoked so that another member can take them over. The consumer returns no more records from
+/// them.
 ///
 /// The partitions are released once this value is dropped and the application has asked the consumer for another
 /// record.
@@ -74,7 +75,7 @@ impl Revocation {
     }
 }
 
-/// The rebalances of a group member as a stream. Dropping it stops the events.
+/// A stream of a group member's rebalance events. Dropping it stops the events.
 #[derive(Debug)]
 pub struct Rebalances(mpsc::Receiver<Rebalance>);
 

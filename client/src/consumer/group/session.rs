@@ -1,4 +1,4 @@
-//! The stream of a group member to its coordinator: heartbeats, commits and assignments.
+//! A group member's stream to its coordinator, which carries heartbeats, commits and assignments.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(crate) struct Session {
     /// The address of the coordinator.
     address: String,
     requests: mpsc::Sender<v1::JoinRequest>,
-    /// The send times of unanswered heartbeats, by sequence.
+    /// When each unanswered heartbeat was sent, keyed by its sequence number.
     heartbeats: BTreeMap<u64, Instant>,
     next_sequence: u64,
     /// The heartbeat interval that the coordinator sends with each assignment; `None` before the first assignment.
@@ -108,7 +108,7 @@ impl Session {
         }
     }
 
-    /// Returns the time at which a silent coordinator counts as unreachable. The time is early enough to find the new
+    /// Returns the time at which the member gives up on a silent coordinator. This leaves enough time to find the new
     /// coordinator before the session expires.
     fn deadline(&self, member: &Member) -> Instant {
         let session_timeout = member.settings.session_timeout;
@@ -251,7 +251,7 @@ impl Session {
         }
     }
 
-    /// Returns the error of a session that ended with `status`.
+    /// Converts the gRPC `status` that ended the session into an error.
     fn failed(&self, status: &Status) -> CallError {
         CallError::from_status(&self.address, status)
     }

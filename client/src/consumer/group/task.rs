@@ -23,7 +23,7 @@ use crate::connection::pool::Stub;
 use crate::consumer::shared::ConsumerShared;
 use crate::{Admin, CallError, ConsumeError};
 
-/// The length of the command queue. Further commands wait for room.
+/// How many commands can be queued. While the queue is full, senders wait.
 const COMMANDS_MAX: usize = 64;
 
 /// The capacity of the request queue to the coordinator: room for a heartbeat, a commit and a few other requests.
@@ -35,7 +35,7 @@ const REQUESTS_MAX: usize = 8;
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 
-/// The consumer's handle to the task of its group member.
+/// The consumer's handle to its membership task.
 #[derive(Debug)]
 pub(crate) struct MemberHandle {
     pub(crate) auto_commit: AutoCommit,
@@ -96,7 +96,7 @@ struct MemberTask {
     member: Member,
     /// The member's id. A new one is chosen only after the group has removed the member.
     member_id: String,
-    /// Whether the known coordinator may be outdated.
+    /// Whether the cached coordinator may be out of date, so that the metadata must be refreshed first.
     must_refresh: bool,
 }
 
@@ -138,7 +138,7 @@ impl MemberTask {
 
     /// Connects to the coordinator and runs a session until it fails or the member has left.
     async fn session(&mut self) -> Result<(), CallError> {
-        // Connecting must not take longer than the rest of the session.
+        // Connecting must finish before the current session expires.
         let left = self.member.alive_until.map(|until| until.saturating_duration_since(Instant::now()));
         let connect_timeout =
             left.map_or(CONNECT_TIMEOUT_MAX, |left| (left / 4).clamp(CONNECT_TIMEOUT_MIN, CONNECT_TIMEOUT_MAX));

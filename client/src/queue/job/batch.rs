@@ -21,7 +21,7 @@ pub struct JobBatch {
 }
 
 impl JobBatch {
-    /// Removes a job, to settle it individually. The later jobs move up by one.
+    /// Removes a job from the batch, so that it can be settled individually. The jobs after it shift down one index.
     ///
     /// # Panics
     /// If the index is out of bounds.

@@ -21,11 +21,11 @@ const REVOKED: u8 = 4;
 #[derive(Clone, Debug)]
 pub struct JobContext(Arc<Delivered>);
 
-/// The reason to stop processing a record.
+/// Why the application should stop processing a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Interruption {
-    /// Cancellation of the task was requested. The lock stays valid: accepting the job still completes the task, and
-    /// any other outcome cancels it.
+    /// A client has asked to cancel the task. The lock stays valid: accepting the job still completes the task, and any
+    /// other outcome cancels it.
     Cancelled,
     /// The lock is lost, and another member may receive the record.
     Revoked,
@@ -87,19 +87,20 @@ impl JobContext {
         self.0.lock_id
     }
 
-    /// Returns how long the lock lasts after the delivery, and after each renewal.
+    /// Returns how long the lock lasts, counted from the delivery or from the latest renewal.
     #[must_use]
     pub fn lock_duration(&self) -> Duration {
         Duration::from_millis(self.0.lock_ms.into())
     }
 
-    /// Returns the number of this attempt, from 1. Only failed attempts and expired locks increase it.
+    /// Returns the number of this attempt, starting at 1. Only failed attempts and expired locks increase it.
     #[must_use]
     pub fn attempt(&self) -> u32 {
         self.0.attempt
     }
 
-    /// Returns the number of this delivery, from 1. Unlike the attempt number, it also counts released deliveries.
+    /// Returns the number of this delivery, starting at 1. Unlike the attempt number, it also increases after a
+    /// release.
     #[must_use]
     pub fn delivery_count(&self) -> u32 {
         self.0.delivery_count

@@ -17,7 +17,7 @@ pub(crate) const ACCEPT: Outcome = Outcome::Accept(v1::Accept { result: None });
 pub(crate) const RELEASE: Outcome = Outcome::Release(v1::Release {});
 pub(crate) const RENEW: Outcome = Outcome::Renew(v1::Renew {});
 
-/// The reason why a record was not processed. Any error converts to a failure that is retried.
+/// Why processing a record failed. Any error can be converted into a `Failure`; the record is then retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     reason: String,
@@ -26,13 +26,13 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Creates a failure after which the queue delivers the record again, until its attempts are exhausted.
+    /// Creates a retriable failure: the queue delivers the record again until it has no attempts left.
     #[must_use]
     pub fn retry(reason: impl ToString) -> Self {
         Self { reason: reason.to_string(), delay: None, is_final: false }
     }
 
-    /// Creates a failure after which the queue moves the record to its dead-letter topic.
+    /// Creates a permanent failure: the queue moves the record to its dead-letter topic.
     #[must_use]
     pub fn reject(reason: impl ToString) -> Self {
         Self { is_final: true, ..Self::retry(reason) }
@@ -66,7 +66,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// A value that the handler of a [`Worker`](crate::Worker) returns as the result of its task.
+/// A value that a [`Worker`](crate::Worker)'s handler can return, to be stored as the task's result.
 pub trait TaskResult {
     /// Returns the bytes to store, at most 64 KiB; `None` stores no result.
     fn into_result(self) -> Option<Bytes>;

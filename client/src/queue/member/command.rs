@@ -39,7 +39,7 @@ pub(crate) enum Reply {
     Batch(Arc<Mutex<BatchReply>>),
 }
 
-/// Combines the answers for the jobs of a batch, which may come from several brokers.
+/// Combines the answers for all jobs of a batch into one result. The answers may come from several brokers.
 #[derive(Debug)]
 pub(crate) struct BatchReply {
     unanswered: usize,

@@ -1,5 +1,5 @@
-//! Flow control for a queue consumer: divides the free part of the prefetch among the brokers as credit. A broker's
-//! credit is the number of records that it may push. The prefetch is never exceeded. Does no I/O.
+//! Flow control for a queue consumer: divides the unused prefetch slots among the brokers as credit. A broker's credit
+//! is the number of records that it may push. The prefetch is never exceeded. Does no I/O.
 //!
 //! While no broker has a backlog, all leaders hold equal credit, so that they can push new records at once. When
 //! brokers report a backlog, all free credit goes to them in drain requests. A drain request makes the broker push the
@@ -27,8 +27,8 @@ struct Credit {
     /// gets no new credit until then, because the amount that it will give back is unknown.
     is_draining: bool,
     has_backlog: bool,
-    /// The value of `last_turn` when this broker last got credit for its backlog. The broker with the lowest value is
-    /// served next.
+    /// The value of `last_turn` when this broker last got credit for its backlog. The broker with the lowest value has
+    /// waited longest, and is served next.
     turn: u64,
 }
 
@@ -61,8 +61,8 @@ impl Credits {
         let mut free = slots.saturating_sub(self.streams.values().map(|credit| credit.unused).sum());
         let leaders = self.streams.keys().filter(|broker| leads(**broker)).count() as u64;
         // Move credit to the brokers with a backlog only if several brokers compete for it; a sole leader already has
-        // all of it. Any broker that reports a backlog competes, even if the metadata shows it as a follower: it is a
-        // new leader.
+        // all of it. A broker that reports a backlog counts as competing even if the metadata shows it as a follower,
+        // because it must have just become a leader.
         let is_contended = self.streams.iter().any(|(broker, it)| it.has_backlog && (leaders > 1 || !leads(*broker)));
         if is_contended {
             self.serve_backlogs(free, &mut send);

@@ -31,12 +31,12 @@ pub(super) struct Held {
     jobs: BTreeMap<DeliveryId, JobContext>,
     /// Settlements that are not sent yet, or must be sent again.
     unsent: Vec<Settlement>,
-    /// The partitions whose locks are renewed as soon as their leader is reachable.
+    /// The partitions whose locks still need renewing, once their leader is reachable.
     unrenewed: BTreeSet<u32>,
-    /// Unanswered messages by broker and sequence.
+    /// The settlements in each unanswered message, keyed by broker and message sequence number.
     sent: BTreeMap<(BrokerId, u64), Vec<Settlement>>,
     last_sequence: u64,
-    /// The highest lock ID of each partition, and the broker that issued it.
+    /// For each partition, the highest lock ID seen so far and the broker that issued it.
     newest: BTreeMap<u32, (u64, BrokerId)>,
 }
 
@@ -72,12 +72,12 @@ impl Held {
         true
     }
 
-    /// Forgets the lock IDs of a topic that was deleted and created again.
+    /// Forgets the lock IDs seen so far. Called when the topic has been deleted and created again.
     pub(super) fn reset_lock_ids(&mut self) {
         self.newest.clear();
     }
 
-    /// Adds a settlement to the next message to the partition's leader.
+    /// Queues a settlement, to be sent to the partition's leader with the next message.
     pub(super) fn settle(&mut self, settlement: Settlement) {
         if !matches!(settlement.outcome, Outcome::Renew(_)) {
             let is_lost = self.jobs.remove(&settlement.id).is_none_or(|job| job.is_revoked());
@@ -116,7 +116,7 @@ impl Held {
         self.jobs.values().filter(|job| !job.is_revoked()).map(JobContext::lock_duration).min()
     }
 
-    /// Sends the renewals and settlements of the partitions for which `route` returns a broker.
+    /// Sends the pending renewals and settlements. Skips partitions for which `route` returns no broker.
     pub(super) fn flush(
         &mut self,
         route: impl Fn(u32) -> Option<BrokerId>,
@@ -144,7 +144,8 @@ impl Held {
         self.renewals(|_| true).chunks(MESSAGE_RECORDS_MAX).map(|renewals| self.message(renewals)).collect()
     }
 
-    /// Returns all locks, for the first request of a stream. The broker ignores partitions that it does not lead.
+    /// Returns all held locks, to be reported when a stream is opened. The broker ignores partitions that it does not
+    /// lead.
     pub(super) fn acquired(&self) -> Vec<v1::AcquiredRecords> {
         let mut locks = self.renewals(|_| true);
         locks.truncate(REPORTED_MAX);
