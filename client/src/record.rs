@@ -1,4 +1,4 @@
-//! Records to send, owned and borrowed.
+//! The record types that producers send: one owns its fields, the other borrows them.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -101,8 +101,9 @@ impl Record {
     /// Sets the earliest time at which queues deliver the record, in milliseconds since the Unix epoch. Other readers
     /// of the topic see it at once.
     ///
-    /// A queue dead-letters a record whose delay exceeds 10 years, or the retention of the topic plus
-    /// `retention_hold_ms`. It does the same if the time is before 1973, which most likely means seconds.
+    /// A queue dead-letters the record if the delay exceeds either 10 years or the topic's retention plus
+    /// `retention_hold_ms`. It does the same if the time is before 1973, because such a value is most likely in
+    /// seconds.
     #[must_use]
     pub fn deliver_at(self, time_ms: i64) -> Self {
         self.replace_header(DELIVER_AT, time_ms.to_string())
@@ -114,7 +115,7 @@ impl Record {
         self.deliver_at(wall_clock_ms().saturating_add(milliseconds(delay)))
     }
 
-    /// Sets the time from which queues no longer deliver the record, in milliseconds since the Unix epoch.
+    /// Sets the expiry time, in milliseconds since the Unix epoch. From then on, queues do not deliver the record.
     #[must_use]
     pub fn expires_at(self, time_ms: i64) -> Self {
         self.replace_header(EXPIRES_AT, time_ms.to_string())
@@ -126,8 +127,8 @@ impl Record {
         self.expires_at(wall_clock_ms().saturating_add(milliseconds(ttl)))
     }
 
-    /// Sets the priority, from 0 (the default) to 9. Higher values count as 9. It takes effect only in queues that
-    /// enable the config `priority`.
+    /// Sets the priority, from 0 (the default) to 9. Higher values count as 9. Only queues with `priority` enabled in
+    /// their config use it.
     #[must_use]
     pub fn priority(self, priority: u8) -> Self {
         self.replace_header(PRIORITY, priority.min(PRIORITY_MAX).to_string())
@@ -147,7 +148,8 @@ impl Record {
         self.header(key, value)
     }
 
-    /// Returns the time from now until `tidelog-deliver-at`, if the record has a valid one in the future.
+    /// Returns the time left until the record's `tidelog-deliver-at` header is due. Returns `None` if the header is
+    /// missing, invalid or in the past.
     pub(crate) fn delay(&self) -> Option<Duration> {
         let value = self.headers.iter().rfind(|(key, _)| key == DELIVER_AT)?.1.as_deref()?;
         let time_ms: i64 = str::from_utf8(value).ok()?.parse().ok()?;
@@ -223,7 +225,7 @@ impl<'a> RecordRef<'a> {
         self.headers.iter().rfind(|header| header.key == MESSAGE_ID)?.value
     }
 
-    /// Returns the bytes that the record takes in the producer's buffer, including overhead.
+    /// Returns how many bytes the record occupies in the producer's buffer, including overhead.
     pub(crate) fn buffered_bytes(&self) -> usize {
         let bytes = |field: Option<&[u8]>| field.map_or(0, <[u8]>::len);
         let headers = self.headers.iter().map(|header| header.key.len() + bytes(header.value) + HEADER_OVERHEAD_BYTES);

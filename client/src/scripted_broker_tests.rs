@@ -1,4 +1,4 @@
-//! Tests of the producer and the consumer against real servers, which break streams according to a script.
+//! Tests the producer and the consumer against fake brokers: real gRPC servers that break streams as a script directs.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -38,7 +38,7 @@ pub(crate) struct Script {
     leader: u32,
     leader_epoch: u32,
     log: Vec<RecordBatch>,
-    /// The last batches of the test's only producer: sequence and base offset.
+    /// The sequence number and base offset of each recent batch. A test has only one producer.
     batches: VecDeque<(u32, u64)>,
     next_sequence: u32,
     /// How many more batches succeed before the stream breaks. A produced batch that breaks the stream is stored, but
@@ -328,7 +328,7 @@ pub(crate) async fn send_all(producer: &Producer, count: u32) {
     }
 }
 
-/// Starts two brokers, a client and a producer, and sends this number of records.
+/// Starts two brokers, a client and a producer, and sends `records` records.
 async fn start_with(records: u32) -> (Client, Arc<Mutex<Script>>, Producer) {
     let (client, script) = start().await;
     let producer = producer(&client).await;
@@ -494,8 +494,8 @@ async fn concurrent_metadata_requests_are_combined() {
     assert!(script.lock().unwrap().metadata_calls - before <= 2);
 }
 
-/// A new client has just fetched metadata, but not for the topic. The lookup of the topic must not wait for the minimum
-/// interval between refreshes.
+/// A new client has just fetched metadata that does not cover the topic. Looking up the topic must not wait for the
+/// minimum interval between refreshes.
 #[tokio::test]
 async fn the_first_record_of_a_client_does_not_wait_for_the_next_refresh() {
     let mut fastest = Duration::MAX;

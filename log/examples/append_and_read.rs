@@ -62,7 +62,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Appends each line of a file as a record, ten to a batch. The key is the file's name, and a header has the line
+/// Appends each line of a file as a record, in batches of ten. The key is the file's name, and a header holds the line
 /// number.
 fn append_lines(log: &mut Log, now_ms: i64, file: &Path, text: &[u8]) -> Result<(), Box<dyn Error>> {
     let (from, key) = (log.writer.end_offset(), file.to_string_lossy());

@@ -32,7 +32,8 @@ pub struct Checkpoint {
     pub raft_start: RaftIndex,
     /// First dirty offset: all records below it have been compacted.
     pub compacted_to: Offset,
-    /// The end of the log if it was shut down cleanly and not opened for writing since.
+    /// Where the log ended at its clean shutdown. `None` if there was none, or the log has since been opened for
+    /// writing.
     pub clean_end: Option<CleanEnd>,
     /// A reset of the log is in progress: recovery deletes the old segments and starts the log at `raft_start`.
     pub starts_anew: bool,
@@ -60,13 +61,13 @@ impl Checkpoint {
         }
     }
 
-    /// Returns a copy of this checkpoint that includes segments imported from another replica. `log_start_offset` is
+    /// Returns a copy of this checkpoint, adjusted for segments imported from another replica. `log_start_offset` is
     /// the log start offset of that replica.
     pub(crate) fn with_import(self, log_start_offset: Offset) -> Self {
         Self { log_start_offset, compacted_to: log_start_offset, ..self }
     }
 
-    /// Returns the name of the first segment of an empty log with this checkpoint.
+    /// Returns the name that the first segment gets if an empty log starts from this checkpoint.
     pub(crate) fn start(&self) -> SegmentName {
         SegmentName { base_offset: self.log_start_offset, base_index: self.raft_start }
     }

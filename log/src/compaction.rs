@@ -51,7 +51,7 @@ pub struct CompactionPlan {
     turn: CompactionTurn,
 }
 
-/// The rewritten segments of a round, durable but not installed yet.
+/// The segments that a round has rewritten. They are durable but not installed yet.
 #[derive(Debug)]
 pub struct Compaction {
     outputs: Vec<Output>,
@@ -140,8 +140,8 @@ impl CompactionPlan {
         Ok(Compaction { outputs, compacted_to: covered_to, stats, turn: self.turn.clone() })
     }
 
-    /// Stores the last offset of every key in the dirty segments in `table`, until it is full. Returns the offset up to
-    /// which keys were stored, exclusive.
+    /// Reads the dirty segments and stores each key's last offset in `table`, until the table is full. Returns the
+    /// first offset that was not covered.
     fn read_keys(&self, table: &mut KeyTable) -> Result<Offset, CompactionError> {
         let mut covered_to = self.compacted_to;
         for segment in &self.segments {

@@ -1,4 +1,4 @@
-//! Configuration of a partition's log under Kafka's names: sizes, times and the clean-up policy.
+//! Configuration of a partition's log: sizes, times and the clean-up policy. The settings are named as in Kafka.
 
 /// Bytes in a mebibyte.
 const MIB: u64 = 1024 * 1024;
@@ -7,7 +7,7 @@ const MIB: u64 = 1024 * 1024;
 /// ends beyond `segment_bytes`.
 pub const SEGMENT_BYTES_MAX: u64 = 2048 * MIB;
 
-/// Smallest `segment_bytes`: the segment header and one small frame.
+/// Smallest `segment_bytes`: enough for the segment header and one small frame.
 pub const SEGMENT_BYTES_MIN: u64 = 512;
 
 /// Minimum number of bytes that are preallocated for a segment file at a time.
@@ -18,7 +18,7 @@ pub(crate) const ALLOCATION_BYTES_MIN: u64 = 64 * 1024;
 pub struct LogConfig {
     /// A segment rolls before it would exceed this size. A larger frame gets its own segment.
     pub segment_bytes: u64,
-    /// A segment rolls when a new entry is this much newer than the segment's first entry, by append time.
+    /// A segment rolls when a new entry's append time is this much later than that of the segment's first entry.
     pub segment_ms: u64,
     /// The number of log bytes between two index entries.
     pub index_interval_bytes: u32,
@@ -27,7 +27,7 @@ pub struct LogConfig {
     pub allocation_bytes_max: u64,
     /// Segments whose last entry is older than this may be deleted. `None`: no limit.
     pub retention_ms: Option<u64>,
-    /// The oldest segments may be deleted while the rest holds at least this many bytes. `None`: no limit.
+    /// The oldest segments may be deleted as long as at least this many bytes remain. `None`: no limit.
     pub retention_bytes: Option<u64>,
     /// Whether clean-up deletes, compacts, or both.
     pub cleanup_policy: CleanupPolicy,
@@ -112,7 +112,7 @@ impl LogConfig {
 /// A configuration value out of bounds.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum ConfigError {
-    /// `value` of `key` is not within `min..=max`.
+    /// The setting `key` has a value outside `min..=max`.
     #[error("{key} = {value} is not within {min} to {max}")]
     OutOfBounds {
         /// The configuration key.
@@ -124,7 +124,7 @@ pub enum ConfigError {
         /// Largest valid value.
         max: u64,
     },
-    /// `value` of `key` is not between 0 and 1.
+    /// The setting `key` has a value that is not between 0 and 1.
     #[error("{key} = {value} is not between 0 and 1")]
     NotAShare {
         /// The configuration key.

@@ -43,7 +43,7 @@ pub enum Fault {
     /// A frame, or the batch in it, is damaged.
     #[error("frame: {0}")]
     Frame(FrameError),
-    /// An intact frame in a format of a later release.
+    /// The frame is intact, but a later release wrote it in a format that this release cannot read.
     #[error("written by a later release: {0}")]
     LaterRelease(FrameError),
     /// An intact frame whose index, offset, term or another field is inconsistent with the previous frame.
@@ -86,7 +86,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Returns whether the bytes are intact but in a format of a later release.
+    /// Returns whether the bytes are intact, but were written in the format of a later release.
     #[must_use]
     pub fn is_of_later_release(&self) -> bool {
         matches!(self, Self::LaterRelease(_) | Self::SegmentHeader(SegmentHeaderError::UnknownVersion(_)))

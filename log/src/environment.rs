@@ -20,7 +20,7 @@ pub mod simulated;
 
 pub use real::{RealEnvironment, release_with_silent_syncfs};
 
-/// Bytes per write of zeros.
+/// How many bytes are written at a time when a range is zeroed.
 const ZEROS_BYTES: usize = 256 * 1024;
 
 /// Provides time, randomness, threads and files.
@@ -42,7 +42,7 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
 
     /// Opens the file at `path`.
     ///
-    /// A created name is durable only after [`Environment::sync_dir`] of its directory.
+    /// A new file's name is durable only after [`Environment::sync_dir`] is called on its directory.
     ///
     /// # Errors
     /// See [`OpenMode`]; I/O errors.
@@ -79,7 +79,7 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
     /// `NotFound` if the directory does not exist, `InvalidData` for a name that is not UTF-8.
     fn list_files(&self, dir: &Path) -> io::Result<Vec<String>>;
 
-    /// Makes created, renamed and removed names in a directory durable.
+    /// Syncs a directory, so that all creations, renames and removals of files in it are durable.
     ///
     /// # Errors
     /// I/O errors. A failed sync must not be retried: the state of the directory is unknown.
@@ -158,8 +158,8 @@ pub enum OpenMode {
     ReadWrite,
     /// Read and write a new file. `AlreadyExists` if the file exists.
     CreateNew,
-    /// Read and write. Truncates an existing file to zero and creates a missing one. Never used on a file that may be
-    /// mapped.
+    /// Read and write. Truncates the file to zero if it exists, and creates it otherwise. Never used on a file that may
+    /// be mapped.
     CreateEmpty,
 }
 
@@ -223,7 +223,7 @@ pub trait StorageFile: fmt::Debug + Send + Sync {
     fn map(&self, len_bytes: u64) -> io::Result<Arc<dyn Mapping>>;
 }
 
-/// A file mapped for reading. It stays readable after the name is removed, and shows all later writes.
+/// A file mapped for reading. The mapping shows all later writes, and stays readable after the file is unlinked.
 pub trait Mapping: fmt::Debug + Send + Sync {
     /// Returns the length of the mapping.
     fn len_bytes(&self) -> u64;
@@ -238,7 +238,7 @@ pub trait Mapping: fmt::Debug + Send + Sync {
     /// file.
     fn bytes(self: Arc<Self>, range: Range<u64>) -> io::Result<Bytes>;
 
-    /// Copies a few bytes. Concurrently written bytes may be old or new.
+    /// Copies a few bytes into `buffer`. A byte that is being written concurrently may have its old or its new value.
     ///
     /// # Errors
     /// `UnexpectedEof` if the range exceeds the mapping or the file. The simulated environment panics if it exceeds the
@@ -278,7 +278,7 @@ pub trait Task: Send {
     fn step(&mut self) -> Step;
 }
 
-/// The next step of a [`Task`].
+/// What the thread does after a step of a [`Task`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Step again immediately.
@@ -291,7 +291,7 @@ pub enum Step {
 
 /// A running [`Task`].
 pub trait TaskHandle: fmt::Debug + Send + Sync {
-    /// Makes a waiting task step again. Never blocks. A wake-up of a busy task is remembered.
+    /// Makes a waiting task step again. Never blocks. If the task is in the middle of a step, the wake-up is not lost.
     fn wake(&self);
 
     /// Waits until the task is done.

@@ -12,7 +12,8 @@ use tidelog_proto::segment_header::SegmentHeader;
 /// detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogIdentity {
-    /// The id of the topic. A topic created again under the same name has another id, so it never reads the old files.
+    /// The ID of the topic. A topic that is recreated under the same name gets a new ID, so it never reads the old
+    /// files.
     pub topic_id: TopicId,
     /// The partition of the topic.
     pub partition: PartitionId,
@@ -76,7 +77,7 @@ pub(crate) const TIME_INDEX_ENDING: &str = "timeindex";
 pub(crate) const SEGMENT_ENDINGS: [&str; 3] = [LOG_ENDING, OFFSET_INDEX_ENDING, TIME_INDEX_ENDING];
 /// Extension of a file that is still being written and will be renamed when complete. Opening a log removes such files.
 pub(crate) const TEMPORARY_ENDING: &str = "tmp";
-/// Extension of a compacted segment before its manifest is written.
+/// Temporary extension that a compacted segment has until its manifest is written.
 pub(crate) const COMPACTED_ENDING: &str = "compacted";
 
 impl SegmentName {
@@ -108,7 +109,7 @@ impl SegmentName {
         Self::parse_file(file_name).filter(|(_, ending)| *ending == LOG_ENDING).map(|(name, _)| name)
     }
 
-    /// Splits the name of a segment's file into the segment and the extension. Returns `None` for every other name.
+    /// Parses the name of any segment file into the segment name and the extension. Returns `None` for other files.
     pub(crate) fn parse_file(file_name: &str) -> Option<(Self, &str)> {
         let (stem, ending) = file_name.rsplit_once('.')?;
         let (offset, index) = stem.split_once('-')?;

@@ -1,7 +1,7 @@
 //! Offline inspection of a log's files. It only reads them, and accepts files with any kind of damage.
 //!
-//! Files are read by copying, because a mapping would raise SIGBUS if a running broker truncated the last segment. Torn
-//! writes are recognized by the same code as in recovery.
+//! Files are read by copying, because a mapping would raise SIGBUS if a running broker truncated the last segment.
+//! Inspection and recovery use the same code to recognize torn writes.
 //!
 //! [`dump`] shows one file, [`verify`] checks a whole log and reports all damage, and [`export`] writes its batches as
 //! a plain Kafka log. None of them changes a file of the log, and memory is bounded by the largest frame.

@@ -60,8 +60,8 @@ fn entries(log: &Log) -> Vec<u64> {
     frames.iter().map(|frame| u64::from_le_bytes(frame.payload().unwrap()[..].try_into().unwrap())).collect()
 }
 
-/// The first entry of a Raft group has no append time, because each replica writes it locally. It must not make the
-/// segment look old.
+/// The first entry of a Raft group has no append time, because each replica writes it locally. That entry must not make
+/// the segment look old.
 #[test]
 fn entry_without_a_time_does_not_age_a_segment() {
     let machine = SimulatedEnvironment::new(1);
@@ -142,8 +142,8 @@ fn segments_before_the_start_are_deleted_and_rejected_by_reads() {
     assert_eq!(entries(&open(&machine.crash(1))).first(), Some(&25));
 }
 
-/// Regression test: a frame of a newer version after the durable end was mistaken for a torn tail and truncated. After
-/// a downgrade, this lost entries that the newer release had acknowledged.
+/// Regression test: a frame in a newer format lay after the durable end, and was truncated as a torn tail. After a
+/// downgrade, this lost entries that the newer release had acknowledged.
 #[test]
 fn intact_frame_of_a_newer_version_is_rejected_and_a_torn_one_is_truncated() {
     for is_sound in [true, false] {
@@ -164,7 +164,7 @@ fn intact_frame_of_a_newer_version_is_rejected_and_a_torn_one_is_truncated() {
     }
 }
 
-/// After a clean shutdown, the frames are not read when the log is opened, but only on demand.
+/// After a clean shutdown, opening the log reads no frames. They are read on demand.
 #[test]
 fn reading_an_intact_frame_of_a_newer_version_is_not_damage() {
     let machine = SimulatedEnvironment::new(6);

@@ -64,7 +64,7 @@ impl MappedFile {
         Ok((start, len))
     }
 
-    /// Returns the address of a byte that [`MappedFile::locate`] returned.
+    /// Returns the memory address for `start`, a position that [`MappedFile::locate`] returned.
     fn address(&self, start: usize) -> *const u8 {
         self.map.as_ptr().wrapping_add(start)
     }
@@ -119,8 +119,8 @@ impl Mapping for MappedFile {
     }
 }
 
-/// Syncs a range of `file`. `msync` can sync a part of a file but needs a mapping; no page of it is accessed. If the
-/// range cannot be mapped, the whole file is synced.
+/// Syncs a range of `file` with `msync`, which can sync part of a file. `msync` needs a mapping, but no mapped page is
+/// accessed. If the range cannot be mapped, the whole file is synced.
 pub(crate) fn write_out(file: &File, range: &Range<u64>) -> io::Result<()> {
     let len = range.end.checked_sub(range.start).and_then(|len| usize::try_from(len).ok());
     match len.ok_or(io::ErrorKind::InvalidInput)? {
@@ -142,8 +142,8 @@ pub(crate) fn write_out(file: &File, range: &Range<u64>) -> io::Result<()> {
 /// # Errors
 /// I/O errors, also if the file system does not support leases.
 pub(crate) fn take_alone(file: &File) -> io::Result<bool> {
-    // The Linux `fcntl` command that selects which signal is sent to a lease holder when the file is opened. The
-    // default signal, SIGIO, would kill this process.
+    // This Linux `fcntl` command selects the signal that a lease holder receives when the file is opened. The default
+    // signal, SIGIO, would kill this process.
     const F_SETSIG: libc::c_int = 10;
     control(file, F_SETSIG, libc::SIGURG)?;
     match control(file, libc::F_SETLEASE, libc::F_WRLCK) {

@@ -119,7 +119,7 @@ impl LogReader {
         view.segments.get(number).map(|segment| segment.base_index())
     }
 
-    /// Calls `listen` for all damage that any reader or [`Scrubber`](crate::Scrubber) of this log finds from now on.
+    /// Registers `listen` to be called whenever a reader or [`Scrubber`](crate::Scrubber) of this log finds damage.
     /// `listen` runs on the reading thread and must not block. Only the first listener is kept.
     pub fn on_damage(&self, listen: impl Fn(&Damage) + Send + Sync + 'static) {
         self.shared.listener.get_or_init(|| DamageListener(Box::new(listen)));
@@ -217,8 +217,8 @@ impl LogReader {
         Ok(found)
     }
 
-    /// Returns whether the data for a read of `max_bytes` from `place` is known to be in memory, so that the read does
-    /// not wait for the disk.
+    /// Returns whether reading `max_bytes` from `place` is known to need only data in memory, and so will not wait for
+    /// the disk.
     #[must_use]
     pub fn has_in_memory(&self, place: &ReadPlace, max_bytes: u64) -> bool {
         let stable = **self.shared.stable.load();
@@ -307,7 +307,7 @@ impl LogReader {
         })
     }
 
-    /// Returns the append time in the frame of the log's last record; `None` if there is no record.
+    /// Returns the append time stored in the frame that holds the log's last record; `None` if there is no record.
     ///
     /// # Errors
     /// Damage and I/O errors.
@@ -318,7 +318,7 @@ impl LogReader {
         })
     }
 
-    /// Runs `read` on the current view, and again if a truncation or deletion interfered.
+    /// Runs `read` on the current view. Retries if a concurrent truncation or deletion interfered with it.
     pub(crate) fn with_view<T>(
         &self,
         read: impl Fn(&LogView, CommittedEnd) -> Result<T, ReadError>,
@@ -421,7 +421,7 @@ pub(crate) fn read_segment_entries(
     Ok(false)
 }
 
-/// Finds the first record from the cursor on that is in `range` and not older than `timestamp`.
+/// Scans from the cursor for the first record that is in `range` and not older than `timestamp`.
 fn first_record_since(
     cursor: &mut FrameCursor<'_>,
     timestamp: i64,

@@ -38,11 +38,11 @@ pub struct Log {
     pub writer: LogWriter,
     /// A reader, which can be cloned.
     pub reader: LogReader,
-    /// What opening found and repaired.
+    /// What recovery found and repaired while opening the log.
     pub report: OpenReport,
 }
 
-/// What opening a log found and repaired.
+/// What recovery found and repaired while opening a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OpenReport {
     /// The log was shut down cleanly, so nothing had to be read.
@@ -75,7 +75,7 @@ impl Log {
         Self::open_at(environment, dir, identity, config, start)
     }
 
-    /// Like [`Log::open`], but a new log starts at `start`, for example after a snapshot.
+    /// Like [`Log::open`], but if the log has to be created, it starts at `start`, for example after a snapshot.
     ///
     /// # Errors
     /// See [`Log::open`].
@@ -294,7 +294,7 @@ impl Opening {
     }
 }
 
-/// Returns the segment of an index file, and `None` for every other file.
+/// Returns the segment that an index file belongs to. Returns `None` for any other kind of file.
 fn indexed_segment(file: &str) -> Option<SegmentName> {
     let (name, ending) = SegmentName::parse_file(file)?;
     (ending == OFFSET_INDEX_ENDING || ending == TIME_INDEX_ENDING).then_some(name)

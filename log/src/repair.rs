@@ -1,4 +1,5 @@
-//! Repair of a damaged segment: its entries are copied from another replica to a new file, which replaces it.
+//! Repairs a damaged segment: copies its entries from another replica to a new file, then replaces the segment with
+//! that file.
 
 pub(crate) mod log_export;
 #[cfg(test)]
@@ -31,7 +32,7 @@ use crate::writer::{LogWriter, WriteError};
 #[derive(Debug)]
 pub struct Repair {
     damaged: Arc<Segment>,
-    /// The end of the segment when it was sealed.
+    /// Where the damaged segment ended when it was sealed.
     end: FrameChain,
     writing: NewSegment,
     staging: Staging,
@@ -47,10 +48,10 @@ pub struct RepairedSegment {
 }
 
 impl LogWriter {
-    /// Starts to rebuild the segment with entry `index`. The active segment is sealed first.
+    /// Starts to rebuild the segment that contains entry `index`. If that is the active segment, it is sealed first.
     ///
     /// # Errors
-    /// The segment cannot be repaired, or not yet.
+    /// The segment cannot be repaired, either for now or at all.
     pub fn begin_repair(&mut self, index: RaftIndex) -> Result<Repair, RepairError> {
         self.usable()?;
         let turn = self.compaction_turns.start().ok_or(RepairError::Compacting)?;
@@ -87,7 +88,7 @@ impl LogWriter {
 }
 
 impl Repair {
-    /// Returns the entries that are still missing.
+    /// Returns the Raft indexes of the entries that still have to be added.
     #[must_use]
     pub fn missing(&self) -> Range<RaftIndex> {
         self.writing.chain().next_index..self.end.next_index

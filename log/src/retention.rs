@@ -1,4 +1,4 @@
-//! Retention by age and size, and rolling of idle active segments for clean-up.
+//! Retention by age and size. Also decides when an idle active segment must roll, so that clean-up can process it.
 //!
 //! Age is measured from the leader's append time, not from the timestamps of records: replayed old records must not
 //! expire at once, and all replicas must agree.
@@ -57,8 +57,8 @@ impl ActiveSegment {
     /// Returns whether the active segment must roll at `now_ms`. Clean-up can process a segment only once it is sealed.
     ///
     /// It must roll if all of its records are deleted, or if it alone exceeds `retention_bytes`. It must also roll
-    /// after `segment_ms` if the log is compacted or its append times are in the future. A segment without records
-    /// never rolls, so an idle log rolls only once.
+    /// after `segment_ms` if the log is compacted or if the segment's append times are in the future. A segment without
+    /// records never rolls, so an idle log rolls only once.
     #[must_use]
     pub fn is_due(&self, log_start_offset: Offset, config: &LogConfig, now_ms: i64) -> bool {
         if self.end_offset <= self.base_offset {
@@ -73,9 +73,9 @@ impl ActiveSegment {
 }
 
 impl LogReader {
-    /// Returns the first offset that retention keeps at `now_ms`, or `None` if it deletes nothing. Includes the active
-    /// segment if its last record is older than `retention_ms`. That record is read from disk; if it cannot be read,
-    /// the active segment is kept.
+    /// Returns the first offset that retention keeps at `now_ms`, or `None` if it deletes nothing. Retention also
+    /// deletes the active segment if its last record is older than `retention_ms`. That record is read from disk; if it
+    /// cannot be read, the active segment is kept.
     #[must_use]
     pub fn retention_start(&self, config: &LogConfig, now_ms: i64) -> Option<Offset> {
         let start = new_start(&self.segments_at(now_ms), config, now_ms, self.committed_end());

@@ -18,7 +18,7 @@ pub(crate) const IDENTITY: LogIdentity =
 pub(crate) const DIR: &str = "/log";
 pub(crate) const FIRST_SEGMENT: &str = "/log/00000000000000000000-0.log";
 
-/// The summary of a segment, with different values in all fields.
+/// A sample segment summary in which every field has a different value.
 pub(crate) const SUMMARY: SegmentSummary = SegmentSummary {
     end_offset: Offset::new(200),
     end_index: RaftIndex::new(60),
@@ -57,7 +57,7 @@ pub(crate) fn stamp(log: &Log, now_ms: i64) -> FrameStamp {
     }
 }
 
-/// Returns a batch of these records as the next entry.
+/// Builds the log's next entry from a batch of `records`.
 pub(crate) fn entry(log: &Log, now_ms: i64, mut batch: BatchBuilder, records: &[NewRecord<'_>]) -> Frame {
     records.iter().for_each(|record| batch.push(record).unwrap());
     let batch = batch.finish().unwrap().assigned(log.writer.end_offset(), LeaderEpoch::new(1)).unwrap();

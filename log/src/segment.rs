@@ -147,10 +147,10 @@ impl SegmentIndexes {
 pub(crate) struct Segment {
     pub(crate) context: Arc<SegmentContext>,
     pub(crate) name: SegmentName,
-    /// Totals of a sealed segment. `None` for the active one, whose end is in the [`LogView`](crate::view::LogView).
+    /// Totals of a sealed segment. `None` for the active segment: the [`LogView`](crate::view::LogView) tracks its end.
     pub(crate) summary: Option<SegmentSummary>,
-    /// The open file of the active segment. A sealed segment is read through its mapping, and keeps its file open only
-    /// if it must stay readable after another file is renamed over it.
+    /// The open file, if the segment is active. A sealed segment is read through its mapping. It keeps its file open
+    /// only to stay readable after another file is renamed over it.
     file: OnceLock<Arc<dyn StorageFile>>,
     /// The memory mapping of the segment file. It is created by the first read, and replaced when the active segment
     /// outgrows it.
@@ -167,7 +167,7 @@ pub(crate) struct Segment {
 #[derive(Debug)]
 struct LoadedIndexes {
     indexes: Option<Arc<SegmentIndexes>>,
-    /// The segment was removed from the log: files under its name may belong to another segment.
+    /// Whether the segment was removed from the log. If so, files with its name may now belong to another segment.
     is_retired: bool,
 }
 
@@ -178,7 +178,7 @@ impl LoadedIndexes {
 }
 
 impl Segment {
-    /// Creates the segment that is being written.
+    /// Creates the active segment, to which the writer appends.
     pub(crate) fn active(
         context: Arc<SegmentContext>,
         name: SegmentName,
@@ -282,7 +282,7 @@ impl Segment {
         }
     }
 
-    /// Keeps readers of older views from rebuilding the index files, because the files are about to be deleted.
+    /// Stops readers with older views from rebuilding the index files, which are about to be deleted.
     pub(crate) fn retire(&self) {
         self.loaded_indexes().is_retired = true;
     }
@@ -333,8 +333,8 @@ impl Segment {
     }
 }
 
-/// Removes the files of a segment, the `.log` file first, so that recovery recognizes the index files as leftovers
-/// after a crash. Missing files are ignored.
+/// Removes the files of a segment, and ignores missing ones. The `.log` file is removed first, so that after a crash
+/// recovery recognizes the index files as leftovers.
 pub(crate) fn remove_files(environment: &dyn Environment, dir: &Path, name: SegmentName) -> io::Result<()> {
     SEGMENT_ENDINGS.iter().try_for_each(|ending| remove_if_there(environment, &name.path(dir, ending)))
 }

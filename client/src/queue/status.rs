@@ -31,7 +31,7 @@ pub struct TaskIdError {
 pub struct TaskStatus {
     /// The status.
     pub status: RecordStatus,
-    /// The result of a done task; `None` if it has none, or `result_retention_ms` has passed.
+    /// The task's result once it is done. `None` if it stored no result, or if `result_retention_ms` has passed.
     pub result: Option<Bytes>,
 }
 
@@ -40,9 +40,9 @@ pub struct TaskStatus {
 pub struct RecordStatus {
     /// The state.
     pub state: RecordState,
-    /// The number of failed attempts of an unsettled or dead record.
+    /// How many attempts have failed. Applies to unsettled and dead records.
     pub attempts: u32,
-    /// The member that processes the record.
+    /// The member that is processing the record.
     pub member_id: Option<String>,
     /// How long the member in `member_id` has held the record, in milliseconds.
     pub held_ms: Option<u64>,
@@ -52,7 +52,7 @@ pub struct RecordStatus {
     pub cause: Option<String>,
     /// A human-readable description of the last failure.
     pub reason: Option<String>,
-    /// The number of later records of the same key that wait for this one.
+    /// How many later records with the same key are waiting for this one.
     pub blocks: u64,
 }
 
@@ -61,13 +61,13 @@ pub struct RecordStatus {
 pub enum RecordState {
     /// The record is ready to be delivered to a consumer.
     Available,
-    /// Waits for its delivery time.
+    /// The record is waiting for its delivery time.
     Delayed,
     /// The record waits until an earlier record with the same key is settled.
     Blocked,
     /// A consumer holds the record's lock and is processing it.
     Acquired,
-    /// Waits for its next attempt.
+    /// The record is waiting to be retried.
     Backoff,
     /// Accepted by a member, or settled by an operator.
     Done,
@@ -77,7 +77,7 @@ pub enum RecordState {
     Cancelled,
     /// Dropped without a dead letter.
     Dropped,
-    /// Not meant for this queue, for example because of its filter.
+    /// The record is not meant for this queue, for example because it does not match the queue's filter.
     Skipped,
     /// The record counts as settled, but the queue does not know its outcome. Either the record is too old, or it
     /// precedes the queue's start offset or the target of a seek.

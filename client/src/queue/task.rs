@@ -1,4 +1,4 @@
-//! Tasks: records that the sender can track. It can check a task's status, wait for the result, or cancel the task.
+//! Tasks are records that the sender can track: the sender can check the status, wait for the result, or cancel.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +17,14 @@ use crate::{Delivery, ProducerBuilder, Record};
 /// The longest delay of a task. A queue would dead-letter a record with a longer delay.
 const DELAY_MAX: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 
-/// The longest wait in one call.
+/// The longest time that a single status request waits at the broker.
 const POLL_MAX: Duration = Duration::from_secs(10);
 
 /// The batch size limit of the producer that submits tasks. It is the highest `batch_bytes_max` that a topic can have,
 /// so the producer never refuses a task that the topic would accept.
 const BATCH_BYTES_MAX: u32 = 8_323_072;
 
-/// A record of a queue, from the view of its sender. Dropping it does not affect the record.
+/// The sender's handle to a record in a queue. Dropping the handle does not affect the record.
 #[derive(Clone, Debug)]
 pub struct Task {
     queue: Queue,
@@ -48,7 +48,7 @@ impl Queue {
         Ok(self.task_at(partition, stored.offset.ok_or(QueueError::UnknownOffset { partition })?.get()))
     }
 
-    /// Returns the task with this ID, which any client may have submitted.
+    /// Returns a handle to the task with this ID. The task may have been submitted by any client.
     ///
     /// # Errors
     /// If the ID names another queue.
@@ -62,7 +62,7 @@ impl Queue {
     /// Submits a record as a request, and waits for the reply: the result that the worker stores for it. The reply is
     /// empty if the worker stores no result.
     ///
-    /// The timeout starts when the request is stored. At the timeout, the request is cancelled.
+    /// The timeout starts once the request is stored. When the timeout expires, the request is cancelled.
     ///
     /// # Errors
     /// See [`Queue::submit`] and [`Task::result`].
@@ -126,7 +126,7 @@ impl Task {
         }
     }
 
-    /// Waits until the task is done, and returns its result; `None` if it has none, or the result has expired.
+    /// Waits until the task is done, and returns its result. Returns `None` if no result was stored or it has expired.
     ///
     /// # Errors
     /// [`QueueError::TaskFailed`] if the task ends in another state, [`QueueError::TaskTimedOut`] if it does not end in

@@ -49,7 +49,8 @@ impl Worker {
         self
     }
 
-    /// Limits how many handlers this worker starts per second. The queue's config `rate` limits all members together.
+    /// Limits how many handlers this worker starts per second. To limit all members together, set `rate` in the queue's
+    /// config.
     #[must_use]
     pub const fn rate(mut self, per_second: f64) -> Self {
         self.rate = Some(per_second);
@@ -77,7 +78,7 @@ impl Worker {
     /// [`Failure`]. Dropping this future aborts the handlers and releases their records.
     ///
     /// # Errors
-    /// If the rate is invalid, or the member has ended for good, such as after the deletion of the queue.
+    /// If the rate is invalid, or the consumer has failed permanently, for example because the queue was deleted.
     pub async fn run<F, R, T>(self, handle: F) -> Result<(), QueueError>
     where
         F: Fn(JobContext) -> R,

@@ -1,4 +1,4 @@
-//! The guarantees of compaction, with a crash at every step.
+//! Tests the guarantees of compaction, injecting a crash at every step.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;

@@ -31,7 +31,7 @@ impl LogWriter {
     ///
     /// An output is discarded if retention has deleted any of its sources meanwhile. If some of those sources remain,
     /// they may hold a deleted value, and a later output may have dropped its tombstone. To keep that value deleted,
-    /// all later outputs are then discarded too, and the round counts as not done.
+    /// all later outputs are then discarded too, and the round does not count as completed.
     ///
     /// # Errors
     /// If the disk is full or a source is unreadable, the remaining outputs are discarded, and the log stays usable. If
@@ -112,8 +112,8 @@ impl LogWriter {
         self.checkpoint.compacted_to
     }
 
-    /// Returns the sealed, committed segments below the Raft start index that are old enough: at `now_ms`, their last
-    /// entry is at least `lag_ms` old.
+    /// Returns the segments that may be compacted. Such a segment is sealed, committed and below the Raft start index,
+    /// and its last entry is at least `lag_ms` old at `now_ms`.
     pub(super) fn segments_below_start(&self, now_ms: i64, lag_ms: i64) -> Vec<Arc<Segment>> {
         let limit: RaftIndex = self.checkpoint.raft_start.min(self.shared.stable.load().index);
         let newest_ms = now_ms.saturating_sub(lag_ms);

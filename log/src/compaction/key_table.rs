@@ -13,7 +13,7 @@ const FILL_PERCENT_MAX: usize = 75;
 /// Marks a free slot. No record has this offset.
 const FREE: u64 = u64::MAX;
 
-/// Maps keys to offsets by a keyed 128-bit hash, with open addressing.
+/// An open-addressing table that maps record keys to offsets. It stores only a keyed 128-bit hash of each record key.
 ///
 /// If two record keys collided, one of their records would be lost. The hash key is random in each round, so that
 /// collisions cannot be constructed. The probability of a collision by chance is about n^2 / 2^129: below 10^-24 for a
@@ -42,8 +42,8 @@ impl KeyTable {
         Self { slots, used: 0, hash_key }
     }
 
-    /// Returns whether `records` more keys fit. If one batch has more keys than the empty table can hold, the table
-    /// grows, so that every round makes progress.
+    /// Returns whether the table has room for `records` more keys. If the table is empty and still too small for the
+    /// batch, it grows, so that every round makes progress.
     pub(super) fn make_room(&mut self, records: u32) -> bool {
         let wanted = self.used + records as usize;
         if wanted <= self.slots.len() * FILL_PERCENT_MAX / 100 {

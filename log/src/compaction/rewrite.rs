@@ -93,8 +93,8 @@ impl<'a> Rewrite<'a> {
         (self.outputs, self.stats)
     }
 
-    /// Rewrites the first of `segments`, merged with as many following ones as can share its new file. Returns the
-    /// number of segments rewritten.
+    /// Rewrites the first of `segments` to a new file, and merges as many of the following segments into it as
+    /// possible. Returns the number of segments rewritten.
     pub(super) fn next_group(&mut self, segments: &[Arc<Segment>]) -> Result<usize, CompactionError> {
         let first = &segments[0];
         let before = self.stats;
@@ -143,9 +143,8 @@ impl<'a> Rewrite<'a> {
         fits && is_settled(segment) && sources.iter().all(is_settled)
     }
 
-    /// Returns the time from which `delete_retention_ms` counts for the segment that replaces `sources`. That is the
-    /// time by which every source had been compacted at least once. Returns `None` if some of their records are still
-    /// uncompacted.
+    /// Returns when `delete_retention_ms` starts to run for the segment that replaces `sources`: the time by which
+    /// every source had been compacted at least once. Returns `None` if some of their records are still uncompacted.
     fn tombstones_since(&self, sources: &[Arc<Segment>]) -> Option<i64> {
         let since = |segment: &Arc<Segment>| {
             let summary = segment.summary?;
@@ -206,7 +205,7 @@ impl<'a> Rewrite<'a> {
 /// A rewritten segment whose file is not complete yet.
 struct Writing {
     segment: NewSegment,
-    /// The most recent frame, if compaction dropped all of it. If it turns out to be the segment's last frame, it is
+    /// The most recent frame, if compaction dropped it entirely. If it turns out to be the segment's last frame, it is
     /// written without records to preserve the end offset.
     dropped: Option<Frame>,
 }

@@ -1,4 +1,5 @@
-//! The real machine: files, clocks and threads of the standard library, and a few Linux system calls through rustix.
+//! The real machine. It uses the standard library for files, clocks and threads, and rustix for a few Linux system
+//! calls.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::hash::{BuildHasher, RandomState};
@@ -148,7 +149,7 @@ impl Environment for RealEnvironment {
     }
 }
 
-/// Converts a time to milliseconds since the Unix epoch, negative before it.
+/// Converts a time to milliseconds since the Unix epoch. Times before the epoch are negative.
 fn epoch_ms(time: SystemTime) -> i64 {
     let whole_ms = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
     match time.duration_since(SystemTime::UNIX_EPOCH) {
@@ -179,7 +180,7 @@ fn create_directory(path: &Path) -> io::Result<()> {
     }
 }
 
-/// File system types of Linux.
+/// The magic numbers by which Linux identifies file system types.
 const EXT4_SUPER_MAGIC: i64 = 0xef53;
 const BTRFS_SUPER_MAGIC: i64 = 0x9123_683e;
 const XFS_SUPER_MAGIC: i64 = 0x5846_5342;
@@ -197,7 +198,7 @@ struct RealFilesystem {
 /// noticeably slow down syncs.
 const DIRTY_BYTES_FOR: Duration = Duration::from_millis(10);
 
-/// Returns the number of dirty bytes of all file systems.
+/// Returns the number of dirty bytes in the page cache, across all file systems.
 fn dirty_bytes_of_all() -> Option<u64> {
     let memory = fs::read_to_string("/proc/meminfo").ok()?;
     let dirty = memory.lines().find_map(|line| line.strip_prefix("Dirty:")?.strip_suffix("kB"));
@@ -229,7 +230,7 @@ impl Filesystem for RealFilesystem {
     }
 }
 
-/// A lock that the kernel releases when the descriptor is closed, at the latest when the process ends.
+/// A file lock. The kernel releases it when the descriptor is closed, which happens at the latest on process exit.
 #[derive(Debug)]
 struct RealLock {
     _file: File,

@@ -1,9 +1,9 @@
 //! A simulated machine in memory. All of its random choices follow from one seed.
 //!
 //! Its disk keeps two versions of each file: the *live* one, which programs read, and the *durable* one, which a sync
-//! updates. [`SimulatedEnvironment::crash`] returns the machine after a power loss. Each unsynced page, file length and
-//! sequence of name changes survives or is lost independently. Pages may be torn between sectors. The environment is
-//! cheap: a short test takes microseconds.
+//! updates. [`SimulatedEnvironment::crash`] returns the machine after a power loss. Unsynced pages, file lengths and
+//! directory changes survive or are lost independently of each other. Pages may be torn between sectors. The
+//! environment is cheap: a short test takes microseconds.
 //!
 //! | File | Responsibility |
 //! |---|---|
@@ -67,13 +67,13 @@ mod file_tests;
 #[cfg(test)]
 mod task_tests;
 
-/// Wall clock of a new machine: 2025-01-01, so that going back some years does not underflow.
+/// The initial wall-clock time of a new machine: 2025-01-01. A test can set the clock back by years without underflow.
 const FIRST_MS: i64 = 1_735_689_600_000;
 
 /// Time between the end of a run and the next boot.
 const RESTART_MS: i64 = 1_000;
 
-/// One run of a simulated machine, from its boot to its end. Clones are handles of the same run.
+/// One run of a simulated machine, from its boot to its end. Clones refer to the same run.
 ///
 /// Tasks hold the environment, and the environment holds its tasks. So a run with unfinished tasks is freed only after
 /// [`SimulatedEnvironment::crash`], [`SimulatedEnvironment::kill`] or [`SimulatedEnvironment::power_off`].
@@ -96,7 +96,7 @@ impl SimulatedEnvironment {
     // Ways to end a run of the machine.
 
     /// Cuts the power and returns the machine after the next boot. `seed` decides which unsynced data survives. This
-    /// run has ended, but can be crashed again with other seeds for other outcomes.
+    /// run ends, but `crash` can be called on it again with other seeds to get other outcomes.
     ///
     /// The next run has no open files, locks, tasks or planned faults. Its wall clock is slightly later.
     #[must_use]
@@ -122,7 +122,7 @@ impl SimulatedEnvironment {
         self.machine.power_off();
     }
 
-    /// Returns a second machine with a copy of the disk, including unsynced data, in a new run.
+    /// Boots a second machine with a copy of this machine's disk, including unsynced data.
     #[must_use]
     pub fn duplicate(&self) -> Self {
         let state = self.machine.lock();
@@ -162,8 +162,8 @@ impl SimulatedEnvironment {
         self.machine.run_until(|| false);
     }
 
-    /// Returns the number of operations in this run: creates, renames, removes, writes, allocations, changes of length
-    /// and syncs. This is also the number of the next operation.
+    /// Returns how many operations this run has performed, which is also the number of the next operation. An operation
+    /// is a create, rename, remove, write, allocation, change of length or sync.
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.machine.lock().faults.operations
@@ -194,12 +194,12 @@ impl SimulatedEnvironment {
         self.machine.lock().faults.clear();
     }
 
-    /// Sets the size of the disk. If more is in use, the disk is full.
+    /// Sets the size of the disk. If more than that is already in use, the disk counts as full.
     pub fn set_capacity_bytes(&self, capacity_bytes: u64) {
         self.machine.lock().disk.set_capacity_bytes(capacity_bytes);
     }
 
-    /// Sets the number of dirty bytes of other processes.
+    /// Sets how many dirty bytes other processes have in the page cache.
     pub fn set_dirty_elsewhere(&self, bytes: u64) {
         self.machine.lock().dirty_elsewhere_bytes = bytes;
     }
@@ -255,7 +255,7 @@ impl SimulatedEnvironment {
         self.machine.lock().trace = Some(Vec::new());
     }
 
-    /// Returns the trace since the start or the last call.
+    /// Returns the trace lines recorded since the previous call, or since tracing started.
     #[must_use]
     pub fn take_trace(&self) -> Vec<String> {
         self.machine.lock().trace.as_mut().map(std::mem::take).unwrap_or_default()

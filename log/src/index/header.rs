@@ -21,7 +21,7 @@ const HAS_TOMBSTONES_SINCE: u16 = 1 << 1;
 const IS_COMPACTED: u16 = 1 << 2;
 const KNOWN_FLAGS: u16 = HAS_MAX_TIMESTAMP | HAS_TOMBSTONES_SINCE | IS_COMPACTED;
 
-/// The totals of a segment, so that a log can be opened without reading the segment.
+/// The totals of a segment. They are stored so that a log can be opened without reading the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentSummary {
     /// Offset after the last record.

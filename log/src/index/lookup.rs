@@ -1,4 +1,4 @@
-//! Lookup of the position of an offset, a Raft index or a timestamp in a segment.
+//! Finds the position in a segment that corresponds to an offset, a Raft index or a timestamp.
 
 use std::io;
 
@@ -12,8 +12,8 @@ use crate::segment::cursor::{FrameCursor, SEEK_BYTES};
 use crate::segment::scan::ScanError;
 use crate::view::{CommittedEnd, LogView};
 
-/// Returns a cursor before the frame that contains `offset` in segment number `number`, or before the first later frame
-/// if no frame contains it.
+/// Returns a cursor in segment number `number`, just before the frame that contains `offset`. If no frame contains it,
+/// the cursor stands before the next frame.
 pub(crate) fn cursor_at_offset<'a>(
     view: &'a LogView,
     stable: CommittedEnd,
@@ -31,7 +31,8 @@ pub(crate) fn cursor_at_offset<'a>(
     Ok(Some(cursor))
 }
 
-/// Returns a cursor before the entry `index` in segment number `number`, or before the next entry if it is missing.
+/// Returns a cursor in segment number `number`, just before the entry `index`. If that entry is missing, the cursor
+/// stands before the next one.
 pub(crate) fn cursor_at_index<'a>(
     view: &'a LogView,
     stable: CommittedEnd,
@@ -72,7 +73,7 @@ fn entry_before(segment: &Segment, index: RaftIndex) -> Result<Option<OffsetEntr
     Ok(entry.map(|(_, entry)| entry))
 }
 
-/// Returns a cursor at or before the first record of segment number `number` whose timestamp is `timestamp` or later.
+/// Returns a cursor in segment number `number` from which to scan for the first record at or after `timestamp`.
 pub(crate) fn cursor_at_timestamp<'a>(
     view: &'a LogView,
     stable: CommittedEnd,
@@ -93,8 +94,8 @@ pub(crate) fn cursor_at_timestamp<'a>(
     Ok(Some(cursor_at_entry(view, stable, number, entry)))
 }
 
-/// Converts a distance from a segment's base to a search key. `None` stands for a position before the base, and becomes
-/// 0.
+/// Converts an offset or Raft index, given relative to the segment's base, to a search key. `None` means that it lies
+/// before the base, and becomes 0.
 pub(crate) fn index_key(distance: Option<u64>) -> i64 {
     i64::try_from(distance.unwrap_or(0)).unwrap_or(i64::MAX)
 }

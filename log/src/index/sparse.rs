@@ -26,7 +26,7 @@ pub(crate) const ENTRY_BYTES: usize = 16;
 /// Position of the checksum in an entry.
 const CRC_AT: usize = ENTRY_BYTES - 4;
 
-/// Entries that are buffered before they are written: one page.
+/// How many entries are buffered before they are written. They fill one page.
 const PENDING_MAX: usize = 4096 / ENTRY_BYTES;
 
 /// Number of interpolated probes in a search. If keys rise evenly, the third probe rarely misses the wanted entry by
@@ -80,8 +80,8 @@ impl IndexEntry for OffsetEntry {
     }
 }
 
-/// An entry of the time index: the largest timestamp before an offset. The nth time entry describes the same frame as
-/// the nth [`OffsetEntry`].
+/// An entry of the time index. It holds an offset and the largest timestamp of the records before that offset. The nth
+/// time entry describes the same frame as the nth [`OffsetEntry`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeEntry {
     /// Largest timestamp of the segment's records below the offset.
@@ -161,8 +161,8 @@ impl<E: IndexEntry> SparseIndex<E> {
         Ok(index)
     }
 
-    /// Creates the file of an index at `path`. Open handles of a replaced file stay valid. The entries are written with
-    /// the next full page or when the index is closed.
+    /// Creates the index's file at `path`. If that replaces a file, open handles of the old file stay valid. The
+    /// entries are written once they fill a page, or when the index is closed.
     ///
     /// # Errors
     /// The file could not be created.
@@ -222,7 +222,7 @@ impl<E: IndexEntry> SparseIndex<E> {
         }
     }
 
-    /// Removes every entry from number `len` on.
+    /// Truncates the index to its first `len` entries.
     pub(crate) fn cut(&self, len: usize) {
         let mut entries = self.entries.write();
         if len < entries.written {
@@ -451,7 +451,7 @@ mod tests {
     use super::*;
     use crate::environment::simulated::SimulatedEnvironment;
 
-    /// Creates an index of `keys`. If there are many, all but the last few are in a file.
+    /// Creates an index of `keys`. If there are many keys, all but the last few entries are written to the file.
     fn index_of(keys: &[i64]) -> SparseIndex<TimeEntry> {
         let machine = SimulatedEnvironment::new(1);
         let index = SparseIndex::create(&machine, Path::new("times")).unwrap();
@@ -491,7 +491,7 @@ mod tests {
         }
     }
 
-    /// Returns the largest number of probed entries, over searches for every tenth key.
+    /// Searches for every tenth key, and returns the most entries that any one search probed.
     fn probes_max(keys: &[i64]) -> u32 {
         let index = index_of(keys);
         let probes = |limit| {

@@ -35,7 +35,7 @@ pub struct Exported {
     pub records: u64,
     /// Size of the file in bytes.
     pub bytes: u64,
-    /// Base offset of the first batch, and the offset after the last; `None` if there is no batch.
+    /// Base offset of the first batch, and the offset after the last batch. `None` if there is no batch.
     pub offsets: Option<(Offset, Offset)>,
 }
 
@@ -163,7 +163,7 @@ impl Observer for Exporting<'_> {
     }
 }
 
-/// Returns a unique name in the directory of the target.
+/// Returns a unique path for the temporary file, in the same directory as `target`.
 fn temporary_path(environment: &dyn Environment, target: &Path) -> Option<PathBuf> {
     let file_name = target.file_name()?.to_string_lossy();
     Some(target.with_file_name(format!(".{file_name}.{:016x}.tmp", environment.random_u64())))

@@ -1,4 +1,4 @@
-//! A window of bounded size for reading a file.
+//! Reads a file through a buffer of bounded size (the window).
 
 use std::fmt;
 use std::io;
@@ -17,8 +17,8 @@ const WINDOW_BYTES_MAX: u64 = 1024 * 1024;
 /// Minimum bytes per read.
 const WINDOW_BYTES_MIN: u64 = 16 * 1024;
 
-/// Reads a file by copying, never through a mapping: another process may write it meanwhile and truncate its
-/// preallocated space.
+/// Reads a file by copying, never through a mapping, because another process may be writing to the file and may
+/// truncate its preallocated space.
 pub(crate) struct FileWindow {
     file: Arc<dyn StorageFile>,
     /// Length of the file when it was opened, or less if it was truncated since.
@@ -95,8 +95,8 @@ impl FileWindow {
         }
     }
 
-    /// Returns the buffered bytes from `position_bytes` on, if there are at least `needed_bytes` or they reach the end
-    /// of the file.
+    /// Returns the buffered bytes from `position_bytes` on. Returns `None` if fewer than `needed_bytes` are buffered,
+    /// unless the buffer reaches the end of the file.
     fn held(&self, position_bytes: u64, needed_bytes: u64) -> Option<Bytes> {
         let skip = usize::try_from(position_bytes.checked_sub(self.start_bytes)?).ok()?;
         let held = self.window.get(skip..)?.len() as u64;

@@ -33,7 +33,7 @@ pub struct Finding {
 pub enum Severity {
     /// Bytes are damaged or missing.
     Damage,
-    /// Normal for an intact log, for example after a crash.
+    /// The finding is harmless. It can occur in an intact log, for example after a crash.
     Note,
 }
 

@@ -6,7 +6,7 @@ use std::io;
 use crate::index::header::SegmentSummary;
 use crate::index::sparse::{OffsetEntry, TimeEntry};
 
-/// A fault of an index file. The segment is intact: the index is rebuilt.
+/// A fault of an index file. It does not affect the segment, from which the index can be rebuilt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IndexFault {
     /// The file does not exist.
@@ -51,7 +51,7 @@ pub enum IndexFault {
     EntriesChecksum {
         /// The checksum in the header.
         stored: u32,
-        /// The checksum of the entries.
+        /// The checksum computed from the entries.
         computed: u32,
     },
     /// An entry points to a position where no frame starts.
@@ -83,7 +83,7 @@ pub enum IndexFault {
     Summary {
         /// The summary in the header.
         stored: Box<SegmentSummary>,
-        /// The summary of the frames.
+        /// The summary computed from the frames.
         expected: Box<SegmentSummary>,
     },
 }

@@ -16,7 +16,7 @@ use crate::recovery::torn_tail::SegmentBytes;
 #[derive(Debug)]
 pub(super) struct IndexFile {
     window: FileWindow,
-    /// The header, or its fault.
+    /// The decoded header, or the reason why it is invalid.
     pub(super) header: Result<IndexHeader, IndexFault>,
 }
 
@@ -41,7 +41,7 @@ impl IndexFile {
         self.window.len_bytes()
     }
 
-    /// Returns the number of entries in the file, but no more than a valid header declares.
+    /// Returns the number of entries in the file. If the header is valid, the result is capped at the header's count.
     pub(super) fn entry_count(&self) -> u64 {
         let held = self.window.len_bytes().saturating_sub(INDEX_HEADER_BYTES as u64) / ENTRY_BYTES as u64;
         self.header.as_ref().map_or(held, |header| held.min(u64::from(header.entry_count)))

@@ -32,7 +32,7 @@ pub(super) struct LogFiles {
     pub(super) manifest: Result<Option<Manifest>, SmallFileError>,
     /// The interrupted import of segments from another replica, if any.
     takeover: Option<Takeover>,
-    /// The segments, sorted, as they will be after an interrupted installation is finished.
+    /// The sorted segments. If an installation was interrupted, this is the list as it will be after recovery.
     pub(super) segments: Vec<SegmentName>,
     /// All files, sorted by name.
     names: Vec<String>,
@@ -82,7 +82,7 @@ impl LogFiles {
         Ok(files)
     }
 
-    /// Returns the current path of a segment's file, also during an interrupted installation.
+    /// Returns the path at which a segment's file currently is. This takes an interrupted installation into account.
     pub(super) fn path(&self, name: SegmentName, ending: &str) -> PathBuf {
         let is_output = self.pending_swap().is_some_and(|manifest| manifest.sources.first() == Some(&name))
             || self.takeover.as_ref().is_some_and(|takeover| takeover.segments.contains(&name));
@@ -93,7 +93,7 @@ impl LogFiles {
         }
     }
 
-    /// Returns the interrupted installation of compacted segments, if there is one with an intact manifest.
+    /// Returns the manifest of an interrupted installation of compacted segments, if it exists and is intact.
     pub(super) fn pending_swap(&self) -> Option<&Manifest> {
         self.manifest.as_ref().ok().and_then(Option::as_ref)
     }
@@ -171,13 +171,13 @@ impl LogFiles {
     }
 }
 
-/// The files of a directory and the matching checkpoint.
+/// The file names in a directory, and the checkpoint that was current when they were listed.
 struct Listing {
     names: Vec<String>,
     checkpoint: Result<Option<Checkpoint>, SmallFileError>,
 }
 
-/// Lists a directory that may be in use.
+/// Lists a directory that a running broker may be changing.
 fn list(environment: &dyn Environment, dir: &Path) -> io::Result<Listing> {
     let read = || Checkpoint::read_any(environment, &dir.join(CHECKPOINT_FILE));
     let mut before = read();

@@ -38,7 +38,7 @@ impl Sample {
         Self { machine, log, commit_lag: u32::MAX }
     }
 
-    /// Returns a cleanly closed log: three segments, the last one with one batch.
+    /// Returns a cleanly closed log of three segments. The last segment holds one batch.
     pub(super) fn closed() -> SimulatedEnvironment {
         let mut sample = Self::new(1);
         sample.append_batches(12);
@@ -49,7 +49,7 @@ impl Sample {
         sample.machine
     }
 
-    /// Returns a log with one segment that was not shut down cleanly. Some entries were appended after the last
+    /// Returns a single-segment log that was not shut down cleanly. Some entries were appended after the last
     /// checkpoint, and one of them marks the entries before it as committed.
     pub(super) fn unclosed() -> SimulatedEnvironment {
         let mut sample = Self::new(2);

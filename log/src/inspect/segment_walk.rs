@@ -21,11 +21,11 @@ pub(crate) struct SegmentWalk {
     /// The totals of the frames before the current position, including a running checksum. That checksum matches the
     /// file unless damage was skipped.
     tail: SegmentTail,
-    /// Entries were lost just before this position, so the next frame may leave a gap.
+    /// Whether entries were lost just before this position. If so, a gap before the next frame is accepted.
     is_after_damage: bool,
 }
 
-/// The content at a position.
+/// What the walk found at its current position.
 #[derive(Debug)]
 pub(crate) enum Found {
     /// A frame with valid checksums.
@@ -56,7 +56,7 @@ impl SegmentWalk {
         Self { seed, window, density, tail, is_after_damage: false }
     }
 
-    /// Returns the state of the segment before this position.
+    /// Returns the totals of the frames before the current position.
     pub(crate) fn tail(&self) -> &SegmentTail {
         &self.tail
     }
@@ -106,7 +106,7 @@ impl SegmentWalk {
         self.is_after_damage = false;
     }
 
-    /// Moves to the next frame, or to the end of the file.
+    /// Skips the damage: moves to the next frame, or to the end of the file.
     ///
     /// # Errors
     /// I/O errors.
@@ -138,8 +138,8 @@ impl SegmentWalk {
         committed_end_behind(self.seed, &mut self.window, position_bytes, next_index)
     }
 
-    /// Returns whether this position holds an intact frame of a newer release. `fault` is the error from parsing the
-    /// frame.
+    /// Returns whether this position holds an intact frame written by a newer release. `fault` is the error from
+    /// parsing the frame.
     ///
     /// # Errors
     /// I/O errors.

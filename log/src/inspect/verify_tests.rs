@@ -1,4 +1,4 @@
-//! A verification finds all damage at its position, and reports none in an intact log.
+//! Tests that a verification reports all damage at the right position, and reports none in an intact log.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::{Path, PathBuf};
@@ -310,7 +310,7 @@ fn bad_sector_is_reported_and_the_rest_is_checked() {
     }
 }
 
-/// Runs every kind of change, until the machine fails.
+/// Makes every kind of change to the log, and stops when the machine fails.
 fn work(sample: &mut Sample) -> Option<()> {
     for _ in 0..8 {
         sample.append_batch().ok()?;

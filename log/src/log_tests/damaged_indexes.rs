@@ -1,4 +1,4 @@
-//! Indexes that are damaged after they were checked, or cannot be written.
+//! Tests of indexes that become damaged after they were checked, and of indexes that cannot be written.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Tests of recovery after a failed sync, which leaves data in the page cache that is marked clean but never reached
-//! the disk.
+//! Tests of recovery after a failed sync. Such a sync leaves pages in the page cache that are marked clean but never
+//! reached the disk.
 
 use super::*;
 use crate::environment::simulated::FaultTarget;

@@ -21,7 +21,7 @@ fn three_segments(machine: &SimulatedEnvironment) -> Log {
     open_large(machine)
 }
 
-/// Regression test: a reader rebuilt the index of a segment that had been truncated and recreated, and replaced the
+/// Regression test: after a segment was truncated and recreated, a reader rebuilt its index and thereby replaced the
 /// writer's files.
 #[test]
 fn readers_do_not_rebuild_the_index_of_a_truncated_segment() {

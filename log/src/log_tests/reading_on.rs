@@ -1,4 +1,4 @@
-//! A sequential read with a [`ReadPlace`] returns the same as a search for the offset.
+//! Tests that resuming a read from a [`ReadPlace`] returns the same batches as looking up the offset.
 
 use super::*;
 use crate::{LogReader, ReadPlace};
@@ -31,8 +31,8 @@ fn sequential_read_returns_every_batch_of_every_segment() {
     }
 }
 
-/// If the limit of a read lies inside a batch, the next read from the saved position must return the same as a fresh
-/// lookup of its offset.
+/// A read's limit may fall inside a batch. Resuming from the saved position must then return the same batches as a
+/// fresh lookup of the offset.
 #[test]
 fn place_within_a_batch_is_looked_up() {
     let machine = SimulatedEnvironment::new(1);

@@ -25,7 +25,7 @@ pub struct ReadPlace {
     frame: Option<FramePlace>,
 }
 
-/// The position before a frame.
+/// The cached byte position at which a frame starts.
 #[derive(Clone, Debug)]
 struct FramePlace {
     /// The segment that holds the frame. The reference is weak, so that it keeps no file open. It still reserves the

@@ -41,8 +41,8 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Returns whether a part of the log is damaged or missing, so that only another replica can restore it. Data of a
-    /// later release is not damage.
+    /// Returns whether a part of the log is damaged or missing, so that only another replica can restore it. Data
+    /// written by a later release does not count as damage.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {

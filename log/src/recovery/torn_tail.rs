@@ -22,7 +22,7 @@ const CHEAP_BODY_BYTES: u32 = 4096;
 /// of large frame bodies.
 const CHECKED_PER_BYTE: u64 = 16;
 
-/// Position of `type | version | flags` in a frame header: after the checksum.
+/// Position of `type | version | flags` in a frame header. These fields follow the checksum.
 const SHAPE_AT: usize = 4;
 const SHAPE_BYTES: usize = 4;
 
@@ -43,7 +43,7 @@ impl SegmentBytes for Bytes {
     }
 }
 
-/// Iterates over the frames after a damaged position, wherever they start.
+/// Iterates over the frames that follow a damaged position. It searches for them at any byte position.
 #[derive(Debug)]
 pub(crate) struct LaterFrames<'a, B> {
     seed: FrameSeed,
@@ -59,7 +59,7 @@ pub(crate) struct LaterFrames<'a, B> {
     checked_bytes: u64,
 }
 
-/// A frame after damage. Its header is intact.
+/// A frame found after a damaged position. Its header is intact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LaterFrame {
     pub(crate) position_bytes: u64,
@@ -194,8 +194,8 @@ pub(crate) fn committed_end_behind(
 }
 
 /// Returns whether `position_bytes` holds an intact frame whose type, version or flags are unknown to this release.
-/// That is not a torn tail: truncating it would lose entries that a newer release acknowledged. `fault` is the error
-/// from parsing the frame.
+/// Such a frame is not a torn tail: truncating it would lose entries that a newer release acknowledged. `fault` is the
+/// error from parsing the frame.
 ///
 /// # Errors
 /// An I/O error.

@@ -26,7 +26,7 @@ pub struct LogSource {
     wanted: Range<RaftIndex>,
 }
 
-/// Entries of one segment.
+/// Consecutive exported entries, all from the same segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogPart {
     /// The entries, at least one.
@@ -41,7 +41,7 @@ pub struct LogPart {
 }
 
 impl LogReader {
-    /// Returns a source of the committed entries in `wanted`.
+    /// Starts an export of the committed entries in the range `wanted`.
     #[must_use]
     pub fn source(&self, wanted: Range<RaftIndex>) -> LogSource {
         // Load the committed end before the view. Committed entries are never truncated, so an older committed end is

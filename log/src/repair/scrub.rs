@@ -42,7 +42,7 @@ struct Current {
     walk: Option<SegmentWalk>,
 }
 
-/// The totals of a [`Scrubber`]'s pass over all segments.
+/// The totals of one [`Scrubber`] pass over all segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Scrubbed {
     /// Segments that were read to their end or to their first damage.
@@ -73,7 +73,7 @@ pub enum ScrubStep {
 }
 
 impl LogReader {
-    /// Creates a scrubber of this log at the start of a pass.
+    /// Creates a scrubber for this log. Its first step starts a pass.
     #[must_use]
     pub fn scrubber(&self) -> Scrubber {
         let shared = Arc::clone(&self.shared);
@@ -133,7 +133,7 @@ impl Scrubber {
 /// The result of checking the next part of a segment.
 enum Progress {
     More,
-    /// The end of an intact segment.
+    /// The end of the segment was reached, and the segment is intact.
     End,
     /// A fault at the current position.
     Damaged(Fault),

@@ -14,7 +14,7 @@ fn open(machine: &SimulatedEnvironment) -> Log {
     sample_log::open(machine, compacting()).unwrap()
 }
 
-/// Returns a log with some sealed and committed segments, opened again so that only their summaries are loaded.
+/// Returns a log with some sealed and committed segments. The log is reopened, so only their summaries are loaded.
 fn sealed() -> (SimulatedEnvironment, Log) {
     let machine = SimulatedEnvironment::new(1);
     let mut log = open(&machine);

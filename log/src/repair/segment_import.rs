@@ -27,7 +27,7 @@ pub struct SegmentImport {
     log_start_offset: Offset,
     segments: Vec<SegmentName>,
     writing: Option<NewSegment>,
-    /// The end of the imported entries.
+    /// Where the entries imported so far end.
     end: FrameChain,
     staging: Staging,
     turn: CompactionTurn,
@@ -62,7 +62,7 @@ impl LogWriter {
 }
 
 impl SegmentImport {
-    /// Returns the index of the next entry.
+    /// Returns the Raft index of the next entry to import.
     #[must_use]
     pub fn next_index(&self) -> RaftIndex {
         self.end.next_index
@@ -112,7 +112,7 @@ impl SegmentImport {
         Ok(())
     }
 
-    /// Prepares the imported segments to be installed when the log is reset to `start`. Durable when it returns.
+    /// Prepares the imported segments, so that resetting the log to `start` installs them. They are durable on return.
     ///
     /// # Errors
     /// The import does not end at `start`, or an I/O error.

@@ -43,7 +43,7 @@ fn compacted() -> (Log, SegmentName) {
     (log, start)
 }
 
-/// Returns the offsets of the remaining records below the last segment.
+/// Returns the offsets of the surviving records in all segments but the last.
 fn records(log: &Log) -> Vec<Offset> {
     let end = log.reader.segments().last().unwrap().name.base_offset;
     let read = log.reader.read(log.reader.log_start_offset(), end, u64::MAX).unwrap();

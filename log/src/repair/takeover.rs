@@ -1,4 +1,4 @@
-//! The file that lists the segments imported from another replica, until a reset of the log installs them.
+//! The takeover file lists the segments imported from another replica. It exists until a log reset installs them.
 
 use std::io;
 
@@ -14,7 +14,7 @@ use crate::small_file::{self, SmallFileError, SmallFileKind};
 /// Name of the file in the log's directory.
 pub(crate) const TAKEOVER_FILE: &str = "takeover";
 
-/// Imported segments that are installed when the log is reset to `start`.
+/// Imported segments that will be installed when the log is reset to `start`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Takeover {
     pub(crate) start: SegmentName,

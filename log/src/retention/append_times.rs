@@ -1,4 +1,4 @@
-//! Estimated append times, for entries whose append times are in the future.
+//! Estimates when entries were really appended if their stored append times are in the future.
 //!
 //! Append times never decrease. So if a leader's clock was ahead, all later entries repeat that leader's last append
 //! time until real time catches up. Until then, the age of a segment is estimated from its file's modification time.
@@ -10,7 +10,7 @@ use crate::reader::{LogReader, SegmentInfo};
 use crate::segment::SegmentContext;
 use crate::segment::continuity::FrameMeta;
 
-/// The facts about the active segment that decide whether it must roll for retention or compaction.
+/// The state of the active segment, used to decide whether it must roll for retention or compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ActiveSegment {
     /// Offset of the segment's first record.
@@ -78,7 +78,7 @@ impl LogReader {
         ActiveSegment { base_offset, end_offset, first_append_time_ms, is_ahead, log_bytes }
     }
 
-    /// Returns whether the active segment has records and all of them are deleted.
+    /// Returns whether the active segment is not empty, but holds only deleted records.
     #[must_use]
     pub fn holds_only_deleted(&self) -> bool {
         let view = self.shared.view.load();

@@ -15,13 +15,13 @@ use crate::segment::tail::SegmentTail;
 use crate::segment::{SegmentContext, SegmentIndexes};
 use crate::writer::write_buffer::Staging;
 
-/// Temporary extension of the offset index of a segment that is not installed yet.
+/// The extension that a segment's offset index has until the segment is installed.
 const WAITING_OFFSET_INDEX_ENDING: &str = "compacted-index";
-/// Temporary extension of the time index of a segment that is not installed yet.
+/// The extension that a segment's time index has until the segment is installed.
 const WAITING_TIME_INDEX_ENDING: &str = "compacted-timeindex";
 
-/// Pairs of temporary and final extension, in the order of renaming. The `.log` file can be renamed before its indexes,
-/// because an old index is ignored if it does not match the new file.
+/// The (temporary, final) extension of each file, in the order in which the files are renamed. The `.log` file can be
+/// renamed before its indexes, because an old index is ignored if it does not match the new file.
 const RENAMES: [(&str, &str); 3] = [
     (COMPACTED_ENDING, LOG_ENDING),
     (WAITING_OFFSET_INDEX_ENDING, OFFSET_INDEX_ENDING),
@@ -127,14 +127,14 @@ pub(crate) fn remove_waiting(context: &SegmentContext, name: SegmentName) -> io:
     RENAMES.iter().try_for_each(|(ending, _)| remove_if_there(environment, &context.path(name, ending)))
 }
 
-/// Removes the temporary files of segments. If that fails, the next opening of the log removes them.
+/// Removes the temporary files of these segments. If that fails, they are removed when the log is next opened.
 pub(crate) fn remove_all_waiting(context: &SegmentContext, names: impl Iterator<Item = SegmentName>) {
     for name in names {
         let _ = remove_waiting(context, name);
     }
 }
 
-/// Returns the segment of a temporary file, and `None` for every other file.
+/// Returns the segment that a temporary file belongs to. Returns `None` for any other kind of file.
 pub(crate) fn waiting_segment(file_name: &str) -> Option<SegmentName> {
     let (name, ending) = SegmentName::parse_file(file_name)?;
     RENAMES.iter().any(|(waiting, _)| *waiting == ending).then_some(name)

@@ -7,7 +7,7 @@ use tidelog_proto::ids::{Offset, RaftIndex, RaftTerm};
 /// replica seals it at the same entry. A release that does not know this payload treats the frame like any other no-op.
 pub const SEAL_PAYLOAD: &[u8] = b"seal";
 
-/// The metadata of a frame, for writing and for reading.
+/// The metadata of a frame. Both the writer and the readers use it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FrameMeta {
     pub(crate) stamp: FrameStamp,
@@ -62,7 +62,7 @@ pub(crate) struct FrameChain {
 }
 
 impl FrameChain {
-    /// Starts before the first entry of a log. Any term and append time may follow.
+    /// Creates the state before a log's first entry. That entry may have any term and append time.
     pub(crate) fn starting_at(next_offset: Offset, next_index: RaftIndex) -> Self {
         Self { next_offset, next_index, last_term: RaftTerm::new(0), last_append_time_ms: i64::MIN }
     }

@@ -1,4 +1,4 @@
-//! Iterating over the frames of a segment from a position on, while reading little more than needed.
+//! Iterates over a segment's frames from a given position, and reads little more than it needs.
 
 use bytes::Bytes;
 use tidelog_proto::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameView, MAX_FRAME_BODY_BYTES};
@@ -19,7 +19,7 @@ const SLICE_BYTES: u64 = 1024 * 1024;
 pub(crate) struct FrameCursor<'a> {
     segment: &'a Segment,
     stable: CommittedEnd,
-    /// The byte position at which the frames visible to this reader end.
+    /// The end position of the last frame that this reader can see.
     end_bytes: u64,
     position_bytes: u64,
     chain: FrameChain,
@@ -106,7 +106,8 @@ impl<'a> FrameCursor<'a> {
         }
     }
 
-    /// Returns the error for the frame at this position. An intact frame of a later release is not damage.
+    /// Returns the error for the unreadable frame at this position. An intact frame written by a later release is
+    /// reported as `Fault::LaterRelease`, not as corruption.
     fn unreadable(&mut self, error: FrameError) -> ScanError {
         let whole = FRAME_HEADER_BYTES as u64 + u64::from(MAX_FRAME_BODY_BYTES);
         let is_sound = |cursor: &Self| cursor.segment.context.seed.vouches_for(cursor.rest());
@@ -166,7 +167,7 @@ impl<'a> FrameCursor<'a> {
         Ok(None)
     }
 
-    /// Reads at least `needed` bytes from the current position on, or all up to the end.
+    /// Buffers at least `needed` bytes from the current position on, or all remaining bytes if there are fewer.
     fn take_chunk(&mut self, needed: u64) -> Result<(), ScanError> {
         let start = self.position_bytes;
         let least = self.end_bytes.min(start.saturating_add(needed));

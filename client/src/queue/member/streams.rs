@@ -21,10 +21,10 @@ use crate::CallError;
 use crate::connection::broker_streams::ended_by_broker;
 use crate::connection::pool::{Connections, MESSAGE_BYTES_MAX};
 
-/// The length of the queue for events of all streams. If it is full, streams stop reading from their brokers.
+/// The capacity of the event channel that all streams share. While it is full, they stop reading from their brokers.
 pub(super) const EVENTS_MAX: usize = 64;
 
-/// A message of a stream, or its end.
+/// A message received on a stream, or a notice that the stream has ended.
 pub(super) struct Event {
     pub(super) broker: BrokerId,
     stream: u64,
@@ -60,7 +60,7 @@ impl Streams {
         self.open.keys().copied().collect()
     }
 
-    /// Returns the address of the stream to a broker; `None` without a stream.
+    /// Returns the address that the stream to `broker` is connected to, or `None` if there is no such stream.
     pub(super) fn address(&self, broker: BrokerId) -> Option<&Arc<str>> {
         self.open.get(&broker).map(|stream| &stream.address)
     }
@@ -119,7 +119,7 @@ impl Drop for Stream {
     }
 }
 
-/// The task of one stream.
+/// The background task that runs the gRPC call of one stream.
 struct Call {
     connections: Arc<Connections>,
     broker: BrokerId,

@@ -31,11 +31,11 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a member waits for the brokers to confirm that it has left.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a former leader has to give back its credit and answer pending settlements. After that, its stream is
+/// How long a former leader may take to give back its credit and answer pending settlements. After that, its stream is
 /// closed, so that the credit and the settlements can go to the new leader.
 const FORMER_LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The shortest interval between renewals.
+/// The shortest interval between lock renewals.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// After this long without a retry, the backoff is reset to its initial delay.
@@ -52,7 +52,7 @@ pub(crate) struct MemberSettings {
     pub(crate) auto_renew: bool,
 }
 
-/// The timers of a member. An idle member of a healthy cluster has none.
+/// The timers of a member. None of them runs while the member is idle and the cluster is healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
     Renew,
@@ -78,14 +78,14 @@ pub(crate) struct MemberTask {
     routes: Vec<Option<(BrokerId, LeaderEpoch)>>,
     /// The brokers in `routes`.
     leaders: BTreeSet<BrokerId>,
-    /// The partitions whose settlements wait after a retriable error.
+    /// The partitions whose settlements are held back after a retriable error.
     paused: BTreeSet<u32>,
     timers: BTreeMap<Timer, Instant>,
-    /// The number of consecutive retries of a timer, and the time of the last one.
+    /// For each timer, the number of consecutive retries and the time of the last retry.
     retries: BTreeMap<Timer, (u32, Instant)>,
     is_stopped: bool,
     is_closing: bool,
-    /// Notifies the caller of `close` by being dropped with the task.
+    /// Dropped together with this task, which tells the caller of `close` that the task has ended.
     closed: Option<oneshot::Sender<()>>,
 }
 
@@ -167,7 +167,7 @@ impl MemberTask {
         }
     }
 
-    /// Handles a command; `None` after the application has dropped the consumer and all jobs.
+    /// Handles a command. `command` is `None` once the application has dropped the consumer and all jobs.
     fn take_command(&mut self, command: Option<Command>) {
         match command {
             Some(Command::Settle(settlement)) => self.held.settle(settlement),
@@ -380,7 +380,8 @@ impl MemberTask {
         self.follow_metadata()
     }
 
-    /// Schedules the renewal of all locks, early enough for a lock of this duration to survive one failed renewal.
+    /// Schedules the renewal of all locks. `lock` is the lock duration: the renewal comes early enough to be retried
+    /// once before the lock expires.
     fn renew_within(&mut self, lock: Duration) {
         if self.settings.auto_renew {
             self.start_timer(Timer::Renew, (lock / 3).max(RENEWAL_INTERVAL_MIN));
@@ -404,7 +405,7 @@ impl MemberTask {
         });
     }
 
-    /// Requests new metadata, preferably from a broker that has just sent a message.
+    /// Requests new metadata, preferably from the broker `from`, which has just sent a message.
     fn refresh(&self, from: Option<BrokerId>) {
         let address = from.and_then(|broker| self.streams.address(broker)).cloned();
         self.queue.cluster.metadata.refresh_soon_from((*self.queue.topic).clone(), address);

@@ -34,7 +34,7 @@ pub enum RecordAction {
 /// The result of [`Queue::change_records`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangedRecords {
-    /// The offsets that the action has changed.
+    /// The offsets of the records that the action changed.
     pub changed: Vec<u64>,
     /// The offsets that cannot be reset because retention or compaction has removed their records.
     pub missing: Vec<u64>,
@@ -47,9 +47,9 @@ pub struct ChangeSummary {
     pub selected: u64,
     /// The number of changed records; 0 in a dry run.
     pub changed: u64,
-    /// The number of dead letters that a redrive appended to the topic as copies, because their original records no
-    /// longer exist. Consumer groups see these copies too. A dry run may count too few, as it does not detect originals
-    /// that compaction has removed.
+    /// The number of dead letters that a redrive copied back to the topic because their original records no longer
+    /// exist. Consumer groups see these copies too. A dry run may count too few, as it does not detect originals that
+    /// compaction has removed.
     pub copied: u64,
 }
 
@@ -57,7 +57,7 @@ impl Queue {
     /// Changes records of a partition. Returns once a majority of the replicas has synced the changes.
     ///
     /// # Errors
-    /// If an offset is beyond the end of the log, or a call fails. Some records may be changed by then.
+    /// If an offset is beyond the end of the log, or a call fails. Some records may already have been changed.
     pub async fn change_records(
         &self,
         partition: u32,
@@ -88,7 +88,7 @@ impl Queue {
     /// Changes the selected records, except those that are appended after the operation has started.
     ///
     /// # Errors
-    /// If the selection or the rate is invalid, or a call fails. Some records may be changed by then.
+    /// If the selection or the rate is invalid, or a call fails. Some records may already have been changed.
     pub async fn change_selected(
         &self,
         selection: RecordSelection,
@@ -123,7 +123,8 @@ impl Queue {
     /// partition.
     ///
     /// # Errors
-    /// If an offset is beyond the end of the log, or a call fails. Some partitions may be moved by then.
+    /// If an offset is beyond the end of the log, or a call fails. The seek may already have taken effect in some
+    /// partitions.
     pub async fn seek(&self, position: Position) -> Result<Vec<u64>, QueueError> {
         let offsets = self.offsets_at(position).await?;
         for (partition, offset) in (0..).zip(&offsets) {

@@ -23,8 +23,8 @@ pub struct DeadLetter {
     pub attempts: u32,
     /// The last 8 failures, oldest first.
     pub history: Vec<FailedAttempt>,
-    /// Set if the dead letter lacks the original record's value and headers. It states the reason: `too_large` or
-    /// `deleted`.
+    /// Why the dead letter lacks the original record's value and headers: `too_large` or `deleted`. `None` if the dead
+    /// letter is complete.
     pub incomplete: Option<String>,
 }
 
@@ -53,8 +53,8 @@ pub struct FailedAttempt {
 }
 
 impl DeadLetter {
-    /// Returns a copy of the original record to edit or to send again. It lacks the headers that would delay it, expire
-    /// it or mark it as a duplicate.
+    /// Returns a copy of the original record, to edit or to send again. The copy omits the headers for delay, expiry
+    /// and deduplication.
     #[must_use]
     pub fn to_record(&self) -> Record {
         let headers = self.record.headers.iter().filter(|header| is_redriven(header.key, header.value));

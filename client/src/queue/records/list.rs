@@ -17,9 +17,9 @@ use crate::{Admin, ConsumedRecord, IsolationLevel, Offset, OffsetSpec, Position}
 pub struct RecordSelection {
     /// The partition. Default: all.
     pub partition: Option<u32>,
-    /// The first position in each partition, inclusive. Default: the start of the log.
+    /// Where the listing starts in each partition (inclusive). Default: the start of the log.
     pub from: Option<Position>,
-    /// The position before which the listing stops in each partition. Default: the end of the log.
+    /// Where the listing stops in each partition (exclusive). Default: the end of the log.
     pub to: Option<Position>,
     /// The states to select. If empty, selects all unsettled records, plus dead-lettered records that block later
     /// records with the same key.
@@ -48,7 +48,7 @@ pub struct RecordPages {
     page_size: usize,
     /// The lowest partition and offset to list.
     first: (u32, u64),
-    /// The partitions that are left, with their next offset and their end; `None` before the first page.
+    /// The partitions still to list, as (partition, next offset, end offset). `None` until the first page is requested.
     ranges: Option<VecDeque<(u32, u64, Option<u64>)>>,
 }
 
@@ -84,13 +84,14 @@ impl RecordPages {
         self
     }
 
-    /// Continues an earlier listing: skips lower partitions, and lower offsets of this partition.
+    /// Resumes an earlier listing at `offset` in `partition`. All records before that position are skipped.
     pub fn resume_at(mut self, partition: u32, offset: u64) -> Self {
         (self.first, self.ranges) = ((partition, offset), None);
         self
     }
 
-    /// Returns the next page, which has at least one record, all of one partition; `None` at the end. Cancel-safe.
+    /// Returns the next page, or `None` at the end. A page is never empty, and its records all belong to one partition.
+    /// Cancel-safe.
     ///
     /// # Errors
     /// If the selection is invalid, the queue is deleted, or a call fails. The next call tries the same page again.

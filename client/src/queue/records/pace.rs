@@ -1,4 +1,4 @@
-//! Limits the rate of records.
+//! Limits how many records are processed per second.
 
 use std::time::Duration;
 
@@ -6,17 +6,17 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::queue::error::QueueError;
 
-/// The longest allowed interval between two records. A rate that implies a longer one is refused as invalid.
+/// The longest allowed interval between two records. Slower rates are rejected as invalid.
 const INTERVAL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How much lost time the rate limiter makes up for. Timers fire up to 2 ms late, so high rates could not be reached
 /// without catching up.
 const CATCH_UP_MAX: Duration = Duration::from_millis(10);
 
-/// One call to a broker changes as many records as the rate allows in this period.
+/// Determines the chunk size: each call to a broker changes as many records as the rate allows in this period.
 const STEP: Duration = Duration::from_millis(50);
 
-/// Limits an operation on many records. The default has no limits.
+/// The limits for a bulk operation on records. By default there are none.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Pace {
     /// The maximum number of records per second.

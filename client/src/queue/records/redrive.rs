@@ -17,12 +17,12 @@ use crate::queue::error::QueueError;
 use crate::queue::status::{RecordState, TaskId};
 use crate::{PartitionId, Position, Record};
 
-/// The maximum number of tries to make a dead record deliverable again. A try has no effect while the record's move to
-/// the dead-letter topic is still uncommitted.
+/// How many times a redrive tries to make a dead record deliverable again. An attempt has no effect until the record's
+/// move to the dead-letter topic is committed.
 const RESETS_MAX: u32 = 5;
 
-/// The dead letters of a queue that were neither redriven nor discarded. Partitions and offsets passed to its methods
-/// refer to the dead-letter topic, not to the queue's own topic.
+/// A handle to a queue's pending dead letters: those not yet redriven or discarded. Partitions and offsets passed to
+/// its methods refer to the dead-letter topic, not to the queue's own topic.
 #[derive(Clone, Debug)]
 pub struct DeadLetters {
     source: Queue,
@@ -87,7 +87,7 @@ impl DeadLetters {
     /// dead-letter topic until retention deletes them.
     ///
     /// # Errors
-    /// If the selection or the rate is invalid, or a call fails. Some dead letters may be dropped by then.
+    /// If the selection or the rate is invalid, or a call fails. Some dead letters may already have been discarded.
     pub async fn discard(&self, selection: RecordSelection, pace: Pace) -> Result<ChangeSummary, QueueError> {
         let (mut steps, mut summary) = (Steps::new(&self.letters, selection, pace)?, ChangeSummary::default());
         while let Some((partition, records)) = steps.next().await? {
@@ -103,7 +103,7 @@ impl DeadLetters {
         Ok(summary)
     }
 
-    /// Delivers the records of the selected dead letters again, with 0 failed attempts.
+    /// Delivers the original records of the selected dead letters again, and resets their failed attempts to 0.
     ///
     /// Normally only the delivery state of the original record is reset, so other readers of the topic see no new
     /// record. If the original was deleted, a copy of the dead letter is appended. Other queues skip that copy. If the
@@ -154,7 +154,7 @@ impl DeadLetters {
     /// it, but consumer groups see it. Its delivery time, expiry time, message ID and dead-letter headers are removed.
     ///
     /// # Errors
-    /// If a call fails. The dead letter then stays, although the record may be stored.
+    /// If a call fails. The dead letter is then kept, although the edited record may have been stored.
     pub async fn redrive_edited(&self, letter: &DeadLetter, edited: Record) -> Result<TaskId, QueueError> {
         let task = self.source.submit(self.copy(letter, edited)).await?;
         self.unblock(letter).await?;

@@ -1,4 +1,4 @@
-//! A file of this machine: positioned reads and writes, allocated blocks, `fdatasync`.
+//! A real file, with positioned reads and writes, block allocation and `fdatasync`.
 
 use std::fs::File;
 use std::io;
@@ -12,7 +12,7 @@ use rustix::io::{Errno, retry_on_intr};
 use crate::environment::{Mapping, StorageFile, write_zeros};
 use crate::mapped_file::{self, MappedFile};
 
-/// Bytes per write on file systems that can only allocate by writing.
+/// How many bytes are written at a time to allocate space on a file system without `fallocate`.
 const ALLOCATE_CHUNK_BYTES: usize = 64 * 1024;
 
 #[derive(Debug)]
@@ -103,7 +103,7 @@ impl StorageFile for RealFile {
     }
 }
 
-/// Maps the three ways to run out of space to one error kind: a full file system, a quota, a limit on file size.
+/// Converts all three out-of-space errors to `StorageFull`: file system full, quota exceeded and file too large.
 pub(super) fn no_space_as_storage_full(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => io::Error::new(io::ErrorKind::StorageFull, error),
@@ -127,8 +127,8 @@ fn read_up_to_end(file: &File, mut buffer: &mut [u8], mut position_bytes: u64) -
     Ok(())
 }
 
-/// Changes the kind of a sync's `StorageFull` error to `Other`. Callers retry after `StorageFull`, but a failed sync
-/// must never be retried.
+/// Converts a `StorageFull` error from a sync to `Other`. Callers retry after `StorageFull`, but a failed sync must
+/// never be retried.
 pub(super) fn failed_sync(error: io::Error) -> io::Error {
     if error.kind() == io::ErrorKind::StorageFull { io::Error::other(error) } else { error }
 }

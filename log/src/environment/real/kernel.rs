@@ -14,7 +14,7 @@ pub fn release_with_silent_syncfs() -> Option<String> {
     (!syncfs_reports(release)).then(|| release.to_owned())
 }
 
-/// Returns whether `syncfs` reports failed writes in a release such as `5.4.0-150-generic`.
+/// Returns whether `syncfs` reports failed writes in the given kernel release, for example `5.4.0-150-generic`.
 fn syncfs_reports(release: &str) -> bool {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
     let version = (numbers.next(), numbers.next());

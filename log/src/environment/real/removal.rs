@@ -1,7 +1,7 @@
 //! Removing large files without delaying writes to the same disk.
 //!
 //! Freeing the blocks of a file takes up to half a second per GiB, and blocks syncs meanwhile. So only the name is
-//! removed immediately. When the file has no reader any more, a thread frees the blocks in pieces and with pauses.
+//! removed immediately. Once the last reader is gone, a thread frees the blocks piece by piece, pausing in between.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -18,7 +18,7 @@ use crate::mapped_file::{is_alone, take_alone};
 /// File systems where the kernel can check whether a file is still in use. On others, files are removed directly.
 const FILE_SYSTEMS: [i64; 3] = [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC];
 
-/// Bytes freed at once, which takes a few milliseconds.
+/// How many bytes are freed at a time. Freeing one such piece takes a few milliseconds.
 const PIECE_BYTES: u64 = 8 * 1024 * 1024;
 
 /// The maximum number of removed files queued for the background thread. The same limit applies separately to removed
@@ -46,7 +46,7 @@ impl Removal {
         self.after(path, || fs::remove_file(path))
     }
 
-    /// Renames a file. A file that it replaces is removed.
+    /// Renames a file. If the target exists, it is removed like any other file.
     pub(super) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.after(to, || fs::rename(from, to))
     }

@@ -22,7 +22,7 @@ use power_loss::PowerLoss;
 /// Default capacity.
 const CAPACITY_BYTES: u64 = 1 << 40;
 
-/// The number of a file. Never reused on the same disk.
+/// An inode number. It is never reused on the same disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct InodeId(u64);
 
@@ -162,7 +162,7 @@ impl Disk {
         self.directories.iter().flat_map(names_in).collect()
     }
 
-    /// Returns the inode `id`. It must be open or have a name, because other inodes may have been dropped.
+    /// Returns the inode `id`. The file must be open or have a name; otherwise its inode may have been dropped.
     pub(super) fn inode(&self, id: InodeId) -> &Inode {
         self.inodes.get(&id).expect("an inode in use is never dropped")
     }

@@ -32,7 +32,7 @@ fn synced_file(machine: &SimulatedEnvironment, byte: u8, len: usize) -> Arc<dyn 
     file
 }
 
-/// Returns the distinct contents of the file after a crash with each seed.
+/// Crashes the machine with a range of seeds, and returns the distinct contents that the file has afterwards.
 fn found_after_crash(machine: &SimulatedEnvironment) -> BTreeSet<Option<Vec<u8>>> {
     (0..SEEDS).map(|seed| machine.crash(seed).read_contents(path())).collect()
 }

@@ -47,10 +47,10 @@ pub(super) enum Verdict {
 pub(super) struct Faults {
     /// Number of operations in this run, which is also the number of the next operation.
     pub(super) operations: u64,
-    /// The power has failed, so that every request fails.
+    /// Whether the power has failed. If so, every request fails.
     pub(super) down: bool,
     crash_at: Option<(u64, CrashPoint)>,
-    /// Number of requests of each kind.
+    /// How many requests of each kind have been made so far.
     seen: BTreeMap<FaultTarget, u64>,
     /// The requests that fail, by number. Each kind of request is numbered separately.
     failing: Vec<(FaultTarget, Range<u64>)>,
@@ -116,7 +116,7 @@ impl Faults {
     }
 }
 
-/// The error of every request after a power loss.
+/// Returns the error with which every request fails after a power loss.
 pub(super) fn machine_is_down() -> io::Error {
     io::Error::other("the simulated machine is down")
 }

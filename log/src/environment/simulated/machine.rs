@@ -1,4 +1,4 @@
-//! One run of a simulated machine: its disk, clocks and faults behind one lock, and its tasks behind another.
+//! One run of a simulated machine. One lock guards its disk, clocks and faults, and another guards its tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,7 +15,7 @@ use super::published::PublishedRanges;
 use super::rng::Rng;
 use super::scheduler::Scheduler;
 
-/// Number of steps after which tasks that are still ready count as a hang.
+/// If tasks are still ready after this many steps, the simulation reports a hang.
 const STEPS_MAX: u64 = 10_000_000;
 
 /// State shared by all handles of a run.
@@ -26,7 +26,7 @@ pub(super) struct Machine {
     pub(super) scheduler: Scheduler,
 }
 
-/// The state that requests read and change.
+/// The machine state on which requests operate.
 pub(super) struct State {
     pub(super) disk: Disk,
     pub(super) faults: Faults,
@@ -34,7 +34,7 @@ pub(super) struct State {
     pub(super) published: BTreeMap<InodeId, PublishedRanges>,
     /// Locked files.
     pub(super) locks: BTreeSet<InodeId>,
-    /// Dirty bytes of other processes.
+    /// How many dirty bytes other processes have in the page cache.
     pub(super) dirty_elsewhere_bytes: u64,
     /// Whether `syncfs` succeeds after a failed write, as on old kernels.
     pub(super) is_syncfs_silent: bool,

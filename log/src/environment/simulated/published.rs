@@ -8,7 +8,7 @@
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-/// The entries of dropped slices are removed from `handed_out` only once it has at least this length.
+/// The minimum length that `handed_out` must reach before dropped slices are removed from it.
 const SWEEP_MIN: usize = 16;
 
 /// A copy of the file bytes that a reader received from a mapping. The reader's slice owns the copy.
@@ -22,7 +22,7 @@ pub(super) struct PublishedBytes {
 #[derive(Debug, Default)]
 pub(super) struct PublishedRanges {
     handed_out: Vec<Weak<PublishedBytes>>,
-    /// Length of `handed_out` at which dropped slices are removed.
+    /// When `handed_out` reaches this length, dropped slices are removed from it.
     sweep_at: usize,
     /// The highest end position of the ranges given to readers. Most writes start after it, so they need no check for
     /// overlap.
@@ -40,7 +40,7 @@ impl PublishedRanges {
         self.end_bytes = self.end_bytes.max(range_of(&bytes.content, bytes.position_bytes).end);
     }
 
-    /// Returns a range that a reader still holds and that this write would change, if any.
+    /// Checks whether this write would change bytes that a reader still holds. If so, returns the reader's range.
     pub(super) fn changed_by(&self, written: &[u8], position_bytes: u64) -> Option<Range<u64>> {
         if position_bytes >= self.end_bytes {
             return None;
@@ -54,7 +54,8 @@ impl PublishedRanges {
         })
     }
 
-    /// Returns a range that a reader still holds and that a truncation to `len_bytes` would cut, if any.
+    /// Checks whether truncating to `len_bytes` would remove bytes that a reader still holds. If so, returns the
+    /// reader's range.
     pub(super) fn cut_by(&self, len_bytes: u64) -> Option<Range<u64>> {
         let mut held = self.handed_out.iter().filter_map(Weak::upgrade);
         held.find_map(|held| Some(range_of(&held.content, held.position_bytes)).filter(|range| range.end > len_bytes))

@@ -9,7 +9,7 @@ pub struct Rng {
 }
 
 impl Rng {
-    /// Creates a generator with the sequence of `seed`.
+    /// Creates a generator whose sequence is determined by `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { state: seed }
@@ -36,7 +36,7 @@ impl Rng {
         (product >> 64) as u64
     }
 
-    /// Returns a random index for `len` elements.
+    /// Returns a random index in `0..len`.
     ///
     /// # Panics
     /// If `len` is 0.
@@ -58,7 +58,7 @@ impl Rng {
         }
     }
 
-    /// Creates a generator with an independent sequence, so that draws from one do not affect the other.
+    /// Derives a second, independent generator. Drawing numbers from one does not affect the other.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self::new(self.next_u64())

@@ -40,7 +40,7 @@ struct Slot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TaskState {
     Ready,
-    /// The task is stepping. `woken` records a wake-up during the step.
+    /// The task is running a step. `woken` is set if a wake-up arrives meanwhile.
     Running {
         woken: bool,
     },
@@ -48,7 +48,7 @@ enum TaskState {
     Done,
 }
 
-/// A task that was selected to step.
+/// A task that was selected to run its next step.
 pub(super) struct Turn {
     pub(super) name: String,
     id: TaskId,
@@ -93,7 +93,7 @@ impl Scheduler {
         Some(Turn { name: slot.name.clone(), id, task })
     }
 
-    /// Steps a selected task and updates its state. A task that panics is done.
+    /// Runs one step of the selected task and updates its state. A task that panics counts as done.
     pub(super) fn step(&self, Turn { id, mut task, .. }: Turn) {
         let step = panic::catch_unwind(AssertUnwindSafe(|| task.step())).unwrap_or_else(|panic| {
             self.lock().slots[id.0].state = TaskState::Done;

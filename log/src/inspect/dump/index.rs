@@ -11,7 +11,7 @@ use crate::inspect::finding::{Finding, Reason};
 use crate::inspect::index_fault::{IndexFault, IndexFileEntry};
 use crate::inspect::index_file::{IndexFile, entry_position};
 
-/// The entries of one index file, in order, and its faults.
+/// Iterates over the entries of one index file in order, and reports the file's faults.
 #[derive(Debug)]
 pub struct IndexDump {
     path: PathBuf,

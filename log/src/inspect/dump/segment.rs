@@ -145,7 +145,7 @@ impl Iterator for SegmentDump {
     }
 }
 
-/// Returns the expected header of a segment at this path.
+/// Derives a segment's header from its path.
 fn header_by_path(path: &Path) -> Option<SegmentHeader> {
     let name = SegmentName::parse_log(&format!("{}.{LOG_ENDING}", path.file_stem()?.to_str()?))?;
     Some(LogIdentity::of_dir(path.parent()?)?.segment_header(name))

@@ -8,7 +8,7 @@ use crate::inspect::finding::Finding;
 
 /// Receives the progress of a verification.
 pub trait Observer {
-    /// Receives a finding, in the order of the log.
+    /// Receives a finding. Findings arrive in log order.
     fn found(&mut self, finding: Finding);
 
     /// Receives a frame with valid checksums.
@@ -17,7 +17,7 @@ pub trait Observer {
     /// Receives the number of segment bytes read since the previous call.
     fn read_bytes(&mut self, _bytes: u64) {}
 
-    /// Returns whether the verification can stop.
+    /// Returns `true` to stop the verification early.
     fn is_done(&self) -> bool {
         false
     }
@@ -44,7 +44,7 @@ pub struct Verified {
     pub end_offset: Offset,
     /// Raft index after the last entry.
     pub end_index: RaftIndex,
-    /// Number of findings that are damage.
+    /// Number of findings that report damage.
     pub damages: u64,
     /// Number of findings that are harmless notes.
     pub notes: u64,

@@ -24,9 +24,10 @@ pub(super) struct Seals {
 
 struct Seal {
     path: PathBuf,
-    /// `None` if there is no valid header.
+    /// The header of the index file; `None` if it has no valid header.
     header: Option<IndexHeader>,
-    /// `None` if there are no entries to compare with the frames, or after the first wrong entry.
+    /// The open index file. `None` if it has no entries to compare with the frames, or once an entry was found to be
+    /// wrong.
     file: Option<IndexFile>,
     /// Set if the checksum over all index entries does not match. This is reported only if no individual entry turns
     /// out to be wrong.
@@ -48,7 +49,7 @@ impl Seals {
         Self { offsets, times, number: 0, findings }
     }
 
-    /// Returns the summary of the segment in the index headers.
+    /// Returns the segment summary that the index headers hold.
     pub(super) fn summary(&self) -> Option<SegmentSummary> {
         self.offsets.header.or(self.times.header).map(|header| header.summary)
     }

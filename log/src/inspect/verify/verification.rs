@@ -30,9 +30,9 @@ pub(super) struct Verification<'a> {
     previous: FrameChain,
     /// The file of the current segment.
     path: PathBuf,
-    /// Some of the current segment is damaged or was skipped, so that its end and checksum are unreliable.
+    /// Whether part of the current segment is damaged or was skipped. If so, its end and checksum are unreliable.
     is_damaged: bool,
-    /// Bytes of the current segment that were reported to the observer.
+    /// How many bytes of the current segment have been reported to the observer as progress.
     reported_bytes: u64,
 }
 
@@ -256,8 +256,8 @@ impl<'a> Verification<'a> {
         self.reported_bytes = position_bytes;
     }
 
-    /// Reports a finding if the log ends before `durable_end` or before the start in its checkpoint. Returns `true`
-    /// only if it ends before `durable_end`.
+    /// Reports a finding if the log ends before `durable_end`, or before the log start that its checkpoint records.
+    /// Returns `true` only in the first case.
     fn check_reaches(&mut self, tail: &SegmentTail, durable_end: RaftIndex) -> bool {
         let end = tail.chain;
         if end.next_index < durable_end {

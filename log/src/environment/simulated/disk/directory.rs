@@ -16,7 +16,7 @@ pub(crate) struct Directory {
     durable: Names,
     /// The changes from `durable` to `live`, in order.
     unsynced: Vec<NameChange>,
-    /// A sync failed. Later syncs succeed but make nothing durable.
+    /// Whether a sync has failed. If so, later syncs succeed but make nothing durable.
     abandoned: bool,
 }
 
@@ -37,7 +37,7 @@ impl Directory {
         self.live.keys().map(String::as_str)
     }
 
-    /// Adds a name that does not exist.
+    /// Adds a name, which must not exist yet.
     pub(super) fn add(&mut self, name: &str, inode: InodeId) {
         self.change(NameChange::Add { name: name.to_owned(), inode });
     }

@@ -9,10 +9,10 @@ use super::page::{PAGE_BYTES, PageState, UnsyncedPage, flip, page_and_offset, pa
 use super::power_loss::PowerLoss;
 use crate::environment::simulated::rng::Rng;
 
-/// Maximum number of file lengths remembered since the last sync, including the durable length.
+/// How many of a file's lengths since its last sync are remembered, including the durable length.
 const LENS_MAX: usize = 4;
 
-/// Probability that a page reached the disk before a sync failed.
+/// The probability that a given page reaches the disk during a sync that fails.
 const WRITTEN_BEFORE_FAILURE_PERCENT: u64 = 25;
 
 /// The content and metadata of a file. Its name is stored in its directory.
@@ -145,7 +145,7 @@ impl Inode {
         self.earlier_lens.clear();
     }
 
-    /// Flips bits of a byte in all states of its page.
+    /// Flips the `mask` bits of one byte, both in the live page and in all of its saved states.
     pub(crate) fn flip(&mut self, position_bytes: u64, mask: u8) {
         let (page, within_page) = page_and_offset(position_bytes);
         flip(self.pages.entry(page).or_default(), within_page, mask);

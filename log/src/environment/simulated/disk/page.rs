@@ -21,7 +21,7 @@ pub(super) type PageState = Option<Arc<[u8; PAGE_BYTES]>>;
 pub(super) struct UnsyncedPage {
     /// Earlier states, oldest first, starting with the durable one. Never empty.
     earlier: Vec<PageState>,
-    /// A sync failed: the page is marked clean, although the disk still holds the old content, `earlier[0]`.
+    /// Whether a sync has failed. The page is then marked clean, although the disk still holds `earlier[0]`.
     abandoned: bool,
 }
 
@@ -77,7 +77,7 @@ pub(super) fn writable(state: &mut PageState) -> &mut [u8; PAGE_BYTES] {
     Arc::make_mut(state.get_or_insert_with(|| Arc::new([0; PAGE_BYTES])))
 }
 
-/// Builds a torn page: each sector is taken from a random one of `states`.
+/// Builds a torn page: for each sector, one of `states` is picked at random.
 fn torn(states: &[&PageState], loss: &mut PowerLoss) -> [u8; PAGE_BYTES] {
     let mut page = [0; PAGE_BYTES];
     for start in (0..PAGE_BYTES).step_by(SECTOR_BYTES) {
@@ -89,7 +89,7 @@ fn torn(states: &[&PageState], loss: &mut PowerLoss) -> [u8; PAGE_BYTES] {
     page
 }
 
-/// The part of a byte range in one page.
+/// The part of a byte range that falls within one page.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PagePart {
     /// Number of the page in its file.
@@ -100,7 +100,7 @@ pub(super) struct PagePart {
     pub(super) within_range: Range<usize>,
 }
 
-/// Splits `len` bytes from `position_bytes` on into pages. The end of the range must not overflow.
+/// Splits the `len` bytes starting at `position_bytes` at page boundaries. The end of the range must not overflow.
 pub(super) fn page_parts(position_bytes: u64, len: usize) -> impl Iterator<Item = PagePart> {
     let mut done = 0;
     std::iter::from_fn(move || {
@@ -123,7 +123,7 @@ pub(super) fn page_and_offset(position_bytes: u64) -> (u64, usize) {
     (position_bytes / page_bytes, within_page)
 }
 
-/// Returns the pages of a byte range.
+/// Returns the numbers of the pages that a byte range touches.
 pub(super) fn pages_of(range: &Range<u64>) -> Range<u64> {
     if range.is_empty() { 0..0 } else { range.start / PAGE_BYTES as u64..range.end.div_ceil(PAGE_BYTES as u64) }
 }

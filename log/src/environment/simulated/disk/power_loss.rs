@@ -2,8 +2,8 @@
 
 use crate::environment::simulated::rng::Rng;
 
-/// Decides what survives a power loss: for each page, file length and directory, it picks one of the states since the
-/// last sync.
+/// Decides what survives a power loss. For each page, file length and directory, it picks one of the states that the
+/// item has had since the last sync.
 #[derive(Debug)]
 pub(super) struct PowerLoss {
     rng: Rng,
@@ -23,7 +23,7 @@ enum Outcome {
     Mixed { newest_percent: u64 },
 }
 
-/// Probability that a page is torn between states, in a mixed outcome.
+/// The probability that a page is torn, so that its sectors come from different states. Applies to `Mixed` only.
 const TORN_PERCENT: u64 = 15;
 
 impl PowerLoss {
@@ -37,8 +37,8 @@ impl PowerLoss {
         Self { rng, outcome }
     }
 
-    /// Picks which of `states` states survives, and returns its index. Index 0 is the durable state, and the last index
-    /// is the newest.
+    /// Picks the surviving state and returns its index, which is below `states`. Index 0 is the durable state, and the
+    /// last index is the newest.
     pub(super) fn pick(&mut self, states: usize) -> usize {
         let newest = states.saturating_sub(1);
         match self.outcome {
@@ -55,7 +55,7 @@ impl PowerLoss {
         matches!(self.outcome, Outcome::Mixed { .. }) && self.rng.percent(TORN_PERCENT)
     }
 
-    /// Selects one of `states` states for a sector of a torn page.
+    /// Picks the state that one sector of a torn page comes from. Returns an index below `states`.
     pub(super) fn pick_for_sector(&mut self, states: usize) -> usize {
         self.rng.index(states)
     }
