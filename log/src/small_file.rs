@@ -1,5 +1,5 @@
-//! Small files that are replaced as a whole: one versioned format with a checksum, written to a temporary file and
-//! renamed.
+//! Small files that are replaced as a whole, by writing a temporary file and renaming it. They all share one versioned
+//! format with a checksum.
 //!
 //! Layout, little-endian: `magic [8] | kind u16 | version u16 | payload_len u32 | payload | crc u32`. The crc32fast
 //! covers everything before it.
@@ -24,7 +24,7 @@ pub const PAYLOAD_BYTES_MAX: usize = 48 * 1024 * 1024;
 /// Identifies what a small metadata file contains. The number is stored in the file's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SmallFileKind {
-    /// The durable end and the start of a log.
+    /// Where a log starts, and up to where it is durable.
     Checkpoint = 1,
     /// The source segments of a compaction, and their replacements.
     CompactionManifest = 2,
@@ -132,7 +132,7 @@ pub enum SmallFileError {
     },
 }
 
-/// The fault of a small file.
+/// What is wrong with the content of a small file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SmallFileFault {
     /// The file is too short, too long, or differs from the length in its header.
@@ -149,7 +149,7 @@ pub enum SmallFileFault {
         /// The checksum of the content.
         computed: u32,
     },
-    /// An intact file of another kind or version.
+    /// The file is intact, but has an unexpected kind or version.
     #[error("kind {kind} version {version} is unknown to this release")]
     Kind {
         /// Number of the kind.

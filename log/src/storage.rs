@@ -7,15 +7,15 @@
 //!               completions, in order <----'     `------ their outcomes ------'
 //! ```
 //!
-//! Two threads run everything, and each does whatever is needed next. Under low load, a single thread writes, syncs and
-//! runs the completions, without waking the other. While one thread syncs, the other writes for the next group commit,
-//! which starts when the current sync has ended. There are no timers and no polling: an idle log costs nothing.
+//! The two threads are interchangeable: each does whatever is needed next. Under low load, a single thread writes,
+//! syncs and runs the completions, without waking the other. While one thread syncs, the other writes for the next
+//! group commit, which starts when that sync has ended. There are no timers and no polling: an idle log costs nothing.
 //!
 //! - The requests of one log take effect and complete in the order of their submission.
-//! - The completion of a synced append runs after a sync that started after its write.
-//! - Logs take turns of bounded length. Group commits and queues are bounded too.
-//! - Appends with [`Durability::Written`] are written out in small pieces while no sync is waiting. Only a log that is
-//!   far ahead of the disk has to wait for the disk.
+//! - A synced append completes only after a sync has finished that started after the append was written.
+//! - Logs are served in turn, a limited amount at a time. Group commits and queues are limited in size too.
+//! - Appends with [`Durability::Written`] are flushed to the disk in small pieces while no sync is waiting. They block
+//!   their log only if it has a large backlog of unflushed data.
 //! - Requests other than appends have exclusive access to the log: a truncation waits for the sync in flight.
 //! - A failed write or sync poisons that log: all of its requests fail, and nothing is retried. The other logs
 //!   continue.
@@ -123,7 +123,7 @@ impl Storage {
             syncfs_files_min,
             metrics: metrics.clone(),
         };
-        // If the second thread cannot be started, its task is dropped, which ends the first thread.
+        // If the second thread cannot be started, its task is dropped. Dropping either task stops the other.
         for (id, name) in [(TaskId::First, "storage-1"), (TaskId::Second, "storage-2")] {
             let task = Box::new(StorageTask::new(id, parts.clone()));
             shared.set_task(id, environment.spawn(name, task).map_err(io_error)?);
@@ -152,7 +152,7 @@ impl Storage {
         Ok(LogHandle::new(Arc::clone(&self.shared), key, identity))
     }
 
-    /// Starts the checkpoints that are due. Call it every few seconds: without appends, nothing else starts them.
+    /// Starts the checkpoints that are due. Call it every few seconds, or idle logs may never be checkpointed.
     pub fn tick(&self) {
         self.shared.announce(self.shared.lock());
     }

@@ -18,7 +18,7 @@ pub(crate) struct LogView {
     pub(crate) log_start_offset: Offset,
     /// The first entry that Raft can read. Earlier entries may be deleted or compacted.
     pub(crate) raft_start: RaftIndex,
-    /// The end of the written part, which may not be durable yet.
+    /// The end of the written entries. The newest of them may not be durable yet.
     pub(crate) end: LogEnd,
     /// The number of truncations. A reader uses it to detect a truncation that happened while it was copying bytes.
     pub(crate) truncations: u64,
@@ -32,7 +32,7 @@ pub(crate) struct LogEnd {
     /// Raft index of the next entry.
     pub(crate) index: RaftIndex,
     pub(crate) active_bytes: u64,
-    /// Append time of the active segment's first entry. `None` if there is no entry with a time.
+    /// Append time of the active segment's first entry. `None` if none of the segment's entries has an append time.
     pub(crate) first_append_time_ms: Option<i64>,
     /// Append time of the log's last entry; `i64::MIN` if the log is empty.
     pub(crate) last_append_time_ms: i64,
@@ -62,13 +62,13 @@ impl LogView {
     }
 }
 
-/// The end of the committed part of a log, which is never truncated.
+/// Where the committed entries of a log end. Nothing before this point is ever truncated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CommittedEnd {
     /// First index that may be uncommitted.
     pub(crate) index: RaftIndex,
     pub(crate) segment_base_index: RaftIndex,
-    /// Position at which the committed bytes end, in the segment that starts at `segment_base_index`.
+    /// The byte position at which the committed entries end. `segment_base_index` identifies the segment.
     pub(crate) position_bytes: u64,
 }
 
@@ -91,11 +91,11 @@ pub(crate) struct SharedLog {
     pub(crate) stable: ArcSwap<CommittedEnd>,
     /// Keeps a truncation from running while the committed end advances, so that committed entries are never truncated.
     pub(crate) moving: Mutex<()>,
-    /// Receives damage that readers find. Set once.
+    /// The callback to which readers report damage. Set once.
     pub(crate) listener: OnceLock<DamageListener>,
 }
 
-/// Receives every damage that a reader finds in a log.
+/// A callback that is invoked whenever a reader finds damage in a log.
 pub(crate) struct DamageListener(pub(crate) Box<dyn Fn(&Damage) + Send + Sync>);
 
 impl fmt::Debug for DamageListener {

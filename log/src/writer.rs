@@ -46,14 +46,14 @@ pub struct LogWriter {
     pub(crate) context: Arc<SegmentContext>,
     config: LogConfig,
     pub(crate) shared: Arc<SharedLog>,
-    /// The segments, the same as in the view that readers see.
+    /// The log's segments. Readers see the same list in their view.
     pub(crate) segments: Vec<Arc<Segment>>,
     active: ActiveSegment,
     /// A copy of the checkpoint that is on disk.
     pub(crate) checkpoint: Checkpoint,
     /// Every entry below this index is durable.
     durable_end: RaftIndex,
-    /// The number of truncations, the same as in the view that readers see.
+    /// How often the log has been truncated. Readers see the same count in their view.
     truncations: u64,
     staging: Staging,
     pub(crate) compaction_turns: CompactionTurns,
@@ -61,7 +61,7 @@ pub struct LogWriter {
     poisoned: bool,
 }
 
-/// The writer's state of the active segment.
+/// What the writer tracks about the active segment.
 #[derive(Debug)]
 pub(crate) struct ActiveSegment {
     pub(crate) file: Arc<dyn StorageFile>,
@@ -69,7 +69,7 @@ pub(crate) struct ActiveSegment {
     pub(crate) tail: SegmentTail,
     /// Length of the file, including the space preallocated after the last frame.
     pub(crate) allocated_bytes: u64,
-    /// A sync or write-out has been started for all bytes below this position.
+    /// All bytes below this position are covered by a sync or write-out, which may still be running.
     written_out_bytes: u64,
 }
 
@@ -224,10 +224,11 @@ impl LogWriter {
         self.staging.release();
     }
 
-    /// Makes all entries durable and writes the clean-shutdown marker, so that the next opening needs no recovery.
+    /// Makes all entries durable and writes the clean-shutdown marker, so that the log can be reopened without
+    /// recovery.
     ///
     /// # Errors
-    /// A write or sync failed. The next opening then recovers the log as after a crash.
+    /// A write or sync failed. When the log is next opened, it is recovered as after a crash.
     pub fn close(mut self) -> Result<(), WriteError> {
         self.sync()?;
         let summary = self.active.tail.summary();
@@ -244,7 +245,7 @@ impl LogWriter {
         self.poisoned = true;
     }
 
-    /// Exchanges the write buffer, so that one thread can share a single buffer among its logs.
+    /// Swaps the writer's buffer with `staging`, so that one thread can share a single buffer among its logs.
     pub(crate) fn swap_staging(&mut self, staging: &mut Staging) {
         std::mem::swap(&mut self.staging, staging);
     }
@@ -278,7 +279,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Clears the clean-shutdown marker before the first change.
+    /// Clears the clean-shutdown marker. This must happen before the log is first changed.
     fn clear_clean_shutdown(&mut self) -> Result<(), WriteError> {
         match self.checkpoint.clean_end {
             None => Ok(()),
@@ -305,7 +306,7 @@ impl LogWriter {
 }
 
 impl ActiveSegment {
-    /// Creates the state for appending after the existing frames, which count as already written to the disk.
+    /// Creates the state for appending to a segment. Its existing frames are treated as already flushed to the disk.
     pub(crate) fn new(
         file: Arc<dyn StorageFile>,
         indexes: Arc<SegmentIndexes>,

@@ -1,4 +1,4 @@
-//! Writes batches for an independent decoder, and a manifest of their contents.
+//! Writes sample batches, and a manifest of their contents, so that an independent decoder can check them.
 //!
 //! `cargo run -p tidelog-proto --example write_interop_batches tests/interop/from-tidelog`, then
 //! `tests/interop/kafka_python_vectors.py --check tests/interop/from-tidelog`. The output is deterministic.
@@ -48,7 +48,7 @@ fn cases() -> Result<Vec<Case>, Box<dyn Error>> {
     Ok([codec_cases()?, timestamp_cases()?, producer_cases()?, leader_cases()?, compaction_cases()?].concat())
 }
 
-/// Returns batches with all shapes of records and all codecs.
+/// Returns batches that cover every kind of record and every codec.
 fn codec_cases() -> Result<Vec<Case>, Box<dyn Error>> {
     let longer = b"tidelog".repeat(10_000);
     let long = [record(NOW, None, Some(&longer)), record(NOW, Some(b"k"), Some(&longer))];
@@ -80,7 +80,7 @@ fn timestamp_cases() -> Result<Vec<Case>, Box<dyn Error>> {
 fn producer_cases() -> Result<Vec<Case>, Box<dyn Error>> {
     let first =
         ProducerStamp { id: ProducerId::new(0), epoch: ProducerEpoch::new(0), base_sequence: Some(Sequence::new(0)) };
-    // A commit marker: key is version 0 and type 1, value is version 0 and the coordinator's epoch.
+    // A commit marker. Its key holds version 0 and type 1; its value holds version 0 and the coordinator's epoch.
     let marker = BatchBuilder::new(Compression::None)
         .producer(ProducerStamp { base_sequence: None, ..LAST_PRODUCER })
         .transactional()
@@ -108,7 +108,7 @@ fn leader_cases() -> Result<Vec<Case>, Box<dyn Error>> {
     ])
 }
 
-/// Returns compacted batches, with gaps and without records.
+/// Returns compacted batches: some with offset gaps, and some with no records left.
 fn compaction_cases() -> Result<Vec<Case>, Box<dyn Error>> {
     let mut cases = Vec::new();
     for (name, compression) in [
@@ -129,8 +129,8 @@ fn compaction_cases() -> Result<Vec<Case>, Box<dyn Error>> {
     Ok(cases)
 }
 
-/// Returns records with null, empty and other keys, values and headers, and repeated header keys. The last record is
-/// compressible.
+/// Returns a batch in which keys, values and header values are null, empty or non-empty, and a header key repeats. The
+/// last record is compressible.
 fn shapes(builder: BatchBuilder) -> Result<RecordBatch, Box<dyn Error>> {
     let every_byte: Vec<u8> = (0..=u8::MAX).collect();
     let headers = [
@@ -166,7 +166,7 @@ fn build(mut builder: BatchBuilder, records: &[NewRecord<'_>]) -> Result<RecordB
     Ok(builder.finish()?)
 }
 
-/// Describes a batch, with bytes in hexadecimal and null as null.
+/// Describes a batch as JSON. Bytes are written in hexadecimal, and null fields as JSON null.
 fn describe(file: &str, batch: &RecordBatch) -> Result<Value, Box<dyn Error>> {
     let header = batch.header();
     let producer = header.producer().map(|producer| {

@@ -1,14 +1,14 @@
-//! The network API: messages of package `tidelog.v1`, generated from the `.proto` files of this crate, and conversions
-//! of their fields to the types of Tidelog.
+//! The network API. Contains the messages of package `tidelog.v1`, which are generated from this crate's `.proto`
+//! files, and converts their fields to Tidelog's types.
 //!
-//! - [`v1`]: the messages and, with the features `client` and `server`, the stubs and the bodies of streams with record
-//!   batches
+//! - [`v1`]: the messages. The features `client` and `server` add the gRPC stubs, and the HTTP bodies for streaming
+//!   record batches
 //! - [`peer`]: the same for the unpublished API between brokers
-//! - [`otlp`]: traces in OpenTelemetry's protocol; [`TraceContext`]: a trace and a span in it
+//! - [`otlp`]: traces in OpenTelemetry's protocol; [`TraceContext`]: identifies a trace and one of its spans
 //! - [`TopicSelector`], [`Position`], [`Acks`], [`IsolationLevel`]: fields with the same meaning in many messages
 //! - [`offset`], [`leader_epoch`], [`topic_id`], [`producer`]: validated numbers and ids
 //! - [`FieldError`]: an invalid field, and its conversion to a [`v1::Error`]
-//! - [`grpc_status`], [`encode_status_details`], [`decode_status_details`]: errors of whole calls
+//! - [`grpc_status`], [`encode_status_details`], [`decode_status_details`]: errors that fail an entire call
 //!
 //! Every conversion accepts any input and returns a typed error if it is invalid.
 //!
@@ -88,8 +88,8 @@ generated! {
     otlp = "generated/opentelemetry.proto.collector.trace.v1.rs";
 }
 
-/// The descriptors of the published API as an encoded `google.protobuf.FileDescriptorSet`, for reflection. Without
-/// comments.
+/// The published API's descriptors, for gRPC reflection: an encoded `google.protobuf.FileDescriptorSet` with the
+/// comments stripped.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/tidelog.v1.bin");
 
 /// The descriptors of [`peer`], which reflection does not serve.

@@ -1,7 +1,7 @@
-//! Kafka's RecordBatch v2, byte for byte: the unit of storage, replication and both APIs.
+//! Kafka's RecordBatch v2, byte for byte. Batches are the unit of storage and replication, and both APIs carry them.
 //!
-//! - reading: [`RecordBatch`] owns the bytes, [`BatchHeader`] is its validated header, and [`RecordBatch::records`]
-//!   iterates over the [`Record`]s, or over [`RecordView`]s, which borrow from the batch
+//! - reading: [`RecordBatch`] owns the bytes, and [`BatchHeader`] is its validated header. [`RecordBatch::records`]
+//!   yields [`Record`]s, or [`RecordView`]s that borrow from the batch
 //! - writing: [`BatchBuilder`] encodes [`NewRecord`]s
 //! - on a leader: [`validate_produced`], [`assign()`], [`stamp_log_append_time`]
 //! - compaction: [`retain_records`], [`emptied`]

@@ -1,7 +1,7 @@
 //! Filters: expressions that select records, evaluated by brokers and clients.
 //!
-//! The language is small, because brokers must bound its time and memory. Brokers send whole batches, so clients filter
-//! the records again.
+//! The language is small, because brokers must bound the time and memory that a filter takes. Brokers send whole
+//! batches, which may include records that do not match, so clients apply the filter again.
 //!
 //! ```text
 //! header.region == "eu" && (key ~ "^order-" || timestamp >= 1767225600000) && !header.test
@@ -122,8 +122,8 @@ impl Number {
 }
 
 impl Filter {
-    /// Parses an expression. Times are converted to milliseconds since 1970, also in [`Filter::as_str`], so that a
-    /// relative time does not change its meaning later.
+    /// Parses an expression. Times are resolved to milliseconds since 1970 right away, so that a relative time keeps
+    /// its meaning later. [`Filter::as_str`] shows the resolved times too.
     ///
     /// # Errors
     ///
@@ -145,8 +145,8 @@ impl Filter {
         Ok(Self { text: written, expression })
     }
 
-    /// Parses what a user typed into a search box. A valid filter expression is used as it is. Other input without
-    /// operators or quotes is a search text: it matches records whose key or value contains it.
+    /// Parses what a user typed into a search box. A valid filter expression is used as it is. Otherwise, input without
+    /// operators or quotes is treated as plain text, and matches records whose key or value contains that text.
     ///
     /// # Errors
     ///
@@ -255,7 +255,7 @@ impl Comparison {
 impl FromStr for Filter {
     type Err = FilterError;
 
-    /// Parses like [`Filter::parse`], with the local clock and UTC.
+    /// Like [`Filter::parse`], but uses the system's current time, and UTC as the time zone.
     fn from_str(text: &str) -> Result<Self, FilterError> {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self::parse(text, &Clock::utc(i64::try_from(since.as_millis()).unwrap_or(i64::MAX)))

@@ -1,4 +1,4 @@
-//! Names of consumer groups and their members, and the coordinator of a group.
+//! Names of consumer groups and their members, and the rule that selects a group's coordinator.
 
 use std::fmt;
 use std::str::FromStr;
@@ -63,7 +63,7 @@ name! {
 }
 
 name! {
-    /// The id of a group member, from joining to leaving. A consumer that joins again gets a new one.
+    /// The id of a group member, valid until the member leaves. A consumer that rejoins gets a new id.
     MemberId
 }
 
@@ -73,7 +73,7 @@ name! {
 }
 
 impl GroupId {
-    /// Returns the partition of [`COORDINATOR_TOPIC`], out of `partition_count`, that stores the group.
+    /// Returns which of the `partition_count` partitions of [`COORDINATOR_TOPIC`] stores the group.
     #[must_use]
     pub fn coordinator(&self, partition_count: u32) -> PartitionId {
         partition_for_key(self.as_str().as_bytes(), partition_count)

@@ -38,7 +38,7 @@ macro_rules! number {
     };
 }
 
-/// Adds arithmetic to the newtype of a position in a log.
+/// Adds arithmetic to a newtype that represents a position in a log.
 macro_rules! place {
     ($name:ident) => {
         impl Default for $name {
@@ -60,7 +60,7 @@ macro_rules! place {
                 Self(self.0.checked_add(1).expect("position in a log overflows u64"))
             }
 
-            /// Returns the position `count` later; `None` if it exceeds `u64::MAX`.
+            /// Advances the position by `count`. Returns `None` if the result would exceed `u64::MAX`.
             #[must_use]
             pub const fn checked_add(self, count: u64) -> Option<Self> {
                 match self.0.checked_add(count) {
@@ -95,7 +95,7 @@ number! {
 place!(Offset);
 
 impl Offset {
-    /// The largest offset in a record batch.
+    /// The largest offset that a record batch can store.
     pub const MAX: Self = Self(i64::MAX.unsigned_abs());
 }
 
@@ -106,7 +106,7 @@ number! {
 place!(RaftIndex);
 
 impl RaftIndex {
-    /// The largest index in a frame or a segment. Leaves room to add to it without overflow.
+    /// The largest index that a frame or a segment may store. It is well below `u64::MAX`, to leave room for additions.
     pub const MAX: Self = Self(i64::MAX.unsigned_abs());
 }
 
@@ -141,7 +141,7 @@ number! {
 }
 
 number! {
-    /// The sequence of a record among the producer's records in one partition; at most `i32::MAX`.
+    /// A record's sequence number, counted per producer and partition; at most `i32::MAX`.
     Sequence(u32)
 }
 
@@ -193,7 +193,7 @@ impl fmt::Display for TopicId {
     }
 }
 
-/// A text is not a topic id. A valid id has 32 hexadecimal digits in the form 8-4-4-4-12.
+/// The error for a text that is not a topic id. A valid id has 32 hexadecimal digits in the form 8-4-4-4-12.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("topic id is not a hyphenated UUID of 36 characters")]
 pub struct TopicIdError;
@@ -252,7 +252,7 @@ impl TopicName {
     }
 }
 
-/// Allows lookups by text. Order, equality and hash of a name are those of its text.
+/// Allows maps keyed by name to be searched with a `&str`. A name compares and hashes exactly like its text.
 impl Borrow<str> for TopicName {
     fn borrow(&self) -> &str {
         &self.0

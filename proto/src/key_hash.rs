@@ -1,4 +1,4 @@
-//! The partition of a key, as in Kafka's Java client. Clients and brokers must choose the same one.
+//! Maps a record key to a partition, as Kafka's Java client does. Clients and brokers must agree on this mapping.
 //!
 //! Source: Kafka's `Utils.murmur2` and `BuiltInPartitioner.partitionForKey`.
 
@@ -41,7 +41,7 @@ pub fn murmur2(bytes: &[u8]) -> i32 {
 mod tests {
     use super::*;
 
-    /// The vectors of Kafka's `UtilsTest.testMurmur2`.
+    /// Uses the test vectors from Kafka's `UtilsTest.testMurmur2`.
     #[test]
     fn hashes_equal_those_of_kafka() {
         for (key, hash) in [

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Header: the earliest time of the delivery, in milliseconds since 1970.
+/// Header: the earliest time at which the record may be delivered, in milliseconds since 1970.
 pub const DELIVER_AT: &str = "tidelog-deliver-at";
 /// Header: the time at which the record expires, in milliseconds since 1970.
 pub const EXPIRES_AT: &str = "tidelog-expires-at";
@@ -17,8 +17,8 @@ pub const ONLY_FOR_QUEUE: &str = "tidelog-only-for-queue";
 pub const DLQ_PREFIX: &str = "tidelog-dlq-";
 /// Header of a dead letter: the queue in which the record failed.
 pub const DLQ_QUEUE: &str = "tidelog-dlq-queue";
-/// Header of a dead letter: the original record, as `TOPIC/PARTITION@OFFSET`. If a record has this header, queues
-/// ignore its delivery headers.
+/// Header of a dead letter: where the original record is, as `TOPIC/PARTITION@OFFSET`. If a record has this header,
+/// queues ignore the record's delivery headers.
 pub const DLQ_SOURCE: &str = "tidelog-dlq-source";
 /// Header of a dead letter: the ID of the original topic. A topic that is created again has another ID.
 pub const DLQ_TOPIC_ID: &str = "tidelog-dlq-topic-id";
@@ -35,7 +35,7 @@ pub const DLQ_HISTORY: &str = "tidelog-dlq-history";
 /// complete dead letter does not have this header.
 pub const DLQ_INCOMPLETE: &str = "tidelog-dlq-incomplete";
 
-/// The suffix that turns the name of a queue into the name of its dead-letter queue and default dead-letter topic.
+/// Appended to a queue's name to get the name of its dead-letter queue and of its default dead-letter topic.
 pub const DLQ_SUFFIX: &str = ".dlq";
 
 /// The highest priority.

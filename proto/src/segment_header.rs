@@ -10,7 +10,7 @@ const VERSION: u16 = 1;
 /// The position of the checksum, which covers all bytes before it.
 const CRC_AT: usize = SEGMENT_HEADER_BYTES - size_of::<u32>();
 
-/// Identifies the partition and the position of a segment file. Identical on all replicas.
+/// Says which partition a segment file belongs to, and where in the log it starts. Identical on all replicas.
 ///
 /// Little-endian, 64 bytes:
 /// ```text
@@ -149,7 +149,7 @@ mod tests {
         }
     }
 
-    /// Decodes the header with one changed field and a valid checksum.
+    /// Overwrites one field of a sample header, corrects the checksum, and decodes the result.
     fn decode_with(at: usize, field: &[u8]) -> Result<SegmentHeader, SegmentHeaderError> {
         let mut bytes = header().encode();
         bytes[at..at + field.len()].copy_from_slice(field);

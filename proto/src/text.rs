@@ -1,9 +1,9 @@
-//! Times, durations and sizes in the form that users write and read, in flags, configs, filters, files and the console.
+//! Parses and formats human-readable times, durations and sizes, for flags, configs, filters, files and the console.
 //! Does no I/O: the current time and the time zone are passed as a [`Clock`].
 //!
 //! - [`parse_time`]: `now`, `-1h30m`, `today`, `06:38`, `2026-03-01`, `2026-03-01 06:38`, `2026-03-01T06:38:00+01:00`,
 //!   Unix seconds and milliseconds
-//! - [`parse_duration`]: `500ms`, `1h30m`, `7d`, `1.5 hours`; a number without a unit if the caller sets one
+//! - [`parse_duration`]: `500ms`, `1h30m`, `7d`, `1.5 hours`; also a bare number, if the caller gives a default unit
 //! - [`parse_size`]: `4096`, `64KiB`, `1GB`, `1.5 MB`, `5M`
 //!
 //! [`Timestamp`], [`DurationText`] and [`SizeText`] format times, durations and sizes. Their output can be parsed again

@@ -1,5 +1,5 @@
-//! Groups of three replicas over real connections: acknowledged records survive any single failure, exactly once and in
-//! order.
+//! Tests groups of three replicas over real connections. After any single failure, the log must still hold every
+//! acknowledged record, exactly once and in order.
 
 mod changing_members;
 mod clocks;
@@ -53,7 +53,7 @@ async fn acknowledged_records_are_the_same_on_all_replicas() {
     assert_eq!(leading, Some(BrokerId::new(1)), "the preferred replica");
 }
 
-/// Keys brokers or replicas by broker ID, counting from 1.
+/// Puts brokers or replicas into a map by broker ID. IDs are assigned in order, starting at 1.
 fn by_id<T>(all: impl IntoIterator<Item = T>) -> BTreeMap<u32, T> {
     (1..).zip(all).collect()
 }
@@ -201,7 +201,7 @@ async fn idle_group_fails_over_quickly_and_keeps_the_new_leader_when_the_old_one
     reaches(&returned, 3).await;
 }
 
-/// Replaces the leader's replica while the group is idle.
+/// Moves an idle group off its leader's broker, by replacing that replica with one on a new broker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_moves_to_another_broker_without_a_long_loss_of_leadership() {
     let machines = Machines::new(4).await;
@@ -252,8 +252,8 @@ async fn last_replica_continues_alone_as_a_new_incarnation() {
     fill(&groups, 0..20).await;
     let [first, second, third] = groups;
     reaches(&third, 20).await;
-    // Make broker 3 the leader first, so that its old incarnation has voted for itself. The new incarnation must not
-    // mistake that vote for its own leadership.
+    // Make broker 3 the leader first, so that it stores a vote for itself. When it restarts as a new incarnation, it
+    // must not conclude from that old vote that it is the leader.
     let led = timeout(PATIENCE, first.transfer_leadership(Some(BrokerId::new(3)))).await.expect("it ends");
     assert_eq!(led, Ok(BrokerId::new(3)));
     append_somewhere([&third], 20, "last together").await;

@@ -1,4 +1,4 @@
-//! openraft's storage interfaces: the log store, the state machine, the log that they share, and the types of a group.
+//! Implements openraft's log store and state machine. Also defines the log that they share, and a group's Raft types.
 
 pub(crate) mod apply_result;
 #[cfg(test)]

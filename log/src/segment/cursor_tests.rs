@@ -1,5 +1,5 @@
-//! Tests that a read detects damage in bytes outside a frame's header checksum. The logs are shut down cleanly, so that
-//! recovery does not scan them and find the damage first.
+//! Tests that reads detect damage that a frame's header checksum does not cover. Each log is shut down cleanly, or
+//! recovery would scan it and find the damage first.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
@@ -56,8 +56,8 @@ fn assert_damaged_at<T>(outcome: Result<T, ReadError>, index: u64) {
     }
 }
 
-/// Regression test, found by fuzzing: the disk wrote a frame to the wrong position, where it looked like the first
-/// frame after a compaction gap. The read returned it and skipped the frames that it had overwritten.
+/// Regression test, found by fuzzing. The disk wrote a frame to the wrong position, overwriting other frames. A read
+/// mistook the missing frames for a compaction gap, and returned the misplaced frame.
 #[test]
 fn misplaced_frame_is_reported_as_damage() {
     for place in [0, 1] {
@@ -71,7 +71,7 @@ fn misplaced_frame_is_reported_as_damage() {
     }
 }
 
-/// Regression test: a batch was skipped because of a damaged last offset, and the next one was returned.
+/// Regression test: a read skipped a batch whose last offset was damaged, and returned the next batch.
 #[test]
 fn batch_with_a_damaged_last_offset_is_not_skipped() {
     let shortened = |number| {
@@ -85,7 +85,7 @@ fn batch_with_a_damaged_last_offset_is_not_skipped() {
     assert_damaged_at(shortened(4).reader.read(Offset::new(14), Offset::MAX, 1), 4);
 }
 
-/// Regression test: a batch was skipped because of a damaged largest timestamp, and the next one was returned.
+/// Regression test: a read skipped a batch whose largest timestamp was damaged, and returned the next batch.
 #[test]
 fn batch_with_a_damaged_largest_timestamp_is_not_skipped() {
     let log = damaged(|image, frame_bytes| image[body_at(1, frame_bytes) + MAX_TIMESTAMP_AT + 7] = 0);
@@ -94,7 +94,7 @@ fn batch_with_a_damaged_largest_timestamp_is_not_skipped() {
     assert_eq!(found.map(|found| found.offset), Some(Offset::new(1)));
 }
 
-/// Regression test: a read that found damage after intact batches returned none of them. Found by fuzzing.
+/// Regression test, found by fuzzing: when a read hit damage, it also dropped the intact batches before the damage.
 #[test]
 fn batches_before_damage_are_returned() {
     let log = damaged(|image, frame_bytes| image[body_at(3, frame_bytes)] ^= 1);

@@ -1,4 +1,4 @@
-//! Reading a segment from its start: verifies every checksum and the order of frames, and builds the indexes.
+//! Scans a segment from its start: verifies every checksum and the order of frames, and builds the indexes.
 
 use std::io;
 use std::path::PathBuf;
@@ -38,7 +38,7 @@ impl ScanError {
 pub(crate) struct Scanned {
     /// The end of the last intact frame.
     pub(crate) tail: SegmentTail,
-    /// The fault that stopped the scan; `None` if the scan reached the end of the bytes.
+    /// The fault that stopped the scan; `None` if the scan reached the end of its input.
     pub(crate) stop: Option<Fault>,
 }
 
@@ -48,8 +48,8 @@ pub(crate) fn check_header(context: &SegmentContext, name: SegmentName, bytes: &
     if header == context.header(name) { Ok(header) } else { Err(Fault::ForeignSegment) }
 }
 
-/// Scans frames from `tail` to the first position without a valid frame. `bytes` holds the segment file from its first
-/// byte on.
+/// Scans frames, starting at `tail`, until the input ends or a frame is invalid. `bytes` holds the segment file from
+/// its beginning, not from `tail`.
 ///
 /// # Errors
 /// An index entry could not be written.
@@ -99,7 +99,8 @@ pub(crate) fn density_of(summary: Option<&SegmentSummary>) -> Density {
     if summary.is_some_and(|summary| summary.is_compacted) { Density::Rising } else { Density::Dense }
 }
 
-/// Reads a file by system calls, so that a bad sector causes an error here instead of a signal in a mapping.
+/// Checks that a file is readable. A bad sector fails these `read` calls with an error, whereas reading it through a
+/// memory mapping would raise a signal.
 pub(crate) fn read_through(file: &dyn StorageFile, len_bytes: u64) -> io::Result<()> {
     let mut buffer = vec![0; READ_BYTES.min(usize::try_from(len_bytes).unwrap_or(READ_BYTES))];
     let mut at = 0;

@@ -1,4 +1,4 @@
-//! The state of a segment up to a position: sufficient to continue appending or to seal it.
+//! The state at the end of a segment: everything needed to append to the segment or to seal it.
 
 use crc32fast::Hasher;
 use tidelog_proto::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
@@ -25,7 +25,8 @@ pub(crate) struct SegmentTail {
 }
 
 impl SegmentTail {
-    /// Starts after the header of an empty segment. `previous` is the end of the segment before it.
+    /// Creates the state of an empty segment, which has only its header. `previous` is the end of the preceding
+    /// segment.
     pub(crate) fn new(header: SegmentHeader, previous: FrameChain) -> Self {
         let chain = FrameChain { next_offset: header.base_offset, next_index: header.base_index, ..previous };
         let position_bytes = SEGMENT_HEADER_BYTES as u64;
@@ -42,7 +43,8 @@ impl SegmentTail {
         }
     }
 
-    /// Starts at the end of the segment that `summary` describes. `last_entry` is the last entry of its offset index.
+    /// Creates the state at the end of the segment that `summary` describes. `last_entry` is the last entry of that
+    /// segment's offset index.
     pub(crate) fn at_end(header: SegmentHeader, summary: &SegmentSummary, last_entry: Option<OffsetEntry>) -> Self {
         let is_empty = summary.end_index == header.base_index;
         Self {
@@ -82,7 +84,7 @@ impl SegmentTail {
         self.log_crc = crc_before(whole.log_crc, rest_crc, whole.position_bytes - self.position_bytes);
     }
 
-    /// Returns the index entries that are due before the next frame: one pair per `interval_bytes`.
+    /// Returns the offset and time index entries to add for `frame`, if any. A pair is due every `interval_bytes`.
     pub(crate) fn due_entries(&self, frame: &FrameMeta, interval_bytes: u32) -> Option<(OffsetEntry, TimeEntry)> {
         if self.position_bytes.saturating_sub(self.last_entry_position_bytes) < u64::from(interval_bytes) {
             return None;

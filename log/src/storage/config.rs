@@ -18,8 +18,8 @@ pub struct StorageConfig {
     /// Limit on the total number of queued requests. A single log may use a quarter of it. This bounds the memory of
     /// small requests.
     pub queue_requests_max: usize,
-    /// Limit on the bytes that are written for the next group commit while a sync runs. With a larger value, syncs are
-    /// larger and appends wait longer. A smaller value leaves the disk idle between two syncs.
+    /// Limit on the bytes that are written for the next group commit while a sync runs. A larger value makes syncs
+    /// larger and appends slower. A smaller value leaves the disk idle between two syncs.
     pub round_bytes_max: u64,
     /// Appends with [`Durability::Written`](super::Durability::Written) are flushed from the page cache to the disk in
     /// the background, in pieces of this many bytes. A sync waits for at most one piece. Small pieces are sufficient to
@@ -39,9 +39,9 @@ pub struct StorageConfig {
     /// A failed `syncfs` poisons every log, because the affected files are unknown.
     pub syncfs_files_min: Option<usize>,
     /// Minimum delay between a change to a log and its checkpoint. Appends with
-    /// [`Durability::Written`](super::Durability::Written) are synced after the same delay. If a log has more than
-    /// eight times `write_out_bytes` left to write out, its sync waits for another interval. The delay is checked only
-    /// after a group commit and by [`Storage::tick`](super::Storage::tick).
+    /// [`Durability::Written`](super::Durability::Written) are synced after the same delay. If a log's unflushed data
+    /// exceeds eight times `write_out_bytes`, its sync is postponed by another interval. There is no timer: the delay
+    /// is checked after each group commit and by [`Storage::tick`](super::Storage::tick).
     pub checkpoint_interval_ms: u64,
 }
 

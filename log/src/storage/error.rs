@@ -1,4 +1,4 @@
-//! Errors of starting a storage thread, adding a log to it, and shutting it down.
+//! Errors that occur when starting a storage thread, adding a log to it, or shutting it down.
 
 use std::fmt;
 use std::io;
@@ -35,7 +35,7 @@ pub struct AddError {
 /// An unclean shutdown of a storage thread.
 #[derive(Debug)]
 pub enum ShutdownError {
-    /// Some logs could not be closed. Their next opening recovers them as after a crash.
+    /// Some logs could not be closed. When they are next opened, they are recovered as after a crash.
     Logs(Vec<(LogIdentity, WriteError)>),
     /// The storage thread panicked, so no log was closed.
     Panicked,

@@ -15,23 +15,22 @@ use crate::identity::LogIdentity;
 use crate::writer::write_buffer::Staging;
 use crate::writer::{LogWriter, WriteError};
 
-/// A group commit of at least this many written bytes is synced immediately if the disk is idle, even if more could be
-/// added.
+/// Once a group commit has this many bytes, it is synced as soon as the disk is idle, without waiting for more appends.
 const SYNC_BYTES_MIN: u64 = 1024 * 1024;
 
 /// Under constant load, this many group commits run between two checkpoints, because each checkpoint costs two syncs.
 const ROUNDS_PER_CHECKPOINT: u32 = 8;
 
-/// Appends with `Durability::Written` are synced when their log's checkpoint is due. This limits how much such data
-/// joins one group commit, in multiples of `write_out_bytes`. A log with a larger backlog is skipped, so that it does
-/// not delay the appends that wait for the sync.
+/// Appends with `Durability::Written` are synced when their log's checkpoint is due. This constant limits how much of
+/// their data joins one group commit, in multiples of `write_out_bytes`. A log with a larger backlog is skipped,
+/// because it would delay the synced appends in that group commit.
 const PIECES_PER_ROUND: u64 = 8;
 
 /// All logs of a storage thread, and the next group commit.
 ///
 /// A request that must wait for its log's I/O is set aside (parked). No further requests are taken from that log's
-/// queue meanwhile, see [`Effects::turns_ended`]. If an append waits for a sync, its log is always in the next group
-/// commit or in the current one.
+/// queue meanwhile, see [`Effects::turns_ended`]. Invariant: while an append waits for a sync, its log is part of the
+/// current or the next group commit.
 pub(super) struct GroupCommit {
     config: StorageConfig,
     logs: BTreeMap<LogKey, OwnedLog>,
@@ -40,7 +39,7 @@ pub(super) struct GroupCommit {
     round: Vec<LogKey>,
     /// Bytes that were written for the next group commit.
     round_bytes: u64,
-    /// Bytes that were written for the prepared sync job, which no thread has started yet.
+    /// Bytes written for the sync job that is prepared but not started yet.
     ready_bytes: u64,
     /// The value of `written_bytes` when the first log joined the next group commit.
     written_before_round: u64,
@@ -52,8 +51,8 @@ pub(super) struct GroupCommit {
     /// `OwnedLog::changed` keeps a log from being listed twice.
     changed: VecDeque<(LogKey, Duration)>,
     rounds_since_checkpoint: u32,
-    /// The logs that wait for a write-out, which flushes `write_out_bytes` of unsynced data ahead of the next sync. A
-    /// log is not listed twice, nor while its write-out is in flight.
+    /// The logs that wait for a write-out, which flushes `write_out_bytes` of unsynced data ahead of the next sync.
+    /// Each log is listed at most once, and not at all while its write-out is in flight.
     write_outs: VecDeque<LogKey>,
     /// Requests that had to wait for their log's I/O and can run now.
     unparked: VecDeque<(LogKey, Work)>,
@@ -94,7 +93,7 @@ impl GroupCommit {
         self.settle(key);
     }
 
-    /// Returns the completions to run. They must run before later work of the same log.
+    /// Returns the completions that are ready. The caller must run them before it executes more requests of their logs.
     pub(super) fn take_due(&mut self) -> Vec<ReadyCompletion> {
         std::mem::take(&mut self.due)
     }
@@ -114,7 +113,7 @@ impl GroupCommit {
         self.written_bytes
     }
 
-    /// Returns whether more may be written before the next sync starts.
+    /// Returns whether the next group commit has room for more writes.
     pub(super) fn has_room(&self) -> bool {
         self.ready_bytes + self.round_bytes < self.config.round_bytes_max
     }
@@ -189,7 +188,7 @@ impl GroupCommit {
     ///    commits
     /// 2. otherwise the next group commit. If the previous one has not started, the logs join it instead. A small group
     ///    commit waits if more can be added (`may_wait`) and the disk has nothing else to do.
-    /// 3. a piece to write out, for when there is nothing to sync
+    /// 3. a write-out, which fills the time when there is nothing to sync
     pub(super) fn prepare_jobs(&mut self, ready: &mut ReadyJobs, may_wait: bool, now: Duration) {
         // Do not wait for more appends while a write-out is pending: the write-out would take the disk first and delay
         // the sync.
@@ -249,7 +248,7 @@ impl GroupCommit {
         }
     }
 
-    /// Returns one log's share of the configured limit on appended bytes that have not reached the disk.
+    /// Returns how many unflushed bytes one log may accumulate: its share of the configured limit.
     fn held_back_bytes_max(&self) -> u64 {
         self.config.held_back_bytes_max / (self.write_outs.len() as u64 + 1)
     }
@@ -272,7 +271,7 @@ impl GroupCommit {
         }
     }
 
-    /// Starts a checkpoint for the log that changed first, if that checkpoint is due.
+    /// Starts a checkpoint for the log that has waited longest for one, if it is due.
     fn begin_checkpoint(&mut self, now: Duration) -> Option<SyncJob> {
         let interval = Duration::from_millis(self.config.checkpoint_interval_ms);
         let bytes_max = PIECES_PER_ROUND.saturating_mul(self.config.write_out_bytes);

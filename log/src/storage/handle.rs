@@ -1,4 +1,4 @@
-//! The handle for requests to one log of a storage thread.
+//! The handle through which callers submit requests to one log.
 
 use std::fmt;
 use std::sync::Arc;
@@ -59,7 +59,7 @@ impl LogHandle {
         self.submit(Request::Append(Append { frames, durability, written: None, completion: Box::new(completion) }))
     }
 
-    /// Truncates the log to the entries below `from`, see [`LogWriter::truncate_suffix`].
+    /// Removes entry `from` and all later entries, see [`LogWriter::truncate_suffix`].
     ///
     /// # Errors
     /// See [`LogHandle::submit`].

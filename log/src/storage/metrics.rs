@@ -7,16 +7,16 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
 use super::sync_times::SyncTimes;
 
-/// Metrics of the writes to one data directory and the latency of its disk. Clones share their values.
+/// Write and disk latency metrics for one data directory. Clones share their values.
 #[derive(Clone, Debug)]
 pub struct StorageMetrics {
     /// Bytes of written frames.
     pub written_bytes: Counter,
-    /// Seconds taken to write one group of consecutive queued appends to a log.
+    /// Seconds per write. One write covers the consecutive appends that were taken from a log's queue together.
     pub write_seconds: Histogram,
     /// Seconds per sync or write-out, successful or not.
     pub sync_seconds: Histogram,
-    /// The same durations as in `sync_seconds`, in a form from which the broker can read a recent 99th percentile.
+    /// The same durations as `sync_seconds`, kept separately so that the broker can read their recent 99th percentile.
     pub sync_times: SyncTimes,
 }
 

@@ -1,4 +1,4 @@
-//! Waiting for a completion, for callers that may block.
+//! Lets a caller block until its request has completed.
 
 use std::fmt;
 use std::sync::mpsc::{Receiver, sync_channel};

@@ -12,15 +12,14 @@ use crate::identity::LogIdentity;
 use crate::writer::write_buffer::Staging;
 use crate::writer::{AppendError, Appended, LogWriter, PendingCheckpoint, PendingSync, PendingWriteOut, WriteError};
 
-/// A log and everything in flight for it.
+/// A log's writer, with the state of its unfinished requests and disk jobs.
 pub(super) struct OwnedLog {
     writer: LogWriter,
     /// See [`StorageConfig`](super::StorageConfig).
     write_out_bytes: u64,
     /// Appends that were executed but whose callbacks have not run, oldest first. They complete strictly in this order.
     waiters: VecDeque<Waiter>,
-    /// Number of disk jobs (syncs, checkpoints and write-outs) that involve this log and whose outcomes have not been
-    /// applied yet.
+    /// Number of this log's disk jobs (syncs, checkpoints and write-outs) whose outcomes have yet to be applied.
     jobs: u32,
     /// Whether the log is in the next group commit.
     pub(super) in_round: bool,
@@ -96,8 +95,7 @@ impl OwnedLog {
 
     // Executing requests, in the order of their submission.
 
-    /// Returns whether `work` can be done now. `held_back_bytes_max` limits the bytes that this log has appended but
-    /// not written to the disk.
+    /// Returns whether `work` can run now. `held_back_bytes_max` is the limit on this log's unflushed bytes.
     ///
     /// Work other than appends needs exclusive access to the log. So does an append that causes a roll, because it
     /// syncs the old segment. A concurrent sync of that segment could hide a failure, because the kernel reports a
@@ -151,7 +149,8 @@ impl OwnedLog {
         self.waiters.push_back(append.waiter(outcome));
     }
 
-    /// Appends everything in one write. If that fails, each append gets the outcome that it would have had alone.
+    /// Combines the appends into one write. If that fails, each append gets the same result as if it had run
+    /// separately.
     fn append_together(&mut self, mut appends: Vec<Append>) {
         let lens: Vec<usize> = appends.iter().map(|append| append.frames.len()).collect();
         let mut end = Appended { end_offset: self.writer.end_offset(), end_index: self.writer.end_index() };
@@ -198,8 +197,8 @@ impl OwnedLog {
 
     // Syncs and checkpoints.
 
-    /// Starts a sync of the written bytes, if there are any. In a group commit that has not started, the new sync
-    /// replaces an earlier sync of the same log.
+    /// Starts a sync, if any bytes need one. If the log is already in a group commit that has not started, the new sync
+    /// replaces its earlier one.
     pub(super) fn begin_sync(&mut self) -> Option<PendingSync> {
         self.in_round = false;
         if self.is_poisoned() || !self.is_dirty() {

@@ -8,8 +8,8 @@ use super::work::{Effects, LogKey, Work};
 /// A log may use at most 1 / `LOG_SHARE` of the queue, so that a busy or stuck log leaves room for the others.
 const LOG_SHARE: usize = 4;
 
-/// Bytes of appends taken from one log before the next log is served: enough for large writes, but few enough to write
-/// in a fraction of a millisecond.
+/// How many bytes of appends are taken from one log before the next log is served. This allows large writes, yet takes
+/// only a fraction of a millisecond to write.
 const TURN_BYTES: u64 = 1024 * 1024;
 
 /// The queued requests of all logs.
@@ -72,7 +72,7 @@ impl Queues {
         Some(key)
     }
 
-    /// Queues a request after all earlier ones of its log.
+    /// Adds a request to the end of its log's queue.
     ///
     /// # Errors
     /// The rejected request, unchanged.
@@ -138,7 +138,7 @@ impl Queues {
         }
     }
 
-    /// Rejects everything but a close of this log from now on.
+    /// From now on, rejects all requests to this log except a request to close it.
     fn poison(&mut self, key: LogKey) {
         if let Some(log) = self.logs.get_mut(&key).filter(|log| log.state == LogQueueState::Open) {
             log.state = LogQueueState::Poisoned;
@@ -156,7 +156,8 @@ impl Queues {
         self.stopping = true;
     }
 
-    /// Rejects all further requests and returns the accepted ones, so that they are dropped outside of the lock.
+    /// Rejects all further requests. Returns the queued ones, so that the caller can drop them after releasing the
+    /// lock.
     pub(super) fn abandon(&mut self) -> Vec<Request> {
         self.stop();
         self.ready.clear();

@@ -27,16 +27,16 @@ pub enum Durability {
 pub enum Request {
     /// Appends frames.
     Append(Append),
-    /// Runs a closure with the writer after everything before it has completed.
+    /// Runs a closure with the log's writer, once all earlier requests have completed.
     Exclusive(Exclusive),
-    /// Closes the log after everything before it has completed.
+    /// Closes the log, once all earlier requests have completed.
     Close(Completion<(), WriteError>),
     /// Waits for all earlier requests, and then drops the log's writer without a clean shutdown. Use it for a log that
     /// is about to be deleted. If the log is opened again, it is recovered as after a crash.
     Abandon(Completion<(), WriteError>),
 }
 
-/// Frames to append to a log together. An append without frames and with [`Durability::Synced`] syncs earlier appends.
+/// Frames to append to a log together. To sync earlier appends, submit no frames with [`Durability::Synced`].
 pub struct Append {
     /// The frames, in order.
     pub frames: Vec<Frame>,

@@ -1,4 +1,4 @@
-//! State shared by the handles and the two threads of a storage.
+//! State shared by the log handles and the two storage threads.
 
 use std::sync::{Arc, OnceLock};
 
@@ -30,7 +30,7 @@ pub(super) struct Shared {
 
 /// Work that is passed between the threads.
 ///
-/// Invariant: if there is work and an idle thread, that thread has been woken.
+/// Invariant: a thread never stays asleep while there is work that it could do.
 pub(super) struct State {
     pub(super) queues: Queues,
     /// Newly added logs that a storage thread has yet to hand to `commit`.
@@ -45,7 +45,7 @@ pub(super) struct State {
     /// Finished disk jobs whose outcomes have yet to be applied to `commit`. There are at most three, because `commit`
     /// prepares at most two jobs beyond the one that is running.
     pub(super) finished: Vec<SyncJob>,
-    /// One of the threads has ended, and the other must end too.
+    /// Set when one of the threads has ended, which tells the other to end too.
     pub(super) has_ended: bool,
     /// The logs that could not be closed; `None` until the shutdown has tried to close every log.
     pub(super) closed: Option<Vec<(LogIdentity, WriteError)>>,

@@ -22,7 +22,7 @@ pub(super) struct StorageTask {
     part: Part,
 }
 
-/// The shared parts of both tasks.
+/// The resources that both tasks share.
 #[derive(Clone)]
 pub(super) struct TaskParts {
     pub(super) environment: Arc<dyn Environment>,
@@ -80,7 +80,8 @@ impl StorageTask {
         Part::Sync(job)
     }
 
-    /// Runs one sync. The next job starts before the completions run, so that the disk stays busy.
+    /// Runs one sync of `job`. After the last one, starts the next job before any completion runs, to keep the disk
+    /// busy.
     fn sync(&self, mut job: SyncJob) -> Part {
         let begun = self.parts.environment.monotonic();
         let is_last = job.run_next(self.parts.filesystem.as_ref(), self.parts.syncfs_files_min);
@@ -102,7 +103,8 @@ impl StorageTask {
         for job in input.finished {
             commit.finish_job(job, self.parts.environment.monotonic());
         }
-        // Run these completions first to keep their order: the work below may complete later requests of the same log.
+        // Run the ready completions first, to preserve order: the work below may complete later requests of the same
+        // log.
         run_due(&mut commit);
         for (key, work) in commit.take_unparked().into_iter().chain(input.work) {
             self.execute(&mut commit, key, work);
@@ -200,7 +202,7 @@ impl State {
         if self.syncing.is_some() { None } else { self.ready.take() }
     }
 
-    /// Returns whether new logs, finished sync jobs or requests are waiting to be processed.
+    /// Returns whether there is anything to process: new logs, finished sync jobs or requests.
     fn has_input(&self) -> bool {
         !self.arriving.is_empty() || !self.finished.is_empty() || self.queues.has_ready()
     }

@@ -208,7 +208,7 @@ fn on_a_full_disk_each_append_has_the_same_outcome_as_alone() {
     let machine = SimulatedEnvironment::new(10);
     let (_storage, logs) = start(&machine, &config(), 1, 4096);
     let (handle, reader) = &logs[0];
-    // These frames fill the one page of the first segment, so the next segment needs new disk space.
+    // The first segment has one page allocated, and these frames fill it. So the next segment needs new disk space.
     let padded = |indexes: std::ops::Range<u64>| -> Vec<_> {
         indexes.map(|index| frame(handle.identity(), index, index, 900)).collect()
     };
@@ -284,7 +284,7 @@ fn busy_log_does_not_delay_others() {
     logs[1].0.append(frames(&logs[1].0, 0..1), Durability::Synced, record.note(100)).unwrap();
     machine.run_until_idle();
     let place = record.take().iter().position(|(number, _)| *number == 100).unwrap();
-    // The append may wait only for as many appends of the other log as fit into one group commit.
+    // The quiet log's append may be delayed by at most one group commit of the busy log's appends.
     assert!(place <= 13, "it waited for {place} appends of the other log");
 }
 

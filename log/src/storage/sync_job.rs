@@ -11,8 +11,8 @@ use crate::writer::{PendingCheckpoint, PendingSync, PendingWriteOut};
 /// unrelated to the group commit, `syncfs` would take too long and is not used.
 const OTHER_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
-/// Under constant load, this many syncs may run ahead of a pending write-out (a background flush of unsynced data),
-/// unless a request is waiting for that write-out.
+/// Under constant load, this many syncs may overtake a pending write-out (a background flush of unsynced data). If a
+/// request is waiting for the write-out, only one sync may.
 const SYNCS_PER_WRITE_OUT: u32 = 8;
 
 /// The jobs that are ready to run.
@@ -22,7 +22,7 @@ pub(super) struct ReadyJobs {
     pub(super) sync: Option<SyncJob>,
     /// The next background flush of unsynced data. It has a lower priority than `sync`.
     pub(super) write_out: Option<SyncJob>,
-    /// Number of sync jobs that have run ahead of the job in `write_out`.
+    /// How many sync jobs have overtaken the pending `write_out`.
     syncs_before_write_out: u32,
 }
 
@@ -31,7 +31,7 @@ impl ReadyJobs {
         self.sync.is_none() && self.write_out.is_none()
     }
 
-    /// Takes the next sync. Takes the write-out if there is no sync, or if the write-out has waited for enough syncs.
+    /// Takes the next job. Syncs go first, unless the pending write-out has already been overtaken too often.
     pub(super) fn take(&mut self) -> Option<SyncJob> {
         let is_due = |write_out: &SyncJob| self.syncs_before_write_out >= write_out.syncs_before();
         let is_write_out_due = self.write_out.as_ref().is_some_and(is_due);
@@ -75,7 +75,7 @@ pub(super) struct SyncRound {
     pub(super) bytes: u64,
     /// The finished syncs.
     pub(super) done: Vec<LogSync>,
-    /// Whether the logs were synced by one `syncfs` that failed.
+    /// Set if a single `syncfs` was used for all these logs, and it failed.
     pub(super) has_filesystem_failed: bool,
 }
 
@@ -99,7 +99,7 @@ impl SyncJob {
         }
     }
 
-    /// Runs the next sync of the job, even if an earlier one failed. Returns whether it was the last.
+    /// Runs the job's next sync, even if an earlier one failed. Returns whether the job is finished.
     pub(super) fn run_next(&mut self, filesystem: &dyn Filesystem, syncfs_files_min: Option<usize>) -> bool {
         match self {
             Self::Round(round) => round.run_next(filesystem, syncfs_files_min),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Number of buckets (steps) for each doubling of the duration. Reported times are at most an eighth too short.
+/// Number of buckets (steps) per doubling of the duration. With 8, a reported time is at most an eighth too low.
 const STEPS: usize = 8;
 
 /// Number of doublings that the buckets cover: from 8 µs to more than an hour.
@@ -28,7 +28,7 @@ impl SyncTimes {
         self.counts[step(took)].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns the 99th percentile of the syncs that have ended since the last call; `None` if there were none.
+    /// Returns the 99th percentile duration of the syncs since the last call; `None` if there were none.
     #[must_use]
     pub fn take_99th_percentile(&self) -> Option<Duration> {
         let counts: Vec<u64> = self.counts.iter().map(|count| count.swap(0, Ordering::Relaxed)).collect();

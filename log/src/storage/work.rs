@@ -7,7 +7,7 @@ use crate::writer::{AppendError, Appended, WriteError};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LogKey(pub(super) u64);
 
-/// The requests that are taken from one log's queue before the next log is served.
+/// One turn's work: the requests that are taken from a log's queue at once.
 pub(super) enum Work {
     /// At least one append.
     Appends(Vec<Append>),
@@ -16,7 +16,7 @@ pub(super) enum Work {
     Abandon(Completion<(), WriteError>),
 }
 
-/// Changes in the state of logs that the group commit reports back to the request queues.
+/// Changes to the logs' states. The group commit reports them to the request queues.
 #[derive(Default)]
 pub(super) struct Effects {
     /// Logs whose requests have been executed, so that more can be taken from their queues.

@@ -1,7 +1,7 @@
 //! Appending frames.
 //!
-//! Blocks are allocated before they are written, because a hole in a mapped file on a full disk raises SIGBUS in the
-//! reader. Allocations start at 64 KiB and double, so that small partitions do not fill a disk.
+//! Disk blocks are allocated before they are written. Otherwise, on a full disk, a reader that touches a hole in the
+//! mapped file would get SIGBUS. Allocations start at 64 KiB and double, so that small partitions do not fill a disk.
 //!
 //! The files of old segments are not recycled for new segments. Frames are not page-aligned, and before the kernel
 //! overwrites part of an uncached page, it reads that page from disk. This would halve the throughput of small batches.
@@ -28,8 +28,8 @@ impl LogWriter {
     /// Appends frames in order. They are visible immediately, and durable after the next sync that starts after this
     /// call.
     ///
-    /// All frames are checked before the first one is written: they must belong to this partition and follow the log's
-    /// end and one another.
+    /// All frames are checked before the first one is written. Each must belong to this partition, and must directly
+    /// follow the previous frame or the log's end.
     ///
     /// # Errors
     /// If a frame is rejected, nothing is written. If the disk fills up, the error says how many frames were appended.
@@ -55,7 +55,7 @@ impl LogWriter {
         Ok(Appended { end_offset: self.end_offset(), end_index: self.end_index() })
     }
 
-    /// Returns whether valid frames fit into the active segment, so that appending them does not roll.
+    /// Returns whether the frames can be appended without rolling the active segment. Assumes that they are valid.
     pub(crate) fn fits_active_segment<'a>(&self, frames: impl Iterator<Item = &'a Frame>) -> bool {
         let metas: Vec<_> = frames.map(FrameMeta::of_frame).collect();
         metas.first().is_none_or(|first| !self.must_roll(first) && self.fitting(&metas) == metas.len())
@@ -93,7 +93,7 @@ impl LogWriter {
             || !tail.can_hold(frame)
     }
 
-    /// Counts the frames that fit into the active segment together, at least one.
+    /// Returns how many of the leading frames fit into the active segment. The result is at least one.
     fn fitting(&self, metas: &[FrameMeta]) -> usize {
         let tail = &self.active.tail;
         let mut times = metas.iter().map(|meta| meta.stamp.append_time_ms);
@@ -110,7 +110,7 @@ impl LogWriter {
         metas[..later].iter().take_while(fits).count().max(1)
     }
 
-    /// Allocates blocks for the active segment up to `end_bytes`, and some ahead if the disk has room.
+    /// Allocates disk blocks for the active segment up to `end_bytes`, and preallocates more if the disk has room.
     fn allocate(&mut self, end_bytes: u64, appended: usize) -> Result<(), AppendError> {
         let allocated = self.active.allocated_bytes;
         if end_bytes <= allocated {
@@ -147,7 +147,7 @@ impl LogWriter {
     }
 }
 
-/// Maps a full disk in any step to [`AppendError::DiskFull`].
+/// Converts an error from any step of an append. A full disk becomes [`AppendError::DiskFull`].
 fn disk_full(error: WriteError, appended: usize) -> AppendError {
     match error {
         WriteError::DiskFull { .. } => AppendError::DiskFull { appended, needed_bytes: ALLOCATION_BYTES_MIN },

@@ -1,4 +1,4 @@
-//! Checkpoints of the durable end.
+//! Checkpoints, which record up to where a log is durable (its durable end).
 
 use std::io;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ impl PendingCheckpoint {
 }
 
 impl LogWriter {
-    /// Writes the durable end to the checkpoint, so that recovery can distinguish damage below it from a torn tail.
+    /// Records the durable end in the checkpoint. Recovery uses it to tell damage to durable entries from a torn tail.
     ///
     /// # Errors
     /// The checkpoint could not be written: the log is poisoned.
@@ -44,7 +44,7 @@ impl LogWriter {
     /// Prepares a checkpoint of the durable end, which another thread can write. Returns `None` if the durable end has
     /// not advanced, if the log is poisoned, or if the clean-shutdown marker must be cleared first.
     ///
-    /// Until [`LogWriter::finish_checkpoint`] the caller may only append within the active segment and sync. Any other
+    /// Until it calls [`LogWriter::finish_checkpoint`], the caller may only sync, and append without rolling. Any other
     /// operation may write a checkpoint of its own, which would race with this one.
     pub(crate) fn begin_checkpoint(&self) -> Option<PendingCheckpoint> {
         let is_new = self.checkpoint.durable_end < self.durable_end;

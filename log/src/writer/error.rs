@@ -1,4 +1,4 @@
-//! Errors of changing a log.
+//! Errors from operations that change a log.
 
 use std::io;
 use std::path::PathBuf;
@@ -32,7 +32,7 @@ pub enum AppendError {
     Frame {
         /// Position of the frame in the append, from 0.
         frame: usize,
-        /// The fault of the frame.
+        /// What is wrong with the frame.
         error: FrameError,
     },
     /// The disk is full. Only the first `appended` frames are in the log. The log stays usable.
@@ -92,7 +92,7 @@ pub enum WriteError {
         /// First uncommitted index.
         committed_end: RaftIndex,
     },
-    /// The log is damaged in a part that the change has to read.
+    /// The operation had to read a part of the log that is damaged.
     #[error("{0}")]
     Damaged(Box<Damage>),
 }

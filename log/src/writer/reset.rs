@@ -42,7 +42,7 @@ impl LogWriter {
         let takeover = self.poison_on_error(takeover)?.filter(|takeover| takeover.start == start);
         let checkpoint = takeover.as_ref().map_or(empty, |takeover| empty.with_import(takeover.log_start_offset));
         self.replace_checkpoint(Checkpoint { starts_anew: true, ..checkpoint })?;
-        // Until the imported segments are in place, the checkpoint in memory must describe an empty log.
+        // Until the imported segments are in place, the in-memory checkpoint must describe an empty log.
         self.checkpoint = empty;
         let outcome = self.replace_segments(start).and_then(|()| match &takeover {
             Some(takeover) => self.take_over(takeover),
@@ -85,7 +85,7 @@ impl LogWriter {
         self.durable_end = start.base_index;
         self.truncations += 1;
         self.publish();
-        // Everything before the start counts as committed: it never changes.
+        // Treat everything before the new log start as committed, because it can never change.
         self.shared.stable.store(Arc::new(CommittedEnd {
             index: start.base_index,
             segment_base_index: start.base_index,

@@ -11,8 +11,8 @@ impl LogWriter {
     /// Seals the active segment and starts a new one, unless the active segment is empty. All appended entries are then
     /// durable.
     ///
-    /// The old segment and its indexes are durable before the new segment gets its name, so only the last segment of a
-    /// log can be torn.
+    /// The old segment and its indexes are made durable before the new segment file is renamed into place. So only the
+    /// last segment of a log can be torn.
     ///
     /// # Errors
     /// If the disk is full, the old segment stays active. Any other failed write or sync poisons the log.

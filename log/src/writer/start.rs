@@ -11,7 +11,7 @@ use crate::segment::remove_files;
 use crate::segment::scan::ScanError;
 
 impl LogWriter {
-    /// Advances the log start offset and the first kept index, and deletes the segments below both.
+    /// Advances the log start offset and the first retained Raft index. Deletes the segments that lie below both.
     ///
     /// Neither value ever decreases: an argument below the current value is ignored. The new start is durable before
     /// the first file is deleted, so that readers never find a gap and a crash never restores an old start.

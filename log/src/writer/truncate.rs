@@ -23,8 +23,8 @@ use crate::segment::{Segment, SegmentIndexes, remove_files};
 const READ_BYTES: u64 = 256 * 1024;
 
 impl LogWriter {
-    /// Truncates the log to the entries below `from`. Durable when it returns: no later crash restores a truncated
-    /// entry. Does nothing if `from` is at or past the end.
+    /// Removes entry `from` and all later entries. The truncation is durable when the call returns: no later crash
+    /// restores a removed entry. Does nothing if `from` is at or past the end.
     ///
     /// No sync of this log may be in flight.
     ///
@@ -172,7 +172,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Returns the offset, index, term and append time from which segment `number` continues.
+    /// Returns the offset, index, term and append time at the start of segment `number`, before its first frame.
     fn chain_before(&self, number: usize) -> FrameChain {
         let name = self.segments[number].name;
         let previous = number.checked_sub(1).and_then(|previous| self.segments[previous].summary);
@@ -189,7 +189,7 @@ struct Cut {
     index_entries: usize,
 }
 
-/// Computes the checksum of the bytes to truncate.
+/// Computes the checksum of the bytes that the truncation will remove.
 fn rest_crc(segment: &Segment, range: Range<u64>) -> io::Result<u32> {
     let mut crc = Hasher::new();
     let mut at = range.start;

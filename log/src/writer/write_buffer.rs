@@ -12,12 +12,12 @@ const WRITE_BYTES_MAX: usize = 256 * 1024;
 /// differ by slightly more than a multiple of this size. That also applies to copies in the kernel.
 const PAGE_BYTES: usize = 4096;
 
-/// A memory copy is slow if its source and destination addresses differ by slightly more than a multiple of
-/// `PAGE_BYTES`. It runs at full speed if the excess is at least this many bytes.
+/// A memory copy is slow if the distance between source and destination is just above a multiple of `PAGE_BYTES`. It
+/// runs at full speed once the distance is at least this many bytes above that multiple.
 const DISTANCE_BYTES_MIN: usize = 64;
 
-/// Minimum size of a run of whole pages that bypasses the buffer. For a smaller run, the extra system call would cost
-/// more than copying the run into the buffer.
+/// Consecutive whole pages bypass the buffer only if they total at least this many bytes. For less, the extra system
+/// call would cost more than the copy into the buffer.
 const DIRECT_BYTES_MIN: usize = 64 * 1024;
 
 /// A write buffer that combines byte slices (pieces) into larger writes. Each byte has the same offset within its page
@@ -97,9 +97,9 @@ impl Staging {
     }
 }
 
-/// Returns the start and the length in bytes of the whole pages in `piece` that are written without a copy.
-/// `position_bytes` is the position of the piece in the file. The length is 0 if there are few pages, or if their
-/// address makes the copy into the page cache slow.
+/// Finds the whole pages in `piece` that can bypass the buffer, and returns their start and length in bytes.
+/// `position_bytes` is the position of the piece in the file. The length is 0 if there are too few pages, or if their
+/// address would slow down the copy into the page cache.
 fn direct_part(position_bytes: u64, piece: &[u8]) -> (usize, usize) {
     let within_page = usize::try_from(position_bytes % PAGE_BYTES as u64).unwrap_or(0);
     let head = (PAGE_BYTES - within_page) % PAGE_BYTES;
@@ -125,7 +125,7 @@ mod tests {
         const LENS: [usize; 10] = [40, 70_000, 1, 0, 65_536, 40, 300_000, 4096, 131_071, 600_000];
         let dir = tempfile::tempdir().unwrap();
         let bytes: Vec<u8> = (0_u32..1_400_000).map(|number| (number % 251) as u8).collect();
-        // Try alignments in memory and in the file that differ by a little and by a lot.
+        // Try both small and large differences between the alignment in memory and the alignment in the file.
         for (number, (skip, position_bytes)) in
             [(0, 0), (1, 0), (17, 64), (100, 4095), (16, 300_001)].iter().enumerate()
         {

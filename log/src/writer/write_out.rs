@@ -1,4 +1,4 @@
-//! Write-out: early writes to the disk in small pieces, so that a later sync has little to write.
+//! Write-out: flushes appended data to the disk early, in small pieces, so that a later sync has little to do.
 
 use std::io;
 use std::ops::Range;
@@ -7,8 +7,8 @@ use std::sync::Arc;
 use super::{LogWriter, WriteError};
 use crate::environment::StorageFile;
 
-/// A piece of the active segment to write to the disk ahead of a sync. Another thread can do so while the writer
-/// continues.
+/// A prepared write-out: a piece of the active segment to flush ahead of a sync. It can run on another thread while the
+/// writer continues to append.
 #[derive(Debug)]
 pub(crate) struct PendingWriteOut {
     file: Arc<dyn StorageFile>,

@@ -1,6 +1,6 @@
 //! Generates the Rust code for the `.proto` files, and copies the definitions of the on-disk messages to
-//! `docs/FORMAT.md`: `cargo run -p tidelog-proto-generator`. Needs only Cargo, because the compiler for the files is a
-//! crate.
+//! `docs/FORMAT.md`. Run it with `cargo run -p tidelog-proto-generator`. It does not need `protoc`, because it uses a
+//! protobuf compiler written in Rust.
 
 #![forbid(unsafe_code)]
 
@@ -37,7 +37,7 @@ const STORED_CODE: &str = "raft/src/generated";
 /// The document into which the definitions of the on-disk messages are copied.
 const DOCUMENT: &str = "docs/FORMAT.md";
 
-/// Fields to box, because they are much larger and rarer than the others of their `oneof`.
+/// The fields that are generated as a `Box`. Each is much larger and rarer than the other variants of its `oneof`.
 const BOXED: [&str; 11] = [
     "CreateTopicsResult.result.error",
     "DeleteRecordsResult.result.error",

@@ -2,7 +2,7 @@
 
 use super::{FieldError, v1};
 
-/// Defines enums and their conversions from and to a field of messages.
+/// Defines enums, each with conversions to and from its protobuf field.
 macro_rules! enums {
     ($(
         $(#[$attribute:meta])+
@@ -45,8 +45,8 @@ enums! {
     Acks("acks") {
         /// Never: there is no acknowledgement.
         None,
-        /// When the batch is committed, as with `All`. The difference is that Tidelog's client does not use
-        /// idempotence.
+        /// When the batch is committed, as with `All`. The only difference is that Tidelog's client turns idempotence
+        /// off.
         Leader,
         /// When the batch is committed: a majority of the replicas has synced it.
         #[default]

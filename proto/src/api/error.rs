@@ -1,4 +1,4 @@
-//! The error in the body of a reply.
+//! The error type that replies carry in their body.
 
 use std::fmt;
 
@@ -18,8 +18,8 @@ impl v1::Error {
         u16::try_from(self.code).ok().and_then(ErrorCode::from_number)
     }
 
-    /// Checks whether the same request may succeed later or at another broker. If this release does not know the code,
-    /// returns the `retriable` flag that the sender set.
+    /// Checks whether a retry may succeed, either later or at another broker. If this release does not know the error
+    /// code, returns the `retriable` flag that the sender set.
     #[must_use]
     pub fn is_retriable(&self) -> bool {
         self.known_code().map_or(self.retriable, ErrorCode::retriable)

@@ -1,4 +1,4 @@
-//! Errors of invalid message fields.
+//! Errors for invalid message fields.
 
 use super::v1;
 use crate::error_code::ErrorCode;
@@ -23,7 +23,7 @@ pub enum FieldError {
         /// The largest allowed value.
         allowed: u64,
     },
-    /// A number is not in its enum.
+    /// A number matches no value of the field's enum.
     #[error("{field} is {number}, which is not a known value")]
     UnknownNumber {
         /// The path of the field in its message.
@@ -60,7 +60,7 @@ pub enum FieldError {
 }
 
 impl FieldError {
-    /// Returns the error code for the reply, which is never retriable.
+    /// Returns the error code to put in the reply. None of these codes is retriable.
     #[must_use]
     pub const fn code(&self) -> ErrorCode {
         match self {
@@ -102,7 +102,7 @@ impl FieldError {
     }
 }
 
-/// Returns the error details for an exceeded limit that is fixed, not configurable.
+/// Builds the error details for exceeding a fixed limit, one that no configuration can raise.
 fn limit(name: &str, value: u64, allowed: u64) -> v1::ExceededLimit {
     v1::ExceededLimit { name: name.to_owned(), allowed, actual: Some(value), config_key: None }
 }

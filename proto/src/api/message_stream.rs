@@ -1,4 +1,4 @@
-//! The message streams with record batches: the bodies of `Produce` and `Fetch`.
+//! The bodies of `Produce` and `Fetch` calls, which are streams of messages that carry record batches.
 //!
 //! The generated gRPC stubs copy every message before sending it, and receive a stream into one buffer that is
 //! reallocated as it grows. This module sends and receives large batches without a copy. Each large batch is sent as an
@@ -35,7 +35,7 @@ pub fn fetch_body(responses: impl Stream<Item = Result<v1::FetchResponse, Status
     Body::new(SentMessages::new(responses, true))
 }
 
-/// A body that encodes and sends messages.
+/// An HTTP/2 body that encodes a stream of messages as it is sent.
 struct SentMessages<S> {
     /// The messages that remain to be sent; `None` once the stream has ended.
     messages: Option<Pin<Box<S>>>,
@@ -90,10 +90,10 @@ impl<M: InPieces, S: Stream<Item = Result<M, Status>>> http_body::Body for SentM
 pub struct Messages<M> {
     body: Body,
     message_bytes_max: usize,
-    /// The unread rest of the current HTTP/2 frame, whose full size is `frame_bytes`.
+    /// The part of the current HTTP/2 frame that has not been read yet. `frame_bytes` is the size of the whole frame.
     input: Bytes,
     frame_bytes: usize,
-    /// The part of the next message's 5-byte gRPC prefix that has arrived so far. The message itself is collected in
+    /// The bytes received so far of the next message's 5-byte gRPC prefix. The message itself is collected in
     /// `received`.
     prefix: Vec<u8>,
     length: usize,

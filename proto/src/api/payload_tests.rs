@@ -1,4 +1,4 @@
-//! Tests of encoded messages: no copies of batches, unknown fields, and malformed input.
+//! Tests that batches are not copied, and that decoding handles unknown fields and malformed input.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -44,8 +44,8 @@ fn fields_of_a_newer_version_are_ignored() {
     assert_eq!(v1::TopicRef::decode(encoded.as_slice()), Ok(known));
 }
 
-/// An empty list element takes only two bytes on the wire. Bounding its decoded size therefore bounds the memory that
-/// the broker allocates for a request.
+/// An empty list element takes only two bytes on the wire, but a whole struct once decoded. Limiting the struct's size
+/// therefore limits how much memory a request can make the broker allocate.
 #[test]
 fn an_empty_element_of_a_request_takes_at_most_128_bytes() {
     for (element, bytes) in [

@@ -1,4 +1,4 @@
-//! Encodes messages with record batches in pieces, so that large batches are not copied.
+//! Encodes a message as several buffers (pieces), so that its large record batches need not be copied.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -36,7 +36,7 @@ impl Pieces {
         message.put_into(self);
     }
 
-    /// Checks whether there is enough to send without waiting for another message.
+    /// Checks whether enough bytes are buffered to send them now instead of waiting for another message.
     pub(super) fn is_enough(&self) -> bool {
         !self.complete.is_empty() || self.last.len() >= PIECE_BYTES_MIN
     }
@@ -50,7 +50,7 @@ impl Pieces {
         fields.encode(&mut self.last).expect("the buffer grows as needed");
     }
 
-    /// Appends the key and the length of a field.
+    /// Appends a protobuf field's key and length, which precede its content.
     fn put_head(&mut self, field: u32, length: usize) {
         encode_key(field, WireType::LengthDelimited, &mut self.last);
         encode_varint(length as u64, &mut self.last);

@@ -17,7 +17,7 @@ pub enum Position {
 }
 
 impl Position {
-    /// Parses the field `named` of any message.
+    /// Parses a message's `named` field, which selects the earliest or the latest offset.
     fn from_named(number: i32) -> Result<Self, FieldError> {
         match v1::NamedOffset::try_from(number) {
             Ok(v1::NamedOffset::Earliest) => Ok(Self::Earliest),
@@ -28,7 +28,7 @@ impl Position {
     }
 }
 
-/// Defines the conversions for messages whose position may also be an offset.
+/// Defines the conversions for those messages that can also give a position as an explicit offset.
 macro_rules! positions {
     ($($wire:ty,)*) => {
         $(
@@ -69,7 +69,7 @@ positions! {
 impl TryFrom<Option<v1::list_offsets_query::Place>> for Position {
     type Error = FieldError;
 
-    /// Never returns [`Position::Offset`], which needs no lookup.
+    /// Converts a `ListOffsets` query. The result is never [`Position::Offset`], since an offset needs no lookup.
     fn try_from(place: Option<v1::list_offsets_query::Place>) -> Result<Self, FieldError> {
         match place {
             None => Err(FieldError::Missing { field: "place" }),

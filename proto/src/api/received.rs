@@ -19,11 +19,11 @@ pub(super) struct Received {
     len: usize,
 }
 
-/// How long the caller uses the byte fields of a decoded message, which decides whether they are copied.
+/// How long the caller keeps the byte fields of a decoded message. This decides whether the fields are copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fields {
-    /// The caller keeps the fields and charges only their length to its memory limits. So a field is copied if it would
-    /// keep a much larger buffer allocated.
+    /// The caller keeps the fields, and counts only their length against its memory limits. So a field is copied if it
+    /// would otherwise keep a much larger buffer allocated.
     Kept,
     /// The fields are used briefly, so a field that arrived in one piece is not copied.
     Read,
@@ -61,14 +61,14 @@ impl Received {
             self.complete.push_back(Piece { held_bytes: frame_bytes, bytes: piece });
             return;
         }
-        // Reserve extra room only once a second small piece arrives in a row. A single small piece is often followed by
+        // Reserve extra room only from the second consecutive small piece on. A single small piece is often followed by
         // a large batch, which is stored separately and would leave the room unused.
         let more = if self.last.is_empty() { 0 } else { missing.min(PIECE_BYTES_MIN) };
         self.last.reserve(piece.len() + more);
         self.last.put(piece);
     }
 
-    /// Returns the complete message and starts the next one.
+    /// Returns the complete message, and resets `self` to receive the next one.
     pub(super) fn finish(&mut self) -> Self {
         self.complete_last();
         mem::replace(self, Self::new(self.fields))
@@ -125,7 +125,7 @@ impl Buf for Received {
 mod tests {
     use super::*;
 
-    /// Receives a message in pieces of these sizes, one for each frame.
+    /// Receives a message that is split into pieces of these sizes. Each piece arrives in its own HTTP/2 frame.
     fn receive(fields: Fields, sizes: &[usize]) -> (Received, Vec<u8>) {
         let bytes: Vec<u8> = (0..sizes.iter().sum()).map(|place: usize| place.to_le_bytes()[0]).collect();
         let (mut received, mut rest) = (Received::new(fields), Bytes::from(bytes.clone()));

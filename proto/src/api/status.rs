@@ -1,4 +1,4 @@
-//! Errors of whole calls: the gRPC status, and the typed error in its trailer.
+//! Errors that fail an entire call. Each is sent as a gRPC status, with a typed Tidelog error in a trailer.
 
 use bytes::Bytes;
 use prost::Message;
@@ -30,13 +30,13 @@ struct Detail {
     value: Bytes,
 }
 
-/// Returns the number of the gRPC status with which a call ends if it fails with `code`.
+/// Returns the gRPC status number for a call that fails with `code`.
 #[must_use]
 pub const fn grpc_status(code: ErrorCode) -> i32 {
     code.grpc_status()
 }
 
-/// Encodes an error as the trailer `grpc-status-details-bin` of a call that ends with `grpc_status`.
+/// Encodes an error for the `grpc-status-details-bin` trailer. `grpc_status` is the status that the call ends with.
 #[must_use]
 pub fn encode_status_details(grpc_status: i32, error: &v1::Error) -> Bytes {
     let detail = Detail { type_url: ERROR_TYPE.to_owned(), value: error.encode_to_vec().into() };
@@ -44,7 +44,7 @@ pub fn encode_status_details(grpc_status: i32, error: &v1::Error) -> Bytes {
     status.encode_to_vec().into()
 }
 
-/// Decodes the error in the trailer `grpc-status-details-bin`; `None` if it has none.
+/// Decodes the `grpc-status-details-bin` trailer. Returns `None` if it contains no Tidelog error.
 #[must_use]
 pub fn decode_status_details(trailer: Bytes) -> Option<v1::Error> {
     let status = RpcStatus::decode(trailer).ok()?;

@@ -26,7 +26,7 @@ pub fn assign(bytes: &mut [u8], base_offset: Offset, leader_epoch: LeaderEpoch) 
     Ok(())
 }
 
-/// Sets the append time of the broker as the timestamp of all records in the batch `bytes`.
+/// Stamps all records of the batch in `bytes` with the broker's append time.
 ///
 /// Changes the attributes, the max timestamp and the CRC. An invalid CRC stays invalid.
 ///
@@ -52,8 +52,7 @@ impl RecordBatch {
         self.with_header(|bytes| assign(bytes, base_offset, leader_epoch))
     }
 
-    /// Returns this batch with the append time of the broker as the timestamp of all records, see
-    /// [`stamp_log_append_time`].
+    /// Returns this batch with all records stamped with the broker's append time, see [`stamp_log_append_time`].
     ///
     /// Copies the bytes only if they are shared.
     ///

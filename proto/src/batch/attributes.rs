@@ -14,7 +14,7 @@ const UNUSED: u16 = !0b111_1111;
 pub enum TimestampType {
     /// The producer set the timestamp of each record.
     CreateTime,
-    /// The broker set one timestamp for the whole batch: its max timestamp.
+    /// The broker set one timestamp for all records. It is stored in the batch's max timestamp field.
     LogAppendTime,
 }
 
@@ -23,7 +23,7 @@ pub enum TimestampType {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attributes {
     bits: u16,
-    /// The codec in `bits`, validated.
+    /// The codec, already decoded from `bits` and validated.
     compression: Compression,
 }
 

@@ -18,10 +18,11 @@ pub struct BatchBuilder {
     batch_bytes_max: u32,
     attributes: Attributes,
     producer: Option<ProducerStamp>,
-    /// The space for the header, then the encoded records.
+    /// Space reserved for the header, followed by the encoded records.
     bytes: Vec<u8>,
     record_count: u32,
-    /// The timestamp of the first record, and the largest one. Undefined without records.
+    /// The timestamp of the first record; the next field holds the largest timestamp. Both are undefined while the
+    /// batch is empty.
     base_timestamp: i64,
     max_timestamp: i64,
 }
@@ -29,8 +30,8 @@ pub struct BatchBuilder {
 impl BatchBuilder {
     /// Creates an empty batch.
     ///
-    /// The batch is compressed only if that makes it smaller, and by no more than 1000:1, which is the decoders' limit.
-    /// So it is never larger than [`BatchBuilder::encoded_bytes`].
+    /// The batch stays uncompressed if compression would not shrink it, or would exceed the decoders' ratio limit of
+    /// 1000:1. So the finished batch is never larger than [`BatchBuilder::encoded_bytes`].
     #[must_use]
     pub fn new(compression: Compression) -> Self {
         Self {
@@ -160,7 +161,7 @@ impl BatchBuilder {
         };
         let (mut bytes, compression) = compress(self.compression, self.bytes)?;
         if bytes.capacity() / 2 > bytes.len() {
-            // The batch may live long, so unused memory is released.
+            // Release unused capacity, because the batch may be kept for a long time.
             bytes.shrink_to_fit();
         }
         let mut fields = HeaderFields::new(&mut bytes);
@@ -234,7 +235,7 @@ pub enum PushError {
     /// The record does not fit into this batch, but would fit into an empty one.
     #[error("batch would have {batch_bytes} bytes, above its limit of {batch_bytes_max}")]
     Full {
-        /// The size of the batch with the record.
+        /// The size that the batch would have with the record added.
         batch_bytes: u64,
         /// The maximum size.
         batch_bytes_max: u32,
@@ -247,7 +248,7 @@ pub enum PushError {
         /// The maximum size.
         batch_bytes_max: u32,
     },
-    /// The difference to the first record's timestamp is too large to encode. The record would fit into an empty batch.
+    /// The record's timestamp is too far from the first record's to be encoded. The record would fit into a new batch.
     #[error("timestamp {timestamp} is too far from the batch's first, {base_timestamp}")]
     TimestampDelta {
         /// The timestamp of the first record.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The compression codec of a batch, with Kafka's numbers.
+/// The compression codec of a batch. Codecs are numbered as in Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Compression {
     /// No compression.

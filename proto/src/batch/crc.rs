@@ -11,18 +11,18 @@ pub(crate) fn verify_crc(bytes: &[u8], header: BatchHeader<'_>) -> Result<(), Ba
     if stored == computed { Ok(()) } else { Err(BatchError::Checksum { stored, computed }) }
 }
 
-/// Computes the CRC of a batch, which has at least [`BATCH_PREFIX_BYTES`].
+/// Computes the CRC of a batch. `bytes` must be at least [`BATCH_PREFIX_BYTES`] long.
 pub(super) fn compute_crc(bytes: &[u8]) -> u32 {
     crc32_iscsi(&bytes[BATCH_PREFIX_BYTES..])
 }
 
-/// Computes the CRC of only the header fields that the batch CRC covers, without the records.
+/// Computes the CRC over the header alone: from the attributes up to, but not including, the records.
 pub(super) fn header_crc(bytes: &[u8]) -> u32 {
     crc32_iscsi(&bytes[BATCH_PREFIX_BYTES..BATCH_HEADER_BYTES])
 }
 
-/// Returns the bits that flip in the CRC of a message when only a prefix of the message changes. `difference` is the
-/// XOR of the prefix's old and new CRC, and `bytes` is the number of unchanged bytes after the prefix.
+/// Computes how a message's CRC changes when only a prefix of the message changes. Returns the bits to flip.
+/// `difference` is the XOR of the prefix's old and new CRC, and `bytes` is the number of unchanged bytes after it.
 ///
 /// A CRC is the remainder of a polynomial division, so each following bit multiplies the difference by x.
 pub(super) fn carried(difference: u32, bytes: usize) -> u32 {
@@ -65,7 +65,7 @@ const fn multiplied(a: u32, b: u32) -> u32 {
 mod tests {
     use super::*;
 
-    /// The implementation changes with the length and the alignment of the input.
+    /// Many lengths and alignments are needed, because they select different code paths in the CRC implementation.
     #[test]
     fn the_crc_equals_that_of_an_independent_implementation_at_every_length_and_alignment() {
         let bytes: Vec<u8> = (0..300_000_u32).map(|at| at.wrapping_mul(at).to_le_bytes()[1]).collect();

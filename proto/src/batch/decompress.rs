@@ -27,7 +27,7 @@ impl DecodeLimits {
         by_ratio.min(self.decompressed_bytes_max as usize)
     }
 
-    /// Checks whether records of `plain_bytes` may be compressed to `compressed_bytes`.
+    /// Checks whether the limits allow `compressed_bytes` to decompress to `plain_bytes`.
     pub(super) fn allow(self, plain_bytes: usize, compressed_bytes: usize) -> bool {
         plain_bytes <= self.output_bytes_max(compressed_bytes)
     }

@@ -1,4 +1,4 @@
-//! Errors of malformed record batches.
+//! Errors for malformed record batches.
 
 use super::Compression;
 
@@ -8,7 +8,7 @@ pub enum BatchError {
     /// The batch is truncated.
     #[error("batch needs {needed} bytes, found {available}")]
     Truncated {
-        /// The minimum size of the batch.
+        /// How many bytes the batch needs at least.
         needed: u64,
         /// The number of bytes actually present.
         available: u64,
@@ -33,7 +33,7 @@ pub enum BatchError {
     /// An undefined attribute bit is set.
     #[error("batch attributes {0:#06x} hold unknown bits")]
     UnknownAttributes(u16),
-    /// The number of the codec is undefined.
+    /// The codec number does not stand for any codec.
     #[error("codec number {0} is unknown")]
     UnknownCodec(u8),
     /// The base offset is negative.
@@ -52,7 +52,7 @@ pub enum BatchError {
     RecordCount {
         /// The invalid record count.
         record_count: i32,
-        /// The number of offsets minus one.
+        /// The last offset delta: the number of offsets that the batch spans, minus one.
         last_offset_delta: i32,
     },
     /// The producer id, epoch or base sequence is out of range.
@@ -92,15 +92,15 @@ pub enum BatchError {
     Record {
         /// The index of the record.
         record: u32,
-        /// The fault of the record.
+        /// What is wrong with the record.
         fault: RecordFault,
     },
 }
 
-/// The fault of a malformed record.
+/// What is wrong with a malformed record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordFault {
-    /// The record is truncated, or a field exceeds its end.
+    /// The record is truncated, or a field extends past the end of the record.
     #[error("ends too soon")]
     Truncated,
     /// A varint is too large for its 32-bit or 64-bit type.
@@ -112,10 +112,10 @@ pub enum RecordFault {
     /// The record's attributes byte is not zero, although the format defines no record attributes.
     #[error("has the unknown attributes {0:#04x}")]
     Attributes(u8),
-    /// The timestamp exceeds 64 bits.
+    /// Adding the record's timestamp delta to the base timestamp overflows 64 bits.
     #[error("has the timestamp delta {0}, which overflows")]
     TimestampDelta(i64),
-    /// The offset does not increase, or exceeds the last offset of the batch.
+    /// The record's offset is not above the previous record's, or is above the last offset of the batch.
     #[error("has the offset delta {0}, which is out of order or range")]
     OffsetDelta(i32),
     /// The number of headers is negative, or too high for the size of the record.
@@ -135,7 +135,7 @@ pub enum DecompressError {
     /// The codec is not supported.
     #[error("codec {0} is not supported")]
     UnsupportedCodec(Compression),
-    /// The decompressed records exceed the limits for their compressed size.
+    /// The records decompress to more bytes than the size limit or the ratio limit allows.
     #[error("records decompress to more than the limit of {output_bytes_max} bytes")]
     OutputLimit {
         /// The exceeded limit.
@@ -152,7 +152,7 @@ pub enum DecompressError {
     Lz4(Lz4Fault),
 }
 
-/// The fault of a malformed LZ4 frame.
+/// What is wrong with a malformed LZ4 frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Lz4Fault {
     /// The frame is truncated.
@@ -161,7 +161,7 @@ pub enum Lz4Fault {
     /// The frame does not start with the magic number.
     #[error("has another magic")]
     Magic,
-    /// The frame has an unknown version or reserved bits.
+    /// The frame has an unknown version, or a reserved bit is set.
     #[error("has an unknown version or reserved bits")]
     Descriptor,
     /// The frame needs a dictionary.

@@ -6,7 +6,7 @@ use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 /// The size of the header. The records follow it.
 pub const BATCH_HEADER_BYTES: usize = 61;
 
-/// The size of the part before the attributes, which the CRC does not cover.
+/// The size of the batch's prefix: the fields before the attributes. The CRC does not cover the prefix.
 pub const BATCH_PREFIX_BYTES: usize = 21;
 
 /// The maximum size of a batch that decoders accept, including the header.
@@ -31,7 +31,7 @@ const _: () = assert!(BATCH_HEADER_BYTES == BATCH_BYTES_MIN as usize);
 /// A validated view of a batch's header.
 ///
 /// Big-endian (Kafka: `DefaultRecordBatch`). The CRC-32C covers everything from the attributes to the end of the batch,
-/// so that a broker can set the base offset and the leader epoch without changing it:
+/// so a broker can set the base offset and the leader epoch without recomputing the CRC:
 /// ```text
 ///  0  base offset i64         23  last offset delta i32    51  producer epoch i16, -1 none
 ///  8  length i32, total - 12  27  base timestamp i64, ms   53  base sequence i32, -1 none
@@ -46,7 +46,7 @@ const _: () = assert!(BATCH_HEADER_BYTES == BATCH_BYTES_MIN as usize);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader<'a> {
     bytes: &'a [u8; BATCH_HEADER_BYTES],
-    /// The attributes in `bytes`, validated.
+    /// The attributes, already decoded from `bytes` and validated.
     attributes: Attributes,
 }
 
@@ -118,13 +118,13 @@ impl<'a> BatchHeader<'a> {
         self.bytes
     }
 
-    /// Returns the first offset of the batch, even if compaction has removed its record.
+    /// Returns the first offset of the batch. Compaction may have removed the record at that offset.
     #[must_use]
     pub fn base_offset(&self) -> Offset {
         Offset::new(self.i64_at(layout::BASE_OFFSET).cast_unsigned())
     }
 
-    /// Returns the size of the whole batch, from [`BATCH_HEADER_BYTES`] to [`BATCH_BYTES_MAX`].
+    /// Returns the size of the whole batch, which is between [`BATCH_HEADER_BYTES`] and [`BATCH_BYTES_MAX`].
     #[must_use]
     pub fn total_bytes(&self) -> u32 {
         self.u32_at(layout::LENGTH) + LENGTH_OVERHEAD_BYTES
@@ -190,7 +190,7 @@ impl<'a> BatchHeader<'a> {
         self.last_offset().next()
     }
 
-    /// Returns the base of the records' timestamp deltas in milliseconds.
+    /// Returns the base timestamp in milliseconds. Each record stores its timestamp as a delta from this one.
     #[must_use]
     pub fn base_timestamp(&self) -> i64 {
         self.i64_at(layout::BASE_TIMESTAMP)

@@ -24,7 +24,7 @@ impl<'a> HeaderFields<'a> {
         self.put(layout::ATTRIBUTES, attributes.bits().to_be_bytes());
     }
 
-    /// Writes a big-endian field at `at`, one of the constants of the layout.
+    /// Writes a big-endian field at position `at`, which is one of the constants in `layout`.
     pub(super) fn put<const N: usize>(&mut self, at: usize, field: [u8; N]) {
         self.bytes[at..at + N].copy_from_slice(&field);
     }
@@ -38,14 +38,14 @@ impl<'a> HeaderFields<'a> {
         self.put(layout::CRC, (crc ^ change).to_be_bytes());
     }
 
-    /// Computes the CRC of the whole batch, after changes of records.
+    /// Recomputes and stores the CRC of the whole batch. Use it after the records have changed.
     pub(super) fn seal(mut self) {
         let crc = compute_crc(self.bytes);
         self.put(layout::CRC, crc.to_be_bytes());
     }
 }
 
-/// Creates a batch from a header and its stored records, after writing the length and the CRC.
+/// Fills in the length and the CRC, and returns the batch. `bytes` holds the header followed by the stored records.
 ///
 /// # Errors
 /// If the batch exceeds the maximum size, or a field of the header is out of range.

@@ -1,4 +1,4 @@
-//! The LZ4 frame format, with the block codec of `lz4_flex`.
+//! The LZ4 frame format. The blocks within a frame are compressed and decompressed by `lz4_flex`.
 //!
 //! The framing is implemented here because the frame decoder of `lz4_flex` accepts truncated frames, trusts the
 //! declared block size when it allocates, and reads on into a second frame. The frame encoder of `lz4_flex` makes an

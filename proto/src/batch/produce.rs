@@ -5,12 +5,12 @@ use super::{BatchError, BatchHeader, Compression, DecodeLimits, RecordBatch, Tim
 use crate::error_code::ErrorCode;
 use crate::ids::Offset;
 
-/// The limits of a topic and its broker for produced batches.
+/// The limits that a produced batch must satisfy. They come from the topic's and the broker's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProduceLimits {
     /// The maximum size of a batch as sent, including the header.
     pub batch_bytes_max: u32,
-    /// The maximum number of headers of a record.
+    /// The maximum number of headers per record.
     pub headers_max: u32,
     /// The maximum timestamp in milliseconds; `i64::MAX` if the broker sets the timestamps.
     pub timestamp_ms_max: i64,
@@ -18,8 +18,8 @@ pub struct ProduceLimits {
     pub keys_required: bool,
     /// Whether the records of compressed batches are validated. Uncompressed ones always are.
     pub walk_compressed: bool,
-    /// Whether the max timestamp of a compressed batch is checked against its records even if `walk_compressed` is off.
-    /// Unnecessary for encoders that are known to be correct.
+    /// Whether to check a compressed batch's max timestamp against its records even when `walk_compressed` is off. The
+    /// check is unnecessary if the client's encoder is known to be correct.
     pub compare_compressed_times: bool,
     /// The limits for decompression.
     pub decode: DecodeLimits,
@@ -48,7 +48,7 @@ impl Default for ProduceLimits {
 /// timestamp of the first record, and lookups by timestamp would then miss the other records.
 ///
 /// # Errors
-/// The first violation. The batch must not be stored then.
+/// The first violation found. The caller must then not store the batch.
 pub fn validate_produced(batch: RecordBatch, limits: &ProduceLimits) -> Result<RecordBatch, ProduceError> {
     let header = batch.header();
     if header.total_bytes() > limits.batch_bytes_max {
@@ -189,7 +189,7 @@ pub enum ProduceError {
     RecordCount {
         /// The number of records.
         record_count: u32,
-        /// The number of offsets minus one.
+        /// The last offset delta: the number of offsets that the batch spans, minus one.
         last_offset_delta: u32,
     },
     /// The batch has a producer id but no sequence.
@@ -231,7 +231,7 @@ pub enum ProduceError {
 }
 
 impl ProduceError {
-    /// Returns the error code for the producer, which determines whether it retries.
+    /// Returns the error code to send to the producer. The code determines whether the producer retries.
     #[must_use]
     pub const fn error_code(&self) -> ErrorCode {
         match self {

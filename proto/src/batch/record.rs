@@ -7,7 +7,7 @@ use super::builder::put_nullable;
 use super::varint::Cursor;
 use crate::ids::Offset;
 
-/// A decoded record. Shares the bytes of its batch, or of the decompressed records.
+/// A decoded record. Its fields share the batch's buffer, or the decompressed copy if the batch is compressed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// The offset of the record.
@@ -40,8 +40,8 @@ impl Record {
     }
 }
 
-/// A decoded record that borrows its fields. Unlike a [`Record`], it changes no reference count, so it is several times
-/// cheaper to decode.
+/// A decoded record that borrows its fields. It is several times cheaper to decode than a [`Record`], because no
+/// reference counts are updated.
 #[derive(Clone, Debug)]
 pub struct RecordView<'a> {
     /// The offset of the record.
@@ -175,7 +175,7 @@ impl<'a> Iterator for HeadersIter<'a> {
 
 impl ExactSizeIterator for HeadersIter<'_> {}
 
-/// Decodes the header at the cursor, which moves through `bytes`.
+/// Decodes the header at the cursor's position in `bytes`, and advances the cursor past it.
 pub(super) fn read_header<'a>(bytes: &'a [u8], cursor: &mut Cursor<'_>) -> Result<RecordHeader<'a>, RecordFault> {
     let key_bytes = cursor.length()?;
     let key = &bytes[cursor.range(key_bytes)?];

@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use super::crc::verify_crc;
 use super::{BATCH_HEADER_BYTES, BatchError, BatchHeader};
 
-/// A record batch: a valid header and exactly the declared number of bytes.
+/// A record batch. Its header is valid, and its length is exactly what the header declares.
 ///
 /// The CRC is verified only on demand, because that reads every byte. [`RecordBatch::is_verified`] remembers a
 /// successful check, so that it is not repeated. Cloning shares the bytes.
@@ -85,7 +85,7 @@ impl RecordBatch {
         self.bytes.slice(BATCH_HEADER_BYTES..)
     }
 
-    /// Returns the batch after verifying its CRC-32C, unless that was done before.
+    /// Verifies the CRC-32C, unless it is already known to be valid, and returns the batch.
     ///
     /// # Errors
     /// [`BatchError::Checksum`] if the CRC is wrong.

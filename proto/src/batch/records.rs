@@ -26,8 +26,8 @@ impl RecordBatch {
     /// The CRC is not verified here.
     ///
     /// # Errors
-    /// If the records cannot be decompressed, or are fewer than declared. A malformed record is reported later, by the
-    /// iterator.
+    /// If the records cannot be decompressed, or are too short for the declared record count. A malformed record is
+    /// reported later, by the iterator.
     pub fn records(&self, limits: DecodeLimits) -> Result<Records, BatchError> {
         let header = self.header();
         let bytes = self.decompressed_records(limits)?;
@@ -59,14 +59,14 @@ pub struct Records {
 }
 
 impl Records {
-    /// Returns the remaining records as views, and does not advance this iterator. The views have the same content and
-    /// end with the same error as the records.
+    /// Returns the remaining records as borrowed views, without advancing this iterator. It yields the same content and
+    /// the same error as this iterator would.
     pub fn views(&self) -> impl FusedIterator<Item = Result<RecordView<'_>, BatchError>> {
         let (bytes, base_offset, mut walk) = (&self.bytes[..], self.base_offset, self.walk.clone());
         iter::from_fn(move || Some(walk.next(bytes)?.map(|layout| layout.view(bytes, base_offset)))).fuse()
     }
 
-    /// Skips the records below `offset`. If the batch has no gaps in its offsets, reads only their lengths.
+    /// Skips the records below `offset`. If the batch has no offset gaps, this reads only the length of each record.
     pub fn skip_to(&mut self, offset: Offset) {
         let (delta, walk) = (offset.get().saturating_sub(self.base_offset.get()), &mut self.walk);
         if walk.record_count.checked_sub(1) == Some(walk.last_offset_delta) {
@@ -101,7 +101,7 @@ impl Iterator for Records {
 
 impl FusedIterator for Records {}
 
-/// The positions of a record's fields in the encoded records of its batch.
+/// Where the fields of one record lie within its batch's encoded records.
 #[derive(Clone, Debug)]
 pub(super) struct RecordLayout {
     /// The whole record, including its length field.

@@ -70,7 +70,7 @@ pub fn emptied(batch: &RecordBatch) -> RecordBatch {
     seal_batch(bytes).expect("a valid header stays valid")
 }
 
-/// Creates a batch from the old header and the plain records in `bytes`.
+/// Builds a batch from the header of `batch` and the uncompressed records in `bytes`.
 fn rebuild(batch: &RecordBatch, bytes: Vec<u8>, record_count: u32) -> Result<RecordBatch, BatchError> {
     let (mut bytes, compression) = compress(batch.header().compression(), bytes)?;
     bytes[..BATCH_HEADER_BYTES].copy_from_slice(batch.header().as_bytes());
@@ -84,7 +84,7 @@ fn set_records(bytes: &mut [u8], batch: &RecordBatch, compression: Compression, 
     fields.put(layout::RECORD_COUNT, record_count.to_be_bytes());
 }
 
-/// The positions of the kept records. Adjacent ones are merged.
+/// The byte ranges of the records to keep. Adjacent ranges are merged.
 #[derive(Default)]
 struct Kept {
     ranges: Vec<Range<usize>>,

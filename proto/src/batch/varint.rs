@@ -100,14 +100,14 @@ impl<'a> Cursor<'a> {
         Err(RecordFault::Varint)
     }
 
-    /// Reads a length that must not be null.
+    /// Reads a length. Rejects -1, which stands for null.
     #[inline]
     pub(super) fn length(&mut self) -> Result<usize, RecordFault> {
         let length = self.varint()?;
         usize::try_from(length).map_err(|_| RecordFault::Length(length))
     }
 
-    /// Reads a length and skips as many bytes. -1 means null, which differs from empty.
+    /// Reads a length, then skips that many bytes. A length of -1 means null, which is not the same as empty.
     #[inline]
     pub(super) fn nullable(&mut self) -> Result<Option<Range<usize>>, RecordFault> {
         match self.varint()? {

@@ -1,4 +1,4 @@
-//! Errors of invalid filters.
+//! Errors for invalid filters.
 
 use std::fmt;
 
@@ -30,12 +30,12 @@ pub enum FilterError {
         /// The text at this position, shortened.
         rest: String,
     },
-    /// A timestamp is compared with an invalid time.
+    /// The expression compares `timestamp` with something that is not a valid time.
     #[error("the filter compares timestamp at {at}: {error}")]
     Time {
         /// The position of the time in bytes.
         at: usize,
-        /// The error in the time.
+        /// Why the time is invalid.
         error: TimeError,
     },
     /// A regular expression is invalid or takes too much memory.
@@ -56,7 +56,7 @@ fn fmt_expected(what: &str, at: &usize, rest: &str, f: &mut fmt::Formatter<'_>) 
     advice(rest, *at).map_or(Ok(()), |advice| write!(f, "; {advice}"))
 }
 
-/// Returns a hint if the text at the error uses the syntax of another language, such as SQL's `LIKE`.
+/// Returns a hint if the syntax error looks like another query language, such as SQL's `LIKE`.
 fn advice(rest: &str, at: usize) -> Option<&'static str> {
     const FORMS: [(&[&str], &str); 10] = [
         (&["'", "‘", "’", "“", "”", "„"], "write texts in straight double quotes: \"eu\""),

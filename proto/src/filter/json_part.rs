@@ -6,8 +6,8 @@ use std::fmt;
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// Returns the part at a path of names and list indexes: a string without its quotes, anything else as written. `None`
-/// if the part is missing or null, or the text is not JSON.
+/// Returns the JSON value at `path`, which consists of field names and list indexes. A string is returned without its
+/// quotes, anything else as written. Returns `None` if the value is missing or null, or the text is not JSON.
 pub(super) fn json_part<'a>(json: &'a [u8], path: &[String]) -> Option<Cow<'a, str>> {
     let mut reader = serde_json::Deserializer::from_str(std::str::from_utf8(json).ok()?);
     let found = Path(path).deserialize(&mut reader).ok()?;

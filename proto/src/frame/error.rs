@@ -1,4 +1,4 @@
-//! Errors of malformed frames.
+//! Errors for malformed frames.
 
 use crate::batch::BatchError;
 use crate::ids::{Offset, RaftIndex};
@@ -9,7 +9,7 @@ pub enum FrameError {
     /// The frame is truncated.
     #[error("frame needs {needed} bytes, found {available}")]
     Truncated {
-        /// The minimum size of the frame.
+        /// How many bytes the frame needs at least.
         needed: u64,
         /// The number of bytes actually present.
         available: u64,
@@ -23,7 +23,7 @@ pub enum FrameError {
     /// This version of Tidelog does not know the frame version.
     #[error("frame version {0} is unknown")]
     UnknownVersion(u8),
-    /// A flag is set. This frame version defines none.
+    /// A flag is set, although this frame version defines no flags.
     #[error("frame flags {0:#06x} are unknown")]
     UnknownFlags(u16),
     /// The body exceeds the maximum size.
@@ -50,7 +50,7 @@ pub enum FrameError {
         /// The checksum of the bytes.
         computed: u32,
     },
-    /// The body and its batch differ in size.
+    /// The frame's body and the batch in it declare different sizes.
     #[error("frame body has {frame} bytes, its batch declares {batch}")]
     LengthMismatch {
         /// The size of the body.
@@ -58,7 +58,7 @@ pub enum FrameError {
         /// The declared size of the batch.
         batch: u32,
     },
-    /// The base offset of a body without a batch exceeds [`Offset::MAX`].
+    /// The frame has no batch, and its base offset exceeds [`Offset::MAX`].
     #[error("frame base offset {0} is out of range")]
     BaseOffset(Offset),
     /// The Raft index exceeds [`RaftIndex::MAX`].

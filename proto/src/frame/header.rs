@@ -15,16 +15,16 @@ pub const MAX_FRAME_BODY_BYTES: u32 = 64 * 1024 * 1024;
 
 const _: () = assert!(BATCH_BYTES_MAX <= MAX_FRAME_BODY_BYTES, "every batch fits into a frame");
 
-/// The size of the base offset (u64 little-endian) at the start of a body without a batch.
+/// A body without a batch starts with the base offset, as a little-endian u64. This is the size of that field.
 pub(super) const BASE_OFFSET_BYTES: u32 = 8;
 
-/// The size of the payload of a log start entry: the log start offset, u64 little-endian.
+/// The payload size of a log start entry. The payload is the log start offset, as a little-endian u64.
 const LOG_START_PAYLOAD_BYTES: u32 = 8;
 
 /// The type of a frame's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FrameType {
-    /// A record batch of a producer.
+    /// A record batch from a producer.
     Data = 1,
     /// A control batch that ends a transaction. Takes one offset.
     TransactionMarker = 2,
@@ -73,7 +73,7 @@ impl FrameType {
         self as u8
     }
 
-    /// Checks whether the body is a record batch. Other frames take no offset and are never served to consumers.
+    /// Checks whether the body is a record batch. Other frames occupy no offset and are never served to consumers.
     #[must_use]
     pub const fn carries_batch(self) -> bool {
         matches!(self, Self::Data | Self::TransactionMarker)

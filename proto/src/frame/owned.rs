@@ -7,7 +7,8 @@ use super::{FrameError, FrameHeader, FrameSeed, FrameStamp, FrameType, FrameView
 use crate::batch::RecordBatch;
 use crate::ids::Offset;
 
-/// A valid frame. Only the CRC of its batch may be unverified, see [`Frame::verify`]. Cloning shares the body.
+/// A valid frame. If it has a batch, the batch's CRC may still be unchecked, see [`Frame::verify`]. Cloning shares the
+/// body.
 #[derive(Clone, Debug)]
 pub struct Frame {
     header: FrameHeader,
@@ -39,14 +40,14 @@ impl Frame {
         Self { is_verified, ..Self::seal(seed, FrameType::TransactionMarker, stamp, batch.into_bytes()) }
     }
 
-    /// Creates a frame without records, which uses up no offset. `base_offset` is the log end offset at its position.
+    /// Creates a frame without records, which occupies no offset. `base_offset` is the log end offset before the frame.
     ///
     /// # Errors
     /// [`FrameError::BodyTooLarge`] or [`FrameError::BodyTooShort`] if the payload does not fit the type,
     /// [`FrameError::BaseOffset`] if the offset is out of range.
     ///
     /// # Panics
-    /// If frames of this type have a batch.
+    /// If `frame_type` is a type that carries a batch.
     pub fn internal(
         seed: FrameSeed,
         frame_type: FrameType,
@@ -70,7 +71,7 @@ impl Frame {
         Ok(frame)
     }
 
-    /// Creates a frame with a new log start offset.
+    /// Creates a frame that advances the log start offset.
     ///
     /// # Errors
     /// [`FrameError::BaseOffset`] if either offset is out of range.
@@ -118,7 +119,7 @@ impl Frame {
     /// Returns the frame with another commit lag. Each replica stores its own commit lag for the same entry.
     ///
     /// # Panics
-    /// If the frame belongs to another partition than `seed`.
+    /// If `seed` is not the seed of the frame's partition.
     #[must_use]
     pub fn with_commit_lag(self, seed: FrameSeed, commit_lag: u32) -> Self {
         assert!(self.is_sealed_with(seed), "the frame belongs to another partition");
@@ -126,7 +127,7 @@ impl Frame {
         Self { is_verified: self.is_verified, ..Self::seal(seed, self.frame_type(), stamp, self.body) }
     }
 
-    /// Verifies the CRC of the batch, if the frame has one and that was not done before.
+    /// Verifies the CRC of the frame's batch. Does nothing if there is no batch, or if it is already verified.
     ///
     /// # Errors
     /// [`FrameError::Batch`] if the CRC is wrong.
@@ -164,8 +165,8 @@ impl Frame {
         self.header.stamp
     }
 
-    /// Returns the offset of the frame's first record. For a frame without a batch, returns the log end offset at its
-    /// position.
+    /// Returns the offset of the frame's first record. For a frame without a batch, returns the offset that the next
+    /// record in the log gets.
     #[must_use]
     pub fn base_offset(&self) -> Offset {
         self.view().base_offset()
@@ -203,7 +204,7 @@ impl Frame {
         Some(batch.expect("validated with the frame"))
     }
 
-    /// Returns the body after the base offset, if the frame has no batch. Shares its bytes.
+    /// For a frame without a batch, returns the part of the body that follows the base offset. Shares its bytes.
     #[must_use]
     pub fn payload(&self) -> Option<Bytes> {
         let payload = self.view().payload()?;

@@ -5,8 +5,8 @@ use super::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FrameType};
 use crate::batch::{self, BATCH_PREFIX_BYTES, BatchHeader};
 use crate::ids::{Offset, PartitionId, TopicId};
 
-/// The seed of all header checksums of a partition. Bytes of another partition, in a recycled or misplaced file,
-/// therefore fail the checksum.
+/// The initial value for a partition's header checksums. Each partition has its own, so frames of another partition
+/// fail the checksum if they turn up in a recycled or misplaced file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameSeed(u32);
 
@@ -20,8 +20,8 @@ impl FrameSeed {
         Self(hasher.finalize())
     }
 
-    /// Checks whether `bytes` start with a frame of this partition whose checksum is valid. The frame may have a later
-    /// version.
+    /// Checks whether `bytes` start with a frame that has a valid checksum for this partition. Also accepts frame
+    /// versions that are newer than this release.
     ///
     /// This check works across versions because every frame version keeps the checksum and the body size at the same
     /// positions. The checksum always covers either the whole body or its first [`BATCH_PREFIX_BYTES`].
@@ -66,9 +66,9 @@ pub struct FrameView<'a> {
 impl<'a> FrameView<'a> {
     /// Parses the frame at the start of `bytes`. Ignores the bytes after it.
     ///
-    /// For a frame with a batch, this computes a checksum of only 57 bytes. The checksum is verified before the
-    /// declared size is used. If `needed` in a `Truncated` error reaches beyond the checksummed bytes, the header is
-    /// therefore valid, and only the end of the frame is missing.
+    /// The header checksum is verified before the declared size is used. For a frame with a batch, it covers only 57
+    /// bytes. So if a `Truncated` error has a `needed` beyond the checksummed bytes, the header is valid and only the
+    /// end of the frame is missing.
     ///
     /// # Errors
     /// If the bytes do not start with a complete frame of this partition with a valid body.
@@ -147,8 +147,8 @@ impl<'a> FrameView<'a> {
         FRAME_HEADER_BYTES + self.body.len()
     }
 
-    /// Returns the offset of the frame's first record. For a frame without a batch, returns the log end offset at its
-    /// position.
+    /// Returns the offset of the frame's first record. For a frame without a batch, returns the offset that the next
+    /// record in the log gets.
     #[must_use]
     pub fn base_offset(&self) -> Offset {
         match self.batch() {
@@ -178,13 +178,13 @@ impl<'a> FrameView<'a> {
         Some(BatchHeader::parse(self.body).expect("validated when the frame was parsed"))
     }
 
-    /// Returns the body after the base offset, if the frame has no batch.
+    /// For a frame without a batch, returns the part of the body that follows the base offset.
     #[must_use]
     pub fn payload(&self) -> Option<&'a [u8]> {
         if self.header.frame_type.carries_batch() { None } else { self.body.get(BASE_OFFSET_BYTES as usize..) }
     }
 
-    /// Returns the new log start offset of a log start entry.
+    /// If the frame is a log start entry, returns the log start offset that it sets.
     #[must_use]
     pub fn log_start_offset(&self) -> Option<Offset> {
         if self.header.frame_type != FrameType::LogStart {

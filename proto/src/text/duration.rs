@@ -10,7 +10,7 @@ const MINUTE_MS: u64 = 60 * SECOND_MS;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// Units by their lower-case names.
+/// The units, each with the lower-case names that it can be written as.
 const UNITS: [(&[&str], u64); 6] = [
     (&["ms", "msec", "msecs", "millis", "millisecond", "milliseconds"], 1),
     (&["s", "sec", "secs", "second", "seconds"], SECOND_MS),
@@ -60,8 +60,8 @@ fn unit_advice(unit: &str) -> String {
     }
 }
 
-/// Parses a duration in whole milliseconds: one or more numbers with units, such as `500ms`, `1h30m`, `7d` or `1.5
-/// hours`.
+/// Parses one or more numbers with units, such as `500ms`, `1h30m`, `7d` or `1.5 hours`. The result is a whole number
+/// of milliseconds.
 ///
 /// `plain_unit` is the default unit, used if the whole text is a bare number: a second for `--duration 5`, a
 /// millisecond for `retention_ms=5`. With `None`, such a number is refused.
@@ -77,7 +77,7 @@ pub fn parse_duration(text: &str, plain_unit: Option<Duration>) -> Result<Durati
     loop {
         let (number, unit, after) = quantity::split(rest).ok_or_else(|| DurationError::Form { text: owned() })?;
         let unit_ms = match (unit, plain_unit) {
-            // The default unit applies only if the number is the whole text, so not to the 30 in `1h30`.
+            // The default unit applies only if the number is the whole text. It does not apply to the 30 in `1h30`.
             ("", Some(plain)) if is_first(rest) && after.is_empty() => {
                 u64::try_from(plain.as_millis()).map_err(|_| too_long())?
             }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::quantity;
 
-/// Units by their lower-case names. `KB` is 1000 bytes and `KiB` 1024, as standardised.
+/// The units, each with its lower-case names. `KB` is 1000 bytes and `KiB` 1024, as standardised.
 const UNITS: [(&[&str], u64); 9] = [
     (&["", "b", "byte", "bytes"], 1),
     (&["k", "kb"], 1000),
@@ -63,8 +63,8 @@ pub fn parse_size(text: &str) -> Result<u64, SizeError> {
     number.times(*unit_bytes).ok_or_else(|| SizeError::TooLarge { text: owned() })
 }
 
-/// Formats a number of bytes in the largest unit that expresses it exactly with at most one decimal place: `1 GiB`,
-/// `1.5 MB`, `1234567 bytes`.
+/// Formats a number of bytes: `1 GiB`, `1.5 MB`, `1234567 bytes`. Uses the largest unit in which the size is exact with
+/// at most one decimal place.
 #[derive(Clone, Copy, Debug)]
 pub struct SizeText(pub u64);
 

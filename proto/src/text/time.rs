@@ -4,12 +4,12 @@ use super::calendar::{DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS, days_to};
 use super::duration::{DurationError, parse_duration};
 use super::timestamp::Timestamp;
 
-/// The current time and the local time zone, for texts that are relative to them.
+/// The current time and the local time zone, which are needed to parse times such as `-1h` or `06:38`.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     /// The current time in milliseconds since 1970 UTC.
     pub now_ms: i64,
-    /// Returns the offset of local time from UTC in milliseconds, at a time in milliseconds since 1970 UTC.
+    /// Returns how many milliseconds local time is ahead of UTC at a given instant (milliseconds since 1970 UTC).
     pub offset_ms_at: fn(i64) -> i64,
 }
 
@@ -80,7 +80,7 @@ pub enum TimeError {
     Ago {
         /// The invalid text.
         text: String,
-        /// The error in the duration.
+        /// Why the duration is invalid.
         error: DurationError,
     },
     /// The number is implausibly small: as milliseconds, it would be a time in the first days of 1970.
@@ -103,7 +103,7 @@ pub enum TimeError {
     },
 }
 
-/// Returns the end of the error message: the time that the number would mean in microseconds or nanoseconds.
+/// Returns a hint for the end of the error message: the time that was probably meant, and how to write it.
 fn meant_time(ms: &Option<i64>) -> String {
     ms.map_or_else(String::new, |ms| format!("; for {}, write {ms}", Timestamp(ms)))
 }
@@ -122,8 +122,8 @@ fn meant_time(ms: &Option<i64>) -> String {
 ///
 /// # Errors
 ///
-/// [`TimeError`] if the text is invalid. For a number outside these forms, the error contains the time that may have
-/// been meant.
+/// [`TimeError`] if the text is invalid. If it is a number that fits none of these forms, the error suggests the time
+/// that may have been meant.
 pub fn parse_time(text: &str, clock: &Clock) -> Result<ParsedTime, TimeError> {
     let trimmed = text.trim();
     let form = || TimeError::Form { text: text.to_owned() };
@@ -176,7 +176,7 @@ enum Day {
 }
 
 /// Parses a time that is written as a bare number. The digit count shows whether it means seconds, milliseconds or a
-/// date. This is unambiguous from 1973 to 2286.
+/// date. This is unambiguous for times between the years 1973 and 2286.
 fn number(text: &str) -> Result<i64, TimeError> {
     let unit = |ms| TimeError::Unit { text: text.to_owned(), ms };
     let number: i64 = text.parse().map_err(|_| unit(None))?;
@@ -209,7 +209,7 @@ fn fractional_seconds(text: &str) -> Option<i64> {
     Some(seconds * SECOND_MS + fraction_ms(fraction)?)
 }
 
-/// Returns the duration in `-1h`, `now-1h` and `1h ago`. It is empty for `now`.
+/// Extracts the duration from a relative time: `1h` from `-1h`, `now-1h` or `1h ago`, and an empty text from `now`.
 fn ago(text: &str) -> Option<&str> {
     let behind_now = text.strip_prefix("now").unwrap_or(text).trim_start();
     if behind_now.is_empty() && !text.is_empty() {
@@ -283,7 +283,7 @@ fn time_of_day(text: &str) -> Option<Option<i64>> {
     Some(is_time.then_some(hours * HOUR_MS + minutes * MINUTE_MS + seconds * SECOND_MS + ms))
 }
 
-/// Parses the digits after the decimal point of a number of seconds.
+/// Converts the fractional digits of a second to milliseconds.
 fn fraction_ms(text: &str) -> Option<i64> {
     digits(&text[..text.len().min(9)]).filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))?;
     digits(&format!("{text:0<3}")[..3])

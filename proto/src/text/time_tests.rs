@@ -5,7 +5,7 @@ use super::*;
 /// 2026-03-02T23:30:00Z.
 const NOW_MS: i64 = 1_772_494_200_000;
 
-/// Local time is one hour ahead of UTC, and two hours from 2026-03-29T01:00:00Z on.
+/// Local time is one hour ahead of UTC until 2026-03-29T01:00:00Z, and two hours ahead after that.
 const BERLIN: Clock =
     Clock { now_ms: NOW_MS, offset_ms_at: |ms| if ms < 1_774_746_000_000 { HOUR_MS } else { 2 * HOUR_MS } };
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::calendar::{DAY_MS, date_of};
 
-/// Formats milliseconds since 1970 as UTC in RFC 3339, or as a number if the year does not have four digits.
+/// Formats milliseconds since 1970 as an RFC 3339 time in UTC. Prints the raw number unless the year has four digits.
 #[derive(Clone, Copy, Debug)]
 pub struct Timestamp(pub i64);
 

@@ -45,7 +45,7 @@ async fn consumer_groups_stay_available_while_a_replica_joins() {
     }
 }
 
-/// Regression: a closed replica's last handle may be dropped after the broker has reopened the group. That drop
+/// Regression: the last handle of a closed replica was dropped after the broker had reopened the group. The drop
 /// unregistered the new replica, which then got no messages from its leader until a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reopened_replica_stays_reachable_when_the_closed_one_is_dropped_late() {

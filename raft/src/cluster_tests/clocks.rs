@@ -1,4 +1,4 @@
-//! Append times, and the comparison of the brokers' wall clocks.
+//! Tests of append times, and of how brokers compare their wall clocks.
 
 use std::sync::Arc;
 

@@ -35,7 +35,7 @@ async fn release_up_to(group: &Group, config: &LogConfig, start: u64) {
     until("segments are deleted", is_released).await;
 }
 
-/// Compacts a replica until its log has lost its first 50 entries.
+/// Runs compaction on a replica until its log starts at entry 50 or later.
 async fn compact(group: &Group) {
     let config = LogConfig {
         segment_bytes: 4096,
@@ -78,8 +78,8 @@ async fn replica_that_missed_deleted_records_resumes_after_them() {
     assert_eq!(values(&late), values(leading));
 }
 
-/// Regression: the snapshot at the purge mark (the last purged entry) was deleted before the next purge mark was
-/// durable. After a crash in between, the replica could not be opened.
+/// Regression: a purge deleted the snapshot at the old purge mark (the last purged entry) before the new mark was
+/// durable. After a crash between those two steps, the replica could not be opened.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_opens_without_the_snapshot_of_its_purge_mark() {
     let machines = Machines::new(1).await;
@@ -100,8 +100,7 @@ async fn replica_opens_without_the_snapshot_of_its_purge_mark() {
     assert_eq!(values(&group).len(), 51);
 }
 
-/// After a follower loses its disk, the leader must not rely on the replication progress that it recorded for that
-/// follower earlier.
+/// When a follower loses its disk, the leader must forget how far that follower had replicated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rebuilt_replica_of_two_counts_only_after_it_has_caught_up() {
     let machines = Machines::new(2).await;
@@ -159,9 +158,9 @@ async fn late_replica_of_a_compacted_topic_gets_every_remaining_record() {
     assert_eq!(values(&late)[..100], expected[..]);
 }
 
-/// Regression: a former leader received a snapshot while its own uncommitted entries reached beyond that snapshot. It
-/// therefore skipped copying the compacted segments from the new leader. Raft then discarded its log, so the replica
-/// lost every record before the snapshot.
+/// Regression: a former leader received a snapshot, but its own uncommitted entries extended past the snapshot. Its log
+/// seemed complete, so it did not copy the compacted segments from the new leader. Raft then discarded that log, and
+/// the replica lost every record before the snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn former_leader_of_a_compacted_topic_keeps_every_record() {
     let (_machines, brokers, groups) = three_replicas().await;

@@ -1,4 +1,4 @@
-//! Brokers with their own directories and ports, and their replicas.
+//! Test fixtures: brokers that each have their own directory and port, and the replicas that run on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -205,7 +205,7 @@ pub(crate) async fn until(expected: &str, mut is_done: impl AsyncFnMut() -> bool
     poll(expected, async || is_done().await.then_some(())).await;
 }
 
-/// Appends to whichever replica leads, with retries.
+/// Appends through whichever replica is the leader, and retries until one accepts the batch.
 pub(crate) async fn append_somewhere<'a>(
     groups: impl IntoIterator<Item = &'a Group> + Clone,
     sequence: u32,
@@ -254,7 +254,7 @@ pub(crate) async fn move_to<'a>(groups: &'a [Group], wanted: &[ReplicaId], joini
     poll("the members change", attempt).await
 }
 
-/// Commits a consumer offset for `partition`, through whichever coordinator replica leads.
+/// Commits a consumer offset for `partition` through whichever coordinator replica is the leader.
 pub(crate) async fn commit_somewhere(groups: &[Group], partition: u32, metadata: &str) {
     let (offset, metadata) = (Offset::new(1), metadata.to_owned());
     let committed = CommittedOffset { offset, leader_epoch: None, metadata, time_ms: 0 };
@@ -272,7 +272,7 @@ pub(crate) async fn commit_somewhere(groups: &[Group], partition: u32, metadata:
     until("a replica takes the commit", attempt).await;
 }
 
-/// Waits until a coordinator replica has committed offsets for the given number of partitions.
+/// Waits until a coordinator replica holds committed offsets for the given number of partitions.
 pub(crate) async fn knows(group: &Group, partitions: usize) {
     let coordinator = group.coordinator().expect("it stores consumer groups");
     let count = || coordinator.look(|state| state.group(&readers()).map_or(0, |group| group.offsets().len()));

@@ -26,7 +26,7 @@ pub(crate) enum Outcome {
     Batch(Offset),
     /// A queue's delivery state has changed.
     QueueChanged,
-    /// The log start offset, which may be higher than the proposed one.
+    /// The resulting log start offset, which may be higher than the proposed one.
     LogStart(Offset),
     /// The result of a metadata command.
     Metadata(Box<Result<MetadataOutcome, MetadataError>>),
@@ -34,7 +34,7 @@ pub(crate) enum Outcome {
     Groups(Vec<Result<GroupOutcome, GroupError>>),
 }
 
-/// Returns the error for an entry that is invalid in its kind of group.
+/// Returns the error for an entry whose type is not allowed in this kind of group.
 pub(crate) fn foreign_entry(frame: &Frame) -> io::Error {
     let (index, frame_type) = (frame.stamp().index, frame.frame_type());
     io::Error::new(

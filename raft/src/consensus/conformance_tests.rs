@@ -1,4 +1,4 @@
-//! openraft's own test suite for storage, on the real log and journal.
+//! Runs openraft's storage test suite against Tidelog's real log and journal.
 
 use std::io;
 use std::sync::Arc;
@@ -39,14 +39,14 @@ struct Builder {
     tail_bytes_max: u64,
 }
 
-/// Keeps the storage and the journal of a store alive.
+/// Keeps the storage threads and the journal running while a test uses the log store.
 pub(crate) struct Fixture {
     _storage: Storage,
     _journal: Journal,
     pub(crate) dir: TempDir,
 }
 
-/// Opens the store of a new log on the real disk.
+/// Creates a log on the real disk, and opens a log store for it.
 pub(crate) fn open_store(identity: LogIdentity, tail_bytes_max: u64) -> (Fixture, Arc<ReplicaLog>, LogStore) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let environment: Arc<dyn Environment> = Arc::new(RealEnvironment::new());

@@ -18,11 +18,11 @@ use crate::consensus::type_config::TypeConfig;
 /// The interval between attempts to write to a full disk.
 pub(super) const RETRY: Duration = Duration::from_millis(500);
 
-/// The appends of one group that wait for space.
+/// Holds one group's appends while they wait for disk space, and makes the group reject new proposals meanwhile.
 pub(crate) struct DiskFullGate {
     pub(super) waiting: Mutex<Waiting>,
-    /// The number of reasons to reject new proposals. All appends that wait for disk space count as one reason, and
-    /// each waiting change of the log start offset counts as another.
+    /// How many things are waiting for disk space; new proposals are rejected while this is above zero. All waiting
+    /// appends together count as one, and each waiting change of the log start offset counts as one more.
     reasons: watch::Sender<usize>,
     /// Set to `true` once, when the group closes: nothing waits for space after that.
     closing: watch::Sender<bool>,
@@ -87,7 +87,7 @@ impl DiskFullGate {
         GateGuard(self)
     }
 
-    /// Waits for the interval between two attempts.
+    /// Sleeps until it is time to retry a write to the full disk.
     ///
     /// # Errors
     /// The group is closing.
@@ -99,7 +99,7 @@ impl DiskFullGate {
         }
     }
 
-    /// Returns once the group is closing while an operation is still blocked by a full disk. That operation will never
+    /// Waits until the group is closing and an operation is still blocked by a full disk. Such an operation will never
     /// complete.
     pub(crate) async fn given_up(&self) {
         // The wait cannot fail, because `self` owns the sender of the channel.
@@ -112,7 +112,7 @@ impl DiskFullGate {
         self.closing.send_replace(true);
     }
 
-    /// Queues an append behind the appends that wait for space. If none is waiting, returns the append to the caller.
+    /// If earlier appends are waiting for space, queues `append` behind them. Otherwise hands it back to the caller.
     pub(crate) fn join(&self, append: Stalled) -> Option<Stalled> {
         let mut waiting = self.waiting.lock();
         if !waiting.is_stalled {

@@ -1,4 +1,4 @@
-//! An entry of a group's log: a proposal, or its encoded form in the partition's log.
+//! An entry of a group's log. It starts as a proposal, and is encoded as a frame when it is appended.
 
 use std::fmt;
 
@@ -24,7 +24,7 @@ pub(crate) enum Proposal {
     /// append, the leader appends an empty entry instead. The `BatchObserver` receives the batch's timings.
     Batch(RecordBatch, Option<Ticket>, Option<BatchObserver>),
     LogStart(Offset),
-    /// An empty entry that rolls the segment, so that retention and compaction can process the sealed one.
+    /// An empty entry that seals the active segment, so that retention and compaction can process that segment.
     Seal,
     /// A command to the group's state machine.
     Command(Bytes),
@@ -57,14 +57,14 @@ pub(crate) struct LogEntry {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Body {
-    /// A proposal of this leader, not encoded yet.
+    /// An entry that this replica proposed as leader. It is not encoded yet.
     New(Payload),
     /// An encoded entry, read from the log or received from a leader. A membership entry also keeps its decoded
     /// membership, to avoid decoding it again.
     Framed(Frame, Option<Membership>),
 }
 
-/// The state of the log's end, where the next entry is appended.
+/// What an entry needs to know about the end of the log in order to be appended there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     /// The log end offset before the entry.
@@ -99,7 +99,7 @@ impl LogEntry {
         }
     }
 
-    /// Checks whether the entry rolls the segment on every replica, which [`Proposal::Seal`] does.
+    /// Checks whether the entry makes every replica start a new segment, as a [`Proposal::Seal`] does.
     pub(crate) fn begins_segment(&self) -> bool {
         let is_seal = |frame: &Frame| {
             frame.frame_type() == FrameType::NoOp && frame.payload().is_some_and(|payload| payload == SEAL_PAYLOAD)
@@ -112,8 +112,8 @@ impl LogEntry {
         self.watcher.as_ref()
     }
 
-    /// Replaces a new entry with an empty one if its proposal is stale. A batch is stale if `fence` finds its sequence
-    /// check outdated. A queue change is stale if it was decided in another term.
+    /// Replaces a new entry with an empty one if its proposal is stale. A batch is stale if, according to `fence`, its
+    /// sequence number check is outdated. A queue change is stale if it was decided in another term.
     pub(crate) fn unless_fenced(mut self, fence: &Fence) -> Self {
         let term = RaftTerm::new(*self.leader_id);
         let is_fenced = match &self.body {

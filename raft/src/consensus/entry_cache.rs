@@ -12,7 +12,7 @@ use openraft::entry::RaftEntry;
 
 use crate::consensus::entry::LogEntry;
 
-/// The memory limit and usage of the caches of all groups of a broker.
+/// The memory limit that all entry caches on a broker share, and how much of it they use.
 #[derive(Debug)]
 pub(crate) struct TailBudget {
     bytes_max: u64,
@@ -22,8 +22,8 @@ pub(crate) struct TailBudget {
 }
 
 impl TailBudget {
-    /// Creates an empty budget. Above `bytes_max`, groups evict written entries. Entries that are not written yet stay
-    /// cached regardless of the limit.
+    /// Creates a budget with nothing used. While usage exceeds `bytes_max`, groups evict entries that are already in
+    /// the log. Entries that are not written yet stay cached regardless of the limit.
     #[must_use]
     pub(crate) fn new(bytes_max: u64) -> Arc<Self> {
         Arc::new(Self { bytes_max, used_bytes: AtomicU64::new(0) })

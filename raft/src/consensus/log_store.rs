@@ -122,7 +122,8 @@ impl LogStore {
         Ok(Self { shared: Arc::new(shared), end, committed })
     }
 
-    /// Completes a purge that a crash interrupted. Resets the log to start after the purge mark stored in the journal.
+    /// Completes a purge that a crash interrupted. If the journal says that entries beyond the log's end were purged,
+    /// resets the log to start after them.
     pub(crate) async fn catch_up_with_purge(&mut self) -> io::Result<()> {
         let purged = *self.shared.purged.lock();
         match purged {
@@ -147,7 +148,7 @@ impl LogStore {
         Ok(entry)
     }
 
-    /// Resets the log to start after `last`, when a snapshot covers everything up to there.
+    /// Discards the log and restarts it after entry `last`. Used when a snapshot covers everything up to that entry.
     async fn reset_to(&mut self, last: Option<LogId>, next_index: u64) -> io::Result<()> {
         self.shared.log.stalls.ended().await;
         let next_offset = self.shared.log.restart_offset(next_index).unwrap_or(self.end.next_offset);
@@ -217,7 +218,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = LogEntry> + Send,
         I::IntoIter: Send,
     {
-        // The iterator must not live across an await.
+        // Collect the entries first, because the iterator must not be held across an await.
         let entries: Vec<LogEntry> = entries.into_iter().collect();
         if let Some(first) = entries.first().map(RaftEntry::index)
             && first > self.end.next_index
@@ -367,7 +368,7 @@ impl SharedStore {
             // The cache lacks the entries, so the read may block on the disk.
             let shared = Arc::clone(self);
             match blocking(move || shared.read_from_disk(from, to, bytes_max)).await? {
-                // Wait for the repair and retry: openraft would stop the group on an error.
+                // Wait for the repair and then retry, because returning an error would make openraft stop the group.
                 Err(error) if is_damage(&error) && self.log.repair.ended().await => {}
                 read => return read,
             }
@@ -401,7 +402,7 @@ impl SharedStore {
         frames.into_iter().map(|frame| LogEntry::from_frame(frame).map_err(io::Error::other)).collect()
     }
 
-    /// Records that every entry below `end_index` is flushed as `durability` demands.
+    /// Records that every entry below `end_index` has reached the given `durability`.
     fn note_flushed(&self, end_index: u64, durability: Durability) {
         if durability == Durability::Synced {
             self.durable_end.fetch_max(end_index, Ordering::AcqRel);

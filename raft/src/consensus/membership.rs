@@ -15,7 +15,7 @@ struct StoredMembership {
     /// One set of voters, or two during a joint configuration.
     #[prost(message, repeated, tag = "1")]
     voters: Vec<ReplicaSet>,
-    /// All members, voters and learners.
+    /// All members: both voters and learners.
     #[prost(fixed64, repeated, tag = "2")]
     members: Vec<u64>,
 }
@@ -56,7 +56,7 @@ pub enum MembershipError {
     /// The bytes are not a valid protobuf encoding of a membership.
     #[error("the members of the group have an invalid encoding")]
     Encoding,
-    /// There are fields that this release does not write. A later release may have written them.
+    /// The encoding has unknown fields. A later release may have written them.
     #[error(
         "the members of the group have fields that this release does not know; a later release may have written them"
     )]

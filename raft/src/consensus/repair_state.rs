@@ -15,7 +15,7 @@ pub(crate) enum Health {
     Healthy,
     /// A segment is being repaired.
     Repairing,
-    /// No replica has the damaged entries.
+    /// The damage cannot be repaired, because no replica has an intact copy of the entries.
     Lost,
 }
 
@@ -43,7 +43,7 @@ impl SegmentRepair {
         *self.0.borrow() == health
     }
 
-    /// Records damage. Returns whether a repair has to start.
+    /// Records that damage was found. Returns whether a repair has to be started.
     pub(crate) fn note_damage(&self) -> bool {
         let mut starts_repair = false;
         self.0.send_if_modified(|health| {

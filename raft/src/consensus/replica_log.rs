@@ -24,20 +24,21 @@ pub(crate) struct ReplicaLog {
     pub(crate) identity: LogIdentity,
     pub(crate) reader: LogReader,
     pub(crate) handle: LogHandle,
-    /// How durable an entry must be before this replica counts towards its quorum. A change applies to later entries.
+    /// How durable an entry must be before this replica counts towards its quorum. Changing this setting affects only
+    /// later entries.
     pub(crate) durability: Mutex<Durability>,
     pub(crate) stalls: DiskFullGate,
     /// The cache of the newest entries. The log store fills it, and the state machine trims it.
     pub(crate) tail: Mutex<TailCache>,
     pub(crate) fence: Fence,
-    /// The first index after the newest snapshot, and the record offset at that index. Both are needed to reset the log
-    /// after the snapshot, and the offset is stored only in the snapshot.
+    /// The Raft index and the record offset that follow the newest snapshot. Resetting the log to that point needs
+    /// both, and the offset is stored nowhere but in the snapshot.
     restart: Mutex<Option<(RaftIndex, Offset)>>,
     pub(crate) repair: SegmentRepair,
     /// Keeps compaction away from segments that were copied from the leader along with a snapshot. The guard is held
     /// until the log is reset to continue after those segments.
     beginning: Mutex<Option<ImportGuard>>,
-    /// Held while a leader's snapshot is installed, and during the segment import that comes first.
+    /// A lock that is held while segments are imported from the leader and its snapshot is then installed.
     pub(crate) installing: Arc<tokio::sync::Mutex<()>>,
     /// The high watermark of an installed snapshot. It is held back here until the log has dropped the entries that the
     /// snapshot replaces.
@@ -55,7 +56,7 @@ struct Flushing {
     appended_end: u64,
     /// Every entry below this index is flushed as the log's `Durability` requires. Never above `appended_end`.
     flushed_end: u64,
-    /// When the disk last made progress or had nothing to write.
+    /// The last time at which the disk either made progress or had nothing to write.
     since: Instant,
     /// An append failed: no more entries will be flushed.
     has_failed: bool,
@@ -101,8 +102,8 @@ impl ReplicaLog {
         *self.restart.lock() = Some((index, offset));
     }
 
-    /// Returns the record offset at which a log continues after a reset to `index`. Returns `None` unless a snapshot
-    /// ends just before `index`.
+    /// Returns the record offset at which the log continues after a reset to `index`. The offset is known only if a
+    /// snapshot ends just before `index`; otherwise returns `None`.
     pub(crate) fn restart_offset(&self, index: u64) -> Option<Offset> {
         let noted = *self.restart.lock();
         noted.filter(|(noted, _)| noted.get() == index).map(|(_, offset)| offset)
@@ -225,7 +226,7 @@ impl ReplicaLog {
         true
     }
 
-    /// Waits for a change of the flush state that `flushing` has not seen yet. Returns `false` if the log will make no
+    /// Waits until the flush state has changed since `flushing` last saw it. Returns `false` if the log will make no
     /// more progress.
     async fn advances(&self, flushing: &mut watch::Receiver<Flushing>) -> bool {
         // Use `borrow`, which does not mark the value as seen. Progress made since the caller checked its condition

@@ -1,6 +1,6 @@
-//! Sends random requests to a few logs, randomly interleaved with the steps of both storage tasks, injects a fault, and
-//! stops the machine. Afterwards every acknowledged entry must exist, every truncated entry must be gone, and there
-//! must be no other entries.
+//! Sends random requests to a few logs while both storage tasks advance in random order. Then injects a fault and stops
+//! the machine. Afterwards every acknowledged entry must exist, every truncated entry must be gone, and there must be
+//! no other entries.
 //!
 //! `TIDELOG_SEED=n cargo test -p tidelog-log crash_tests` runs one case and prints its trace if it fails.
 //! `TIDELOG_SEEDS=n` runs this many cases.
@@ -19,7 +19,7 @@ use crate::storage::{Durability, LogHandle, Storage, StorageConfig};
 
 const SEEDS_DEFAULT: u64 = 3000;
 
-/// Small, so that logs roll often.
+/// The segment size. It is small, so that logs roll often.
 const SEGMENT_BYTES: u64 = 512;
 
 #[test]
@@ -72,7 +72,7 @@ struct TestedLog {
     handle: LogHandle,
     reader: LogReader,
     asked: Vec<Asked>,
-    /// The completed requests, by their number in `asked`.
+    /// The completed requests, each identified by its index in `asked`.
     record: Record,
     next_index: u64,
     accepts: bool,

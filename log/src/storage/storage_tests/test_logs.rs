@@ -47,7 +47,7 @@ pub(super) fn frame(identity: LogIdentity, index: u64, value: u64, padding: usiz
     let stamp = FrameStamp {
         term: RaftTerm::new(1),
         index: RaftIndex::new(index),
-        // Nothing is committed, so that recovery knows the durable end only from the checkpoint.
+        // Mark nothing as committed, so that recovery can learn the durable end only from the checkpoint.
         commit_lag: u32::MAX,
         append_time_ms: 0,
     };
@@ -56,7 +56,7 @@ pub(super) fn frame(identity: LogIdentity, index: u64, value: u64, padding: usiz
     Frame::internal(identity.seed(), FrameType::NoOp, stamp, Offset::new(0), &payload).unwrap()
 }
 
-/// Returns entries that each hold their own index as their value.
+/// Returns one entry per index. Each entry's value equals its index.
 pub(super) fn frames(handle: &LogHandle, indexes: std::ops::Range<u64>) -> Vec<Frame> {
     indexes.map(|index| frame(handle.identity(), index, index, 0)).collect()
 }
@@ -74,7 +74,7 @@ pub(super) fn values(reader: &LogReader) -> (u64, Vec<u64>) {
 pub(super) struct Record(Arc<Mutex<Vec<(u64, bool)>>>);
 
 impl Record {
-    /// Returns a completion that records a number and whether the request succeeded.
+    /// Returns a completion callback that records `number` and whether the request succeeded.
     pub(super) fn note<T, E>(&self, number: u64) -> impl FnOnce(Result<T, E>) + Send + 'static {
         let notes = Arc::clone(&self.0);
         move |outcome| notes.lock().unwrap().push((number, outcome.is_ok()))

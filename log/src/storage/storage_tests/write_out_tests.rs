@@ -83,7 +83,7 @@ fn pieces_are_written_out_under_constant_syncs() {
     let shared = Shared::new(Queues::new(1, 1), GroupCommit::new(config()));
     let mut state = shared.lock();
     let key = state.queues.add().unwrap();
-    // A write-out runs after eight syncs, or after only one if other work of its log waits for it.
+    // A write-out lets eight syncs go first, or only one if a request is waiting for the write-out.
     for (is_awaited, expected) in [(false, 8), (true, 1), (false, 8), (true, 1)] {
         state.ready.write_out = Some(SyncJob::write_out(key, writer.begin_write_out(1).unwrap(), is_awaited));
         let mut rounds = 0;

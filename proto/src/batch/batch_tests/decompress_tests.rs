@@ -108,8 +108,8 @@ fn decompression_bombs_are_refused() {
 
 #[test]
 fn declared_sizes_do_not_determine_allocations() {
-    // The decoder must not allocate by the sizes that a frame declares. This tiny frame declares blocks of 4 MiB, and
-    // is later changed to declare 2^60 bytes of content.
+    // The decoder must not trust a frame's declared sizes when it allocates. This tiny frame declares blocks of 4 MiB,
+    // and is later changed to declare 2^60 bytes of content.
     let mut frame = lz4_frame(b"abc", FrameInfo::new().block_size(BlockSize::Max4MB).content_size(Some(3)));
     let plain = lz4::decode(&frame, 64 << 20).unwrap();
     assert_eq!(plain, b"abc");
@@ -237,7 +237,7 @@ proptest! {
     ) {
         let mut frame = lz4_ours(&plain);
         for (index, byte) in damage {
-            // Corrupt a byte after the first 11, which hold the frame header and the length of the first block.
+            // Corrupt one byte, but skip the first 11: they hold the frame header and the length of the first block.
             let at = 11 + index.index(frame.len() - 11);
             frame[at] = byte;
         }

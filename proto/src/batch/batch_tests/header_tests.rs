@@ -5,7 +5,7 @@ use crate::batch::{
 };
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 
-/// Returns a batch with a producer and different values in all fields.
+/// Returns a batch that has a producer, and a distinct value in every header field.
 fn full() -> Vec<u8> {
     let mut builder = BatchBuilder::new(Compression::None).transactional().producer(ProducerStamp {
         id: ProducerId::new(0x0102_0304),

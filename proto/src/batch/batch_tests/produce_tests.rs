@@ -31,7 +31,7 @@ fn validate(batch: &RecordBatch, change: impl Fn(&mut ProduceLimits)) -> Result<
     validate_produced(batch.clone(), &limits).map(drop)
 }
 
-/// Validates the uncompressed batch with one changed field and a valid CRC.
+/// Overwrites one field of an uncompressed sample batch, corrects the CRC, and validates the result.
 fn validate_with(at: usize, field: &[u8]) -> Result<(), ProduceError> {
     validate(&with_field(&batch_of(Compression::None), at, field), |_| {})
 }

@@ -62,7 +62,7 @@ pub(super) fn single(mut builder: BatchBuilder, record: &NewRecord<'_>) -> Resul
     builder.finish()
 }
 
-/// Returns a batch with one changed field and a valid CRC.
+/// Returns a copy of `batch` with `field` written at position `at`, and the CRC corrected.
 pub(super) fn with_field(batch: &RecordBatch, at: usize, field: &[u8]) -> RecordBatch {
     let mut bytes = batch.bytes().to_vec();
     bytes[at..at + field.len()].copy_from_slice(field);
@@ -87,7 +87,7 @@ pub(super) fn small_samples() -> Vec<Sample> {
     ]
 }
 
-/// Returns a batch with encoded `records`, these counts, and a valid length and CRC.
+/// Builds a batch from already encoded `records` and the given header fields. Its length and CRC are valid.
 pub(super) fn raw_batch(attributes: u16, last_offset_delta: i32, record_count: i32, records: &[u8]) -> Vec<u8> {
     let mut bytes = build(Compression::None, &[Sample::default()]).bytes()[..BATCH_HEADER_BYTES].to_vec();
     bytes[21..23].copy_from_slice(&attributes.to_be_bytes());
@@ -98,7 +98,7 @@ pub(super) fn raw_batch(attributes: u16, last_offset_delta: i32, record_count: i
     bytes
 }
 
-/// Updates the length and the CRC of changed bytes.
+/// Corrects the length field and the CRC of a batch after its bytes were changed.
 pub(super) fn reseal(bytes: &mut [u8]) {
     let length = u32::try_from(bytes.len() - 12).unwrap();
     bytes[8..12].copy_from_slice(&length.to_be_bytes());
@@ -111,7 +111,7 @@ pub(super) fn any_codec() -> impl Strategy<Value = Compression> {
 }
 
 fn any_bytes() -> impl Strategy<Value = Option<Vec<u8>>> {
-    // Few distinct bytes, so that the codecs can compress them.
+    // Use only a few distinct byte values, so that the codecs can compress the data.
     option::of(vec(0_u8..4, 0..200))
 }
 

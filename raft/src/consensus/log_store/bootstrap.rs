@@ -1,4 +1,4 @@
-//! Initializes the log of a new replica, and forces a group to continue with a single voter.
+//! Writes the entries that bypass Raft: a new replica's first entry, and the one that forces a single-voter group.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,8 +15,8 @@ use crate::consensus::type_config::{LogId, StoredMembership, Vote};
 use crate::replica_id::ReplicaId;
 
 impl LogStore {
-    /// Durably writes the first entry of an empty log, which lists the initial voters. Every initial voter writes an
-    /// identical entry. Does nothing if the log has entries.
+    /// Durably writes the initial voters as the first entry of an empty log. Every initial voter writes an identical
+    /// entry. Does nothing if the log has entries.
     ///
     /// openraft's own initialization is not used, because a crash in the middle of it might leave a replica with a vote
     /// but no membership, a state that cannot be repaired.
@@ -46,8 +46,8 @@ impl LogStore {
         if is_gone { Err(log_is_gone()) } else { Ok(()) }
     }
 
-    /// Checks whether `me` was ever a member of this group. `known` holds the newest persisted snapshot's last entry
-    /// and membership.
+    /// Checks whether `me` was ever a member of this group. `known` comes from the newest persisted snapshot, and holds
+    /// its last entry and its membership.
     pub(crate) async fn is_known(&self, me: ReplicaId, known: Option<&(LogId, StoredMembership)>) -> io::Result<bool> {
         let is_known = |members: &Membership| members.get_node(&me).is_some();
         if known.is_some_and(|(_, members)| is_known(members.membership())) {

@@ -38,7 +38,8 @@ impl SharedStore {
         }
     }
 
-    /// Writes the missing entries below `end_index` to the log, durably. Returns `false` if the disk is still full.
+    /// Retries writing the entries below `end_index` that the log lacks, and syncs them. Returns `false` if the disk is
+    /// still full.
     async fn write_again(&self, end_index: u64) -> io::Result<bool> {
         loop {
             let next = self.log.reader.end_index().get();
@@ -62,7 +63,7 @@ impl SharedStore {
     }
 }
 
-/// Retries until no append waits or the store is dropped.
+/// Retries the waiting appends until none is left or the store is dropped.
 async fn try_again(store: Weak<SharedStore>) {
     loop {
         sleep(RETRY).await;
