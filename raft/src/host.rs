@@ -36,7 +36,7 @@ use crate::replica::{self, Bootstrap, OpenGroupError, ReplicaParts};
 use crate::replica_id::ReplicaId;
 use crate::snapshot::files::state_dir;
 
-/// Segment size of the metadata group. A snapshot is written at each roll, so a restart replays at most this much.
+/// Segment size of the metadata log. Each segment roll writes a snapshot, so a restart replays at most one segment.
 const METADATA_SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Configuration of a [`Host`].
@@ -44,13 +44,13 @@ const METADATA_SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 pub struct HostConfig {
     /// Configuration of the storage threads.
     pub storage: StorageConfig,
-    /// The memory limit for caching the newest entries of all groups, in bytes. Unwritten entries may exceed it.
+    /// How many bytes of recent entries all groups together may cache. Entries not yet written may exceed this limit.
     pub tail_cache_bytes: u64,
     /// Rate limit for data sent to replicas that are joining a group, in bytes per second; `None` means unlimited.
     pub reassignment_rate_bytes: Option<u64>,
     /// The cluster to join if the data directory is new; `None` creates a new cluster.
     pub cluster_id: Option<ClusterId>,
-    /// Addresses of brokers in the cluster to join. Each is used until the address book has an entry for that broker.
+    /// Addresses of brokers in the cluster to join. They override the addresses stored in the data directory.
     pub known_brokers: BTreeMap<BrokerId, Address>,
     /// Connects to the other brokers.
     pub connector: Connector,
@@ -146,7 +146,7 @@ impl Host {
         self.me
     }
 
-    /// Rolls the boot counter back, because the cluster rejected the broker. Blocks on the disk.
+    /// Undoes this start's increment of the boot counter, once the cluster rejects the broker. Blocks on the disk.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
@@ -305,8 +305,8 @@ impl Host {
         Ok(aside)
     }
 
-    /// Deletes all data of a partition whose replica is closed for good. Idempotent: a second call resumes an
-    /// interrupted one.
+    /// Deletes all data of a partition. Its replica must be closed for good. Idempotent: if a call is interrupted, the
+    /// next one finishes the deletion.
     ///
     /// # Errors
     /// Fails if a file cannot be removed or the journal has failed.
@@ -363,7 +363,7 @@ impl Host {
         Ok(())
     }
 
-    /// Runs periodic work of the storage threads and the journal. To be called every few seconds. Does not block.
+    /// Triggers the periodic work of the storage threads and the journal. Call it every few seconds. Does not block.
     pub fn tick(&self) {
         self.storage.tick();
         self.journal.tick();

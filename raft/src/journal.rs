@@ -75,11 +75,11 @@ use writer::JournalWriter;
 /// so that the journal can still write on a full disk.
 const FILE_BYTES_MIN: u64 = 1024 * 1024;
 
-/// Maximum number of pending requests, excluding the group commit in progress. Enough for one vote per Raft group of a
-/// large broker. A full queue takes about a megabyte.
+/// Maximum number of pending requests, not counting those being written. Enough for every Raft group of a large broker
+/// to save a vote at once. A full queue takes about a megabyte.
 const REQUESTS_MAX: usize = 16 * 1024;
 
-/// Extension of the temporary name under which the first file is created.
+/// The first journal file is created under a temporary name with this extension.
 const TEMPORARY_ENDING: &str = "tmp";
 
 /// Size limits of the journal. They are parameters so that tests can lower them.
@@ -246,8 +246,8 @@ impl JournalHandle {
         self.shared.submit(Entry::Removed(group), Box::new(completion))
     }
 
-    /// Records the committed index of a group without I/O. After a crash, this or an earlier index is restored. Ignored
-    /// for groups without a vote or a purge mark.
+    /// Records the committed index of a group in memory, to be written later. After a crash, recovery returns this
+    /// index or an earlier one. Ignored if the group has neither a vote nor a purge mark.
     pub fn note_committed(&self, group: LogIdentity, index: RaftIndex) {
         self.shared.note_committed(group, index);
     }

@@ -13,7 +13,7 @@ pub struct ReplicationMetrics {
     pub sent_bytes: Counter,
     /// Seconds from sending entries until the follower acknowledges them.
     pub replicate_seconds: Histogram,
-    /// Damaged segments found.
+    /// The number of damaged segments that were detected.
     pub damaged_segments: Counter,
     /// Elections won by replicas on this broker.
     pub elections: Elections,

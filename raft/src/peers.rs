@@ -95,7 +95,7 @@ struct Shared {
     pace: Pace,
     /// This broker's replica of the metadata group, while it is open.
     metadata: Mutex<Option<Arc<dyn MetadataReplica>>>,
-    /// Set to `true` once, to end the streams that other brokers opened here.
+    /// Becomes `true` at shutdown, which ends the streams that other brokers opened to this one.
     ending: watch::Sender<bool>,
     /// A round-robin counter for requests that any other broker can answer.
     turn: AtomicUsize,
@@ -121,7 +121,7 @@ impl Peers {
             metadata: Mutex::default(),
             ending: watch::Sender::new(false),
             turn: AtomicUsize::new(0),
-            // Start the version of `LedGroups` with the boot counter in its high bits, so that it keeps increasing
+            // Put the boot counter into the high bits of the `LedGroups` version, so that the version keeps increasing
             // across restarts.
             led: watch::Sender::new(LedGroups { version: me.boot_counter << 32, groups: Vec::new() }),
             failure_detector: OnceLock::new(),
@@ -163,12 +163,12 @@ impl Peers {
         self.0.turn.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Ends the streams that other brokers opened here, before shutdown.
+    /// Ends the streams that other brokers opened to this one. Call it before shutdown.
     pub fn end_streams(&self) {
         self.0.ending.send_replace(true);
     }
 
-    /// Resolves when the streams of other brokers must end.
+    /// Resolves when the incoming streams from other brokers must end.
     pub(crate) fn ended(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut ending = self.0.ending.subscribe();
         async move {
@@ -183,7 +183,7 @@ impl Peers {
         self.cuts().set(to);
     }
 
-    /// Returns the streams to a broker, which open in the background.
+    /// Returns the link to a broker. Its streams are opened in the background.
     pub(crate) fn link(&self, to: BrokerId) -> Arc<Link> {
         let mut links = self.0.links.lock();
         Arc::clone(links.entry(to).or_insert_with(|| Arc::new(Link::new(self, to))))
@@ -233,8 +233,8 @@ impl Peers {
         self.0.liveness.heard().is_up(broker)
     }
 
-    /// Returns by how many milliseconds the wall clocks of the other brokers are ahead of this one's; negative if they
-    /// are behind. Leaves out brokers that are down or do not report their time.
+    /// Returns how far each other broker's wall clock is ahead of the local one, in milliseconds; negative if it is
+    /// behind. Leaves out brokers that are down or do not report their time.
     #[must_use]
     pub fn clocks_ahead_ms(&self) -> BTreeMap<BrokerId, i64> {
         self.0.liveness.heard().clocks()
@@ -247,7 +247,7 @@ impl Peers {
         self.groups().lost().extract_if(.., |(group, _)| *group != METADATA_LOG).collect()
     }
 
-    /// Watches for changes of the result of [`Peers::leader`].
+    /// Returns a watch that fires when the result of [`Peers::leader`] may have changed.
     #[must_use]
     pub fn leaders(&self) -> watch::Receiver<u64> {
         self.0.liveness.news()
@@ -278,7 +278,7 @@ impl Peers {
         self.0.me.introduction(to, self.known_metadata().as_ref())
     }
 
-    /// Checks the handshake of another broker against the metadata known here, and returns that broker.
+    /// Checks a caller's handshake against the local metadata, and returns the caller's broker ID.
     ///
     /// # Errors
     /// `NOT_FOUND` if the request is for another broker that used to have this broker's address; `FAILED_PRECONDITION`

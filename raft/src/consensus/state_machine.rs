@@ -25,8 +25,7 @@ use crate::consensus::type_config::{LogId, StoredMembership, TypeConfig};
 use crate::snapshot::files::StateFiles;
 use crate::snapshot::format::StoredState;
 
-/// The maximum number of entries that are applied before their results are published. If fewer entries are ready, their
-/// results are published without waiting for more.
+/// Results are published after at most this many entries have been applied, or sooner if no more entries are ready.
 const APPLIED_TOGETHER_MAX: usize = 256;
 
 /// The openraft handle of a group.
@@ -39,20 +38,20 @@ pub(crate) struct GroupState {
     membership: StoredMembership,
     machine: Machine,
     log: Arc<ReplicaLog>,
-    /// Set to a new leader's term when its first entry is applied, and cleared when the results are published.
+    /// The term of a new leader. Set when that leader's first entry is applied, and cleared when results are published.
     begun_term: Option<RaftTerm>,
     files: StateFiles,
     chosen_snapshot: ChosenSnapshot,
-    /// The task that writes a snapshot. Further snapshots are skipped while it runs.
+    /// The task that writes a snapshot. While it runs, no other snapshot is started.
     writing: Option<JoinHandle<io::Result<()>>>,
     /// The first segment boundary after the last applied entry. Cached until that index is reached.
     next_segment: Option<RaftIndex>,
 }
 
-/// The index of the snapshot file that is exposed to openraft. That snapshot covers the entries deleted from the log.
+/// The Raft index of the snapshot that openraft is given. This snapshot covers the entries deleted from the log.
 pub(crate) type ChosenSnapshot = Arc<Mutex<Option<RaftIndex>>>;
 
-/// A snapshot for another replica: an encoded [`StoredState`].
+/// A snapshot to send to another replica, as an encoded [`StoredState`].
 #[derive(Clone, Debug)]
 pub(crate) struct StateSnapshot(pub(crate) Bytes);
 
@@ -64,8 +63,7 @@ pub(crate) struct StateReader {
 }
 
 impl GroupState {
-    /// Creates the state machine. It resumes after the snapshot `stored`, or starts at the first entry if there is
-    /// none.
+    /// Creates the state machine. It resumes from the snapshot in `stored`. Without one, it starts at the first entry.
     pub(crate) fn new(
         stored: Option<(LogId, StoredMembership)>,
         machine: Machine,
@@ -161,13 +159,13 @@ impl GroupState {
         Ok(())
     }
 
-    /// Returns the start of the first segment after the last applied entry.
+    /// Returns the index at which the next segment starts, looking forward from the last applied entry.
     fn segment_behind_applied(&self) -> Option<RaftIndex> {
         self.applied.and_then(|applied| self.log.reader.segment_start_after(RaftIndex::new(applied.index())))
     }
 
-    /// Starts to persist a snapshot if the next entry, at `index`, starts a segment: all applied entries are then in
-    /// sealed segments.
+    /// Starts to write a snapshot if the entry at `index` begins a new segment. That entry is the next to be applied,
+    /// so the snapshot covers only sealed segments.
     fn note_segment(&mut self, index: RaftIndex) {
         if self.segment_behind_applied() == Some(index) {
             self.write_in_background();
@@ -186,7 +184,7 @@ impl GroupState {
         self.writing = Some(tokio::spawn(async { blocking(write).await? }));
     }
 
-    /// Waits for the snapshot that is being written. Ignores errors, since the next snapshot covers more.
+    /// Waits for any snapshot write in progress. Ignores errors, because the next snapshot replaces a failed one.
     pub(crate) async fn wait_until_written(&mut self) {
         if let Some(writing) = self.writing.take() {
             drop(writing.await);

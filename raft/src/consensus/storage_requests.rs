@@ -8,10 +8,10 @@ use tidelog_log::storage::{Completion, LogHandle, Request, SubmitError};
 use tidelog_log::{LogWriter, WriteError};
 use tokio::sync::oneshot;
 
-/// The delay before a request to a full storage queue is retried. The queue drains at the speed of the disk.
+/// How long to wait before retrying when the storage queue is full. The queue drains at the speed of the disk.
 const QUEUE_RETRY: Duration = Duration::from_millis(1);
 
-/// Sends a request to the storage thread. Waits while its queue is full, which is the back-pressure on the group.
+/// Sends a request to the storage thread. Waits while the thread's queue is full, which slows the group down.
 pub(crate) async fn submit(handle: &LogHandle, mut request: Request) -> io::Result<()> {
     loop {
         match handle.submit(request) {

@@ -8,7 +8,7 @@ use crate::consensus::entry::{LogEntry, Payload, Proposal};
 use crate::consensus::responder::WriteResponder;
 use crate::replica_id::ReplicaId;
 
-/// The types of all groups of a broker. Partitions and metadata share them, so that openraft is compiled only once.
+/// The openraft type parameters. All kinds of groups use the same ones, so that openraft is compiled only once.
 ///
 /// A term has at most one leader, so the term alone serves as the leader epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,8 +43,8 @@ pub(crate) type CommittedLeaderId =
 /// An entry's term and index.
 pub(crate) type LogId = openraft::LogId<CommittedLeaderId>;
 
-/// A Raft vote: a term, and the candidate or leader that this replica supports in it.
+/// A Raft vote: a term, and the candidate or leader that this replica supports in that term.
 pub(crate) type Vote = openraft::impls::Vote<leader_id_std::LeaderId<u64, ReplicaId>>;
 
-/// The members of a group, and the entry that set them.
+/// The members of a group, and the ID of the log entry that defined this membership.
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;

@@ -1,4 +1,4 @@
-//! Application of commands. Each change validates first, and modifies the state only when it can no longer fail.
+//! Applies commands. Each change is fully validated before it modifies the state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,7 +49,8 @@ impl ConsumerGroup {
         self.members().len() == 0 && self.offsets().len() == 0
     }
 
-    /// Checks the size limit of the coordinator's state. `others_bytes` is the size of everything outside this group.
+    /// Checks that adding `more` bytes and removing `less` keeps the coordinator's state within its size limit.
+    /// `others_bytes` is the size of the state without this group.
     fn check_growth(&self, others_bytes: usize, more: usize, less: usize) -> Result<(), GroupError> {
         // A change that does not grow the state is never rejected.
         if more <= less { Ok(()) } else { GroupLimit::StateBytes.check(others_bytes + self.bytes() + more - less) }

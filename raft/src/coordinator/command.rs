@@ -31,7 +31,7 @@ pub enum GroupChange {
     Leave {
         /// The members to remove. Unknown members are ignored.
         member_ids: Vec<MemberId>,
-        /// Time by the coordinator's clock, in Unix milliseconds.
+        /// When the members left, in Unix milliseconds by the coordinator's clock.
         time_ms: i64,
     },
     /// Reassigns partitions, atomically.
@@ -58,10 +58,10 @@ pub enum GroupChange {
         /// The partitions whose offsets are deleted. Partitions without a committed offset are ignored.
         partitions: Vec<LogIdentity>,
     },
-    /// Deletes a group without members, including its offsets.
+    /// Deletes a group and its offsets. The group must have no members.
     Delete {
-        /// Deletes only if the group has been inactive since this time, by the coordinator's clock, in Unix
-        /// milliseconds.
+        /// If set, the group is deleted only if it has been inactive since this time (Unix milliseconds, by the
+        /// coordinator's clock).
         inactive_since_ms: Option<i64>,
     },
 }
@@ -82,7 +82,7 @@ pub struct Transfer {
 pub struct Committer {
     /// Member ID.
     pub member_id: MemberId,
-    /// The latest group epoch that the member knew when it read the records covered by this commit.
+    /// The group epoch as the member knew it when it read the records that it now commits.
     pub epoch: GroupEpoch,
 }
 

@@ -76,7 +76,7 @@ impl GroupLimit {
     #[must_use]
     pub const fn max(self) -> usize {
         match self {
-            // Enough for about 400,000 offsets, yet small enough to fit into a snapshot file with its other fields.
+            // Enough for about 400,000 offsets, yet small enough to leave room for the other fields of a snapshot file.
             Self::StateBytes => 32 * 1024 * 1024,
             Self::OffsetMetadataBytes => 4096,
             Self::MemberBytes => 64 * 1024,

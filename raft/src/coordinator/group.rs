@@ -36,7 +36,7 @@ impl fmt::Display for GroupEpoch {
     }
 }
 
-/// Estimated size of a member, owner or offset in the stored state, excluding its strings.
+/// The estimated number of bytes that one member, owner or offset adds to the stored state, not counting its strings.
 const ENTRY_BYTES: usize = 64;
 
 /// A group with members or committed offsets.
@@ -48,14 +48,14 @@ pub struct ConsumerGroup {
     /// The owner of each assigned partition. Every owner is a current member of the group.
     pub(super) owners: BTreeMap<LogIdentity, Owner>,
     pub(super) offsets: BTreeMap<LogIdentity, CommittedOffset>,
-    /// Each topic's partition count when the group was first assigned that topic. The count is 0 for a topic that was
-    /// added to an already assigned group.
+    /// How many partitions each topic had when it was first assigned in this group. The count is 0 for a topic that was
+    /// added after the group's first assignment.
     pub(super) partition_counts: BTreeMap<TopicId, u32>,
     /// Index of `owners` by member. Members without partitions are absent.
     owned: BTreeMap<MemberId, BTreeSet<LogIdentity>>,
     /// The member ID of each static member, by instance ID.
     instances: BTreeMap<InstanceId, MemberId>,
-    /// Estimated size in the stored state.
+    /// Estimated size of this group when encoded.
     bytes: usize,
 }
 
@@ -68,7 +68,7 @@ pub struct Member {
     pub client_id: String,
     /// Rack of the consumer.
     pub rack: Option<Rack>,
-    /// Topics subscribed by name. They may not exist yet.
+    /// The topics that the member subscribes to by name. They need not exist yet.
     pub topics: BTreeSet<TopicName>,
     /// A regular expression. The member subscribes to all matching topics, in addition to `topics`.
     pub pattern: Option<String>,
@@ -76,7 +76,7 @@ pub struct Member {
     pub assignor: Assignor,
     /// Session timeout in milliseconds.
     pub session_timeout_ms: u32,
-    /// Maximum time to release a revoked partition, in milliseconds.
+    /// How long the member may take to release a revoked partition, in milliseconds.
     pub rebalance_timeout_ms: u32,
 }
 
@@ -108,11 +108,11 @@ impl Member {
 pub struct Owner {
     /// Member ID.
     pub member_id: MemberId,
-    /// Epoch of the assignment. Commits with an older epoch are rejected.
+    /// The group epoch in which the member got the partition. Commits with an older epoch are rejected.
     pub since: GroupEpoch,
 }
 
-/// Committed offset of a group in a partition.
+/// The offset that a group has committed for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedOffset {
     /// Offset of the next record to read.
@@ -280,8 +280,8 @@ impl ConsumerGroup {
         self.offsets.get(&partition)
     }
 
-    /// Lists each topic's partition count when the group was first assigned that topic. The count is 0 for a topic that
-    /// was added to an already assigned group.
+    /// Lists how many partitions each topic had when it was first assigned in this group. The count is 0 for a topic
+    /// that was added after the group's first assignment.
     pub fn partition_counts(&self) -> impl ExactSizeIterator<Item = (TopicId, u32)> {
         self.partition_counts.iter().map(|(topic_id, count)| (*topic_id, *count))
     }
@@ -293,14 +293,14 @@ impl ConsumerGroup {
         self.partition_counts.get(&partition.topic_id).is_some_and(|count| partition.partition.get() >= *count)
     }
 
-    /// Checks whether partitions were ever assigned in this group. Stays true after their owners and offsets are gone,
-    /// for example because the topic was deleted.
+    /// Checks whether this group has ever had a partition assigned. Stays true even if no owners or offsets remain, for
+    /// example because the topic was deleted.
     pub(super) fn was_assigned(&self) -> bool {
         !self.partition_counts.is_empty() || self.last_active_ms > i64::MIN
     }
 
-    /// Returns the time of the last leave or commit, by the coordinators' clocks, in Unix milliseconds. Only meaningful
-    /// while the group has no members.
+    /// Returns when a member last left or an offset was last committed, in Unix milliseconds by the coordinator's
+    /// clock. Only meaningful while the group has no members.
     #[must_use]
     pub fn last_active_ms(&self) -> i64 {
         self.last_active_ms

@@ -27,8 +27,8 @@ const ENTRY_BYTES: usize = 256 * 1024;
 /// command falls as the load rises.
 const ENTRIES_MAX: usize = 2;
 
-/// The consumer groups of one coordinator, as applied by this replica. Changes require that this replica is the leader.
-/// Clones share the same groups.
+/// This replica's view of the consumer groups of one coordinator. Only the leader can change them. Clones share the
+/// same groups.
 #[derive(Clone)]
 pub struct Coordinator {
     groups: SharedGroups,

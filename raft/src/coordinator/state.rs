@@ -14,7 +14,7 @@ use super::{ConsumerGroup, CoordinatorCommand, GroupChange};
 pub struct CoordinatorState {
     /// The consumer groups by ID. A group with neither members nor offsets is removed.
     pub(super) groups: BTreeMap<GroupId, Arc<ConsumerGroup>>,
-    /// Estimated size of the groups and their names in the stored state.
+    /// Estimated encoded size of all groups, including their names.
     pub(super) bytes: usize,
 }
 
@@ -32,8 +32,8 @@ impl CoordinatorState {
         self.groups.get(group_id).cloned()
     }
 
-    /// Prepares a command to be proposed. An assignment may add topics to an already assigned group. This sets their
-    /// partition counts to 0, so that the group reads all their partitions from the first record.
+    /// Prepares a command to be proposed. If the command assigns new topics in a group that has had an assignment
+    /// before, sets their partition counts to 0. The group then reads all their partitions from the first record.
     ///
     /// The leader does this before proposing. If the state machine did it, brokers of different releases would apply
     /// the same command differently.

@@ -33,8 +33,8 @@ impl CoordinatorMachine {
         }
         let payload = frame.payload().filter(|_| frame.frame_type() == FrameType::CoordinatorCommand);
         let payload = payload.ok_or_else(|| foreign_entry(frame))?;
-        // Fail if a command cannot be decoded, as when a later release wrote it. Skipping it would make replicas
-        // diverge.
+        // Fail if a command cannot be decoded, for example because a later release wrote it. Skipping the command would
+        // make replicas diverge.
         let commands = CoordinatorCommand::decode_all(&payload).map_err(io::Error::other)?;
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
         let outcomes = commands.iter().map(|command| groups.apply(frame.stamp().index, command));

@@ -29,10 +29,10 @@ const TURN: Duration = Duration::from_millis(150);
 /// The timeout for pre-votes.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The minimum interval between two attempts to find or elect a leader for the same group.
+/// The minimum interval between a group's attempts to find or elect a leader.
 const ASK_AGAIN: Duration = Duration::from_millis(300);
 
-/// The state of a group without a known live leader.
+/// What the failure detector tracks for a group that has no known live leader.
 #[derive(Debug, Default)]
 struct Unled {
     /// When this replica last asked a leader for heartbeats, or started an election.
@@ -41,9 +41,9 @@ struct Unled {
 
 /// What the failure detector has decided to do about a group.
 enum Action {
-    /// Send Raft heartbeats to the followers, because they or this leader may have missed a leader change.
+    /// Send Raft heartbeats to the followers, because either side may have missed a leader change.
     Heartbeat(Open),
-    /// Ask the replica that claims to lead to confirm its leadership with a Raft heartbeat.
+    /// Another replica claims to be the leader. Ask it to confirm that with a Raft heartbeat.
     Ask(LogIdentity, Open, LeaderClaim),
     /// Start an election, because the leader's broker is down and it is this replica's turn to be the candidate.
     TakeOver(LogIdentity, Open),
@@ -176,7 +176,7 @@ fn is_heard_by_majority(open: &Open, heard: &PeerHeartbeats) -> bool {
     configs.all(|config| config.iter().filter(|id| is_there(id)).count() * 2 > config.len())
 }
 
-/// Prompts a replica that claims to lead to send Raft heartbeats to all followers. The prompt is a pre-vote request.
+/// Sends a pre-vote request to a replica that claims to lead. This makes it send Raft heartbeats to all followers.
 async fn ask(peers: Peers, group: LogIdentity, open: Open, claim: LeaderClaim) {
     let ballot = ballot(&open, false);
     let request = wire::request(group, claim.leader, Message::PreVote(wire::ballot(&ballot)));
@@ -241,7 +241,7 @@ pub(crate) async fn pre_vote(
     Some(VoteResponse::new(vote, last, !is_led && request.last_log_id >= last))
 }
 
-/// Creates a vote request for this replica in the next term.
+/// Creates the request with which this replica asks for votes in the next term.
 fn ballot(open: &Open, is_leader_gone: bool) -> VoteRequest<TypeConfig> {
     let term = open.raft.server_metrics().borrow_watched().vote.leader_id.term;
     let last = open.raft.data_metrics().borrow_watched().last_log;

@@ -32,7 +32,7 @@ pub struct Elections {
 }
 
 impl Elections {
-    /// Returns a function that records an election won by the replica of this group.
+    /// Returns a callback to run whenever this broker's replica of the group wins an election.
     pub(crate) fn of(
         &self,
         group: LogIdentity,

@@ -9,13 +9,13 @@ use tokio::time::Instant;
 
 use crate::consensus::state_machine::RaftHandle;
 
-/// The lease is renewed once it is this old, which is well before openraft would reject writes.
+/// The lease is renewed at this age, well before it expires and openraft starts to reject writes.
 const FRESH: Duration = Duration::from_millis(600);
 
 /// Renews the leader's lease when the last acknowledgement from a quorum is too old.
 pub(crate) struct Lease {
     raft: RaftHandle,
-    /// When a renewal was last attempted. Prevents a retry before every write while no follower is reachable.
+    /// When a renewal was last attempted. While no follower is reachable, this keeps writes from each trying again.
     asked: Option<Instant>,
 }
 

@@ -10,8 +10,8 @@ use crate::peers::LeaderClaim;
 use crate::replica_id::ReplicaId;
 use crate::replicated_log::Leadership;
 
-/// Publishes the leadership until the group stops, and then reports no leader. Calls `won` when this replica starts to
-/// serve.
+/// Publishes each leadership change. When the group stops, publishes that there is no leader. Calls `won` when this
+/// replica starts to serve as leader.
 ///
 /// Two inputs do not come from openraft. `begun_term` is the newest term whose first entry is applied.
 /// [`successor`](crate::peers::Open::successor) is a replica whose broker claims to lead in a later term.

@@ -110,7 +110,7 @@ async fn idle_partition_is_compacted_when_its_segment_is_due() {
     assert_eq!(group.reader().end_index(), end_index, "cleanup appends nothing more");
 }
 
-/// Regression: one append with a clock that was a year ahead stopped retention for a year.
+/// Regression: a single append made while the clock was a year ahead stopped retention for a year.
 #[tokio::test]
 async fn retention_resumes_after_a_clock_that_was_ahead_is_corrected() {
     let (machine, _host, group) = start(SimulatedEnvironment::new(5)).await;

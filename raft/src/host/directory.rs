@@ -21,7 +21,7 @@ const BOOT_FILE: &str = "boot";
 /// thus from using that broker's Raft votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DirectoryIdentity {
-    /// Random ID of the cluster, fixed for its life.
+    /// Random ID of the cluster. It never changes.
     pub cluster_id: ClusterId,
     /// Random ID of the directory. Distinguishes a wiped directory from the original.
     pub directory_id: DirectoryId,

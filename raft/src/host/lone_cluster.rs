@@ -19,7 +19,7 @@ use crate::metadata::group::MetadataGroup;
 use crate::metadata::topic::METADATA_LOG;
 use crate::peers::AddressBook;
 
-/// How long a single broker may take to become leader of its metadata group.
+/// How long to wait for a lone broker to become the leader of its metadata group.
 const LEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the identity of the data directory if its broker created the cluster and has never had peers; otherwise

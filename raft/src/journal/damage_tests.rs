@@ -14,7 +14,7 @@ use super::test_journals::{
     Asked, DIR, SMALL, State, TrackedJournal, group, machine_with_journal, open, purge_mark, vote,
 };
 
-/// A closed journal to be damaged. It lists the states that recovery may legitimately return, latest first.
+/// A closed journal for a test to damage, and the states that recovery may return for it, latest first.
 struct Sample {
     name: &'static str,
     machine: SimulatedEnvironment,

@@ -56,7 +56,7 @@ pub enum JournalFault {
         /// Length of the file.
         len_bytes: u64,
     },
-    /// The full copy of the state, with which every journal file starts, is incomplete.
+    /// Every journal file starts with a full copy of the state. In this file, that copy is incomplete.
     #[error("initial state is damaged at byte {position_bytes}")]
     Base {
         /// Position of the first invalid record.

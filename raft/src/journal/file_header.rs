@@ -33,8 +33,7 @@ pub(super) struct FileHeader {
     pub(super) state: FileState,
     /// Orders the two journal files. The number increases with each switch from one file to the other.
     pub(super) generation: u64,
-    /// A random input to the record checksums, so that records left from an earlier use of the file fail their
-    /// checksum.
+    /// A random value mixed into the record checksums. It makes records left from an earlier use of the file invalid.
     pub(super) salt: u64,
     /// Sequence number of the first record.
     pub(super) first_sequence: u64,

@@ -44,7 +44,7 @@ pub(super) fn scan(bytes: &[u8], header: &FileHeader) -> Result<Scan, JournalFau
     }
 }
 
-/// Returns the highest `durable_end` in any valid record after a position.
+/// Searches the bytes after `position` for valid records, and returns their highest `durable_end`.
 fn durable_end_after(bytes: &[u8], position: usize, header: &FileHeader) -> Option<u64> {
     let seed = header.seed();
     let later = (position..bytes.len()).step_by(RECORD_ALIGNMENT).skip(1);

@@ -18,7 +18,7 @@ const HEADER: FileHeader = FileHeader {
     base_end_bytes: FILE_HEADER_BYTES as u64,
 };
 
-/// Encodes a file from entries with their `sequence` and `durable_end`.
+/// Builds a journal file. Each tuple holds an entry, its `sequence` and its `durable_end`.
 fn file_of(entries: &[(Entry, u64, u64)]) -> Vec<u8> {
     let mut bytes = HEADER.encode().to_vec();
     for (entry, sequence, durable_end) in entries {

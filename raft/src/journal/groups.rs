@@ -34,8 +34,8 @@ impl Groups {
         self.0
     }
 
-    /// Applies an entry. The latest vote and purge mark win. A committed index never decreases, and is ignored for an
-    /// unknown group.
+    /// Applies an entry. A vote or purge mark replaces the previous one. A committed index is ignored if it is lower
+    /// than the current one, or if the group is unknown.
     pub(super) fn apply(&mut self, entry: &Entry) {
         match *entry {
             Entry::Vote(group, vote) => self.0.entry(group).or_default().vote = Some(vote),

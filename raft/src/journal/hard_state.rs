@@ -1,4 +1,4 @@
-//! Durable Raft state of a group outside its log.
+//! The durable Raft state that a group keeps outside its log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ impl HardStates {
         self.0.lock().get(&group).copied().unwrap_or_default()
     }
 
-    /// Updates the state of a group after it was saved.
+    /// Updates this copy of a group's state, after the journal has saved the change.
     pub(crate) fn change(&self, group: LogIdentity, change: impl FnOnce(&mut HardState)) {
         change(self.0.lock().entry(group).or_default());
     }

@@ -15,15 +15,15 @@ use crate::replica_id::ReplicaId;
 /// Size of the header, before the payload.
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
 
-/// Every record's length is a multiple of this, so that the search for records after damage checks only every eighth
-/// byte.
+/// Every record's length is a multiple of this. When recovery searches for records beyond a damaged one, it therefore
+/// needs to try only every eighth byte.
 pub(super) const RECORD_ALIGNMENT: usize = 8;
 
 /// Maximum size of a record. This is far more than needed today, so that a later release's larger records are not
 /// mistaken for a torn tail.
 pub(super) const RECORD_BYTES_MAX: usize = 1280;
 
-/// Maximum sequence number that is accepted. Leaves room to add to it without overflow.
+/// The highest valid sequence number. It is low enough that additions cannot overflow.
 pub(super) const SEQUENCE_MAX: u64 = i64::MAX.unsigned_abs();
 
 const CRC_BYTES: usize = 4;
@@ -50,7 +50,7 @@ pub(super) enum Entry {
 pub(super) struct Stamp {
     /// The previous record's sequence number plus one.
     pub(super) sequence: u64,
-    /// Every record below this number was durable when this one was written. Never above `sequence`.
+    /// All records with sequence numbers below this value were durable when this one was written. At most `sequence`.
     pub(super) durable_end: u64,
 }
 

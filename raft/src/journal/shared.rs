@@ -11,14 +11,14 @@ use tidelog_proto::ids::RaftIndex;
 use super::error::{SaveError, SubmitError};
 use super::record::Entry;
 
-/// Maximum number of groups with a pending committed index. It only bounds memory use: no broker hosts this many
-/// groups.
+/// At most this many groups can have a committed index waiting to be written. The limit only bounds memory use: no
+/// broker hosts this many groups.
 const NOTED_GROUPS_MAX: usize = 1 << 20;
 
-/// Committed indexes that wait for the next write.
+/// The committed indexes that have not been written yet, by group.
 pub(super) type Noted = BTreeMap<LogIdentity, RaftIndex>;
 
-/// Receives the outcome of a request, once.
+/// A callback that is called once with the outcome of a request.
 pub(super) type Completion = Box<dyn FnOnce(Result<(), SaveError>) + Send>;
 
 /// An entry to be made durable, and the callback that receives the outcome.
@@ -43,7 +43,7 @@ pub(super) struct State {
     noted: Noted,
     /// Set by a tick: pending committed indexes must be written even if no request is waiting.
     is_ticked: bool,
-    /// Reason why new requests are rejected.
+    /// Why new requests are rejected; `None` while they are accepted.
     refusal: Option<SubmitError>,
     /// Outcome of the shutdown; `None` while the journal runs.
     pub(super) ended: Option<Result<(), SaveError>>,

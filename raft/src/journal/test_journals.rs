@@ -58,7 +58,7 @@ pub(super) enum Asked {
     Committed(LogIdentity, RaftIndex),
 }
 
-/// Outcomes in order of completion: number of the request, and whether it was saved.
+/// The completed requests, in order of completion. Each has the request's number, and whether it was saved.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outcomes(Arc<Mutex<Vec<(usize, bool)>>>);
 
@@ -167,7 +167,7 @@ impl TrackedJournal {
         state
     }
 
-    /// Checks that `found` is a valid state after this run.
+    /// Checks that recovery may return the state `found` after this run.
     pub(super) fn check(&self, found: &State) {
         let outcomes = self.outcomes();
         let numbers: Vec<usize> = outcomes.iter().map(|(number, _)| *number).collect();

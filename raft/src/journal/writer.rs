@@ -73,7 +73,7 @@ impl JournalWriter {
         &self.groups
     }
 
-    /// Writes entries and pending committed indexes, and makes them durable, with one write and one sync.
+    /// Makes entries and pending committed indexes durable, with one write and one sync.
     ///
     /// # Errors
     /// See [`SaveError`].
@@ -191,8 +191,8 @@ impl JournalWriter {
         Ok(())
     }
 
-    /// Preallocates both files to hold the state of `groups` groups, with headroom if the files have to grow. On a full
-    /// disk, known groups can therefore still save their votes, and only new groups are rejected.
+    /// Preallocates enough space in both files for `groups` groups, plus headroom if the files have to grow. When the
+    /// disk is full, existing groups can therefore still save their votes, and only new groups are rejected.
     fn reserve(&mut self, groups: usize) -> Result<(), SaveError> {
         let needed_bytes = FILE_HEADER_BYTES as u64 + groups as u64 * GROUP_STATE_BYTES_MAX;
         if needed_bytes <= self.live.len_bytes.min(self.spare.len_bytes) {
@@ -215,7 +215,7 @@ impl JournalWriter {
         Ok(())
     }
 
-    /// Stores the failure, so that nothing is written or retried any more.
+    /// If `outcome` is an error, stores it, so that nothing is written or retried afterwards.
     fn poison_on_error(&mut self, outcome: Result<(), SaveError>) -> Result<(), SaveError> {
         outcome.inspect_err(|error| self.failed = Some(error.clone()))
     }

@@ -1,5 +1,4 @@
-//! Application of commands, one file per subject. Each command validates first, and modifies the state only when it can
-//! no longer fail.
+//! Applies commands, with one file per subject. Each command is fully validated before it modifies the state.
 
 mod allocate_producer_ids;
 mod alter_topic_configs;
@@ -54,8 +53,8 @@ impl MetadataState {
         Ok(outcome)
     }
 
-    /// Returns the outcome of a command without applying it. The outcome may differ by the time the command is
-    /// committed.
+    /// Returns the outcome that a command would have now, without applying it. The real outcome may differ, because the
+    /// state can change before the command is committed.
     ///
     /// # Errors
     /// Fails if the command would be rejected.

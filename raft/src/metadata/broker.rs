@@ -6,7 +6,7 @@ use crate::metadata::{Address, BootId, ClusterVersion, DirectoryId, Rack};
 /// the broker's replica of the metadata group, which exists before any command.
 pub const FIRST_INCARNATION: u32 = 1;
 
-/// What the metadata keeps about a removed broker, until its ID registers again with another data directory.
+/// What the metadata remembers about a removed broker. Kept until its ID is registered with a new data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemovedBroker {
     /// The removed broker's data directory. No broker may register with it again.
@@ -31,10 +31,10 @@ pub struct Broker {
     pub boot_id: BootId,
     /// Newest cluster version that the broker supports.
     pub cluster_version_max: ClusterVersion,
-    /// The incarnation number for the ID of the broker's next new replica. It never decreases, so no replica ID is used
-    /// twice.
+    /// The incarnation number that the next new replica on this broker will get in its ID. It never decreases, so no
+    /// replica ID is used twice.
     pub next_incarnation: u32,
-    /// Whether an operator has retired the broker's data directory, which permits one registration with a new
-    /// directory.
+    /// Whether an operator has retired the broker's data directory. If so, the broker may register a new directory,
+    /// once.
     pub is_replaced: bool,
 }

@@ -6,8 +6,8 @@ use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 use super::{Address, BootId, ClusterId, ClusterVersion, DirectoryId, Rack};
 use crate::replica_id::ReplicaId;
 
-/// A change to the metadata. Contains all random and time-dependent values, so that every replica reaches the same
-/// state.
+/// A change to the metadata. Any random or time-dependent value is chosen by the proposer and stored in the command, so
+/// that every replica reaches the same state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetadataCommand {
     /// Creates the cluster. Must be the first command. Repeating it with the same ID has no effect.
@@ -75,7 +75,7 @@ pub enum MetadataCommand {
         /// replicas.
         replicas: Vec<ReplicaId>,
     },
-    /// Confirms that a removed replica's data is deleted.
+    /// Confirms that a broker has deleted the data of a replica that was removed from its partition.
     ReplicaRemoved {
         /// Topic ID.
         topic_id: TopicId,
@@ -145,8 +145,8 @@ pub struct RegisterBroker {
     /// How often a broker has started on this data directory, including this start. The broker persists the number
     /// before it registers.
     pub boot_counter: u64,
-    /// A random ID for this run of the process. It distinguishes a retried registration from one by another process
-    /// with the same boot counter.
+    /// A random ID for this run of the process. If two registrations have the same boot counter, it shows whether the
+    /// second is a retry or comes from another process.
     pub boot_id: BootId,
     /// Newest cluster version that the broker supports.
     pub cluster_version_max: ClusterVersion,
@@ -159,15 +159,15 @@ pub struct CreateTopic {
     pub topic_id: TopicId,
     /// Name. Starts with `__` if and only if the topic is internal.
     pub name: TopicName,
-    /// Whether the topic is internal to the brokers.
+    /// Whether the topic is for the brokers' own use.
     pub internal: bool,
     /// The brokers of each partition. There must be at least one partition, and all must have the same number of
     /// replicas.
     pub assignments: Vec<Assignment>,
     /// Configs that override the defaults. A key may appear only once.
     pub configs: Vec<ConfigChange>,
-    /// Replication factor that applies once enough brokers are registered; `None` keeps the number of replicas in
-    /// `assignments`. Requires [`ClusterVersion::SECOND`].
+    /// The replication factor to grow to once enough brokers are registered. With `None`, the topic keeps the number of
+    /// replicas in `assignments`. Requires [`ClusterVersion::SECOND`].
     pub replicas_wanted: Option<u32>,
 }
 
@@ -195,7 +195,7 @@ pub struct Assignment {
     pub brokers: Vec<BrokerId>,
 }
 
-/// A change to one config, as requested. Keys and values are validated when the command is applied.
+/// A change to one config, not yet validated. The key and value are validated when the command is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigChange {
     /// Key.

@@ -21,7 +21,7 @@ pub enum MetadataError {
         /// Current cluster ID.
         cluster_id: ClusterId,
     },
-    /// The cluster version is below the current one, or invalid.
+    /// The requested cluster version is invalid, or below the current one.
     #[error("cluster version {found} is below the minimum of {}", .current.unwrap_or(ClusterVersion::FIRST))]
     ClusterVersion {
         /// Current version; `None` before the cluster is created.
@@ -96,9 +96,9 @@ pub enum MetadataError {
     RolledBack {
         /// Broker ID.
         broker_id: BrokerId,
-        /// Registered number of starts.
+        /// The boot counter that the broker last registered.
         registered: u64,
-        /// Number of starts according to the directory.
+        /// The boot counter found in the directory.
         found: u64,
     },
     /// A topic of this name exists. If `topic_id` equals the requested ID, an earlier attempt of the same request
@@ -110,7 +110,7 @@ pub enum MetadataError {
         /// ID of the existing topic.
         topic_id: TopicId,
     },
-    /// The ID belongs to another topic, a deleted one or the metadata group.
+    /// The topic ID is already used by another topic, by a deleted topic or by the metadata group.
     #[error("topic ID {topic_id} is already used")]
     TopicIdTaken {
         /// Topic ID.
@@ -128,7 +128,7 @@ pub enum MetadataError {
         /// Name.
         name: TopicName,
     },
-    /// The topic is internal to the brokers.
+    /// The topic is internal, so clients cannot change it.
     #[error("topic {name} is internal and cannot be changed")]
     InternalTopic {
         /// Name of the topic.
@@ -210,7 +210,7 @@ pub enum MetadataError {
         /// Name.
         name: GroupId,
     },
-    /// A queue of this name exists, for another topic.
+    /// A queue of this name already exists and reads another topic.
     #[error("queue {name} already exists, for another topic")]
     QueueExists {
         /// Name.
@@ -219,7 +219,7 @@ pub enum MetadataError {
     /// A queue config is invalid.
     #[error(transparent)]
     QueueConfig(#[from] QueueConfigError),
-    /// The counter from which queues get their numeric IDs is exhausted.
+    /// All numeric queue IDs are used.
     #[error("all queue numbers are used")]
     QueuesUsedUp,
     /// A limit is exceeded.

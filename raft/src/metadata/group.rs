@@ -36,13 +36,13 @@ use crate::replica_id::ReplicaId;
 use crate::replicated_log::{Leadership, ProduceError};
 use crate::snapshot::format::StateContent;
 
-/// Timeout for proposing a command, including leader elections.
+/// How long a proposal may take, including any wait for a leader election.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for connecting to a broker that may be the leader.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long to wait for a leadership change before asking another broker for the leader.
+/// How long to wait for news of a leader before asking another broker which one leads.
 const PROPOSE_RETRY: Duration = Duration::from_millis(100);
 
 /// A replica of the metadata group.
@@ -51,7 +51,7 @@ pub struct MetadataGroup {
     peers: Peers,
 }
 
-/// Shared state of the replica, for requests from other brokers. Clones share the same replica.
+/// The part of the metadata replica that serves requests from other brokers. Clones share the same replica.
 #[derive(Clone)]
 pub(crate) struct LocalMetadata {
     replica: Arc<Replica>,
@@ -219,7 +219,7 @@ impl MetadataGroup {
         self.local.replica.raft.voter_ids().map(ReplicaId::broker).collect()
     }
 
-    /// Makes one membership change that brings the metadata group closer to the set of registered brokers. Only the
+    /// Makes one membership change, so that the metadata group gradually matches the registered brokers. Only the
     /// leader needs to call this.
     ///
     /// # Errors
@@ -276,7 +276,7 @@ impl MetadataGroup {
 enum Asked {
     /// The command was applied at this Raft index.
     Applied(RaftIndex),
-    /// The asked broker is not the leader. Contains the leader, if that broker knows it.
+    /// That broker is not the leader. Holds the leader, if the broker knows it.
     Elsewhere(Option<BrokerId>),
 }
 
@@ -333,8 +333,8 @@ pub(crate) fn metadata_replica(broker_id: BrokerId, directory_id: DirectoryId) -
     ReplicaId::new(broker_id, u32::from_le_bytes([a, b, c, d]))
 }
 
-/// Returns how many of the brokers vote in the metadata group. The count is odd, because one more voter would enlarge
-/// the quorum without tolerating more failures.
+/// Returns how many voters the metadata group should have in a cluster of this size. The count is odd, because one more
+/// voter would enlarge the quorum without tolerating more failures.
 const fn voter_count(brokers: usize) -> usize {
     match brokers {
         0..=2 => 1,
@@ -375,7 +375,7 @@ pub enum ProposeError {
     /// The command is rejected. The metadata is unchanged.
     #[error("{0}")]
     Refused(MetadataError),
-    /// The command is rejected by the leader on another broker.
+    /// The command was forwarded to the leader on another broker, which rejected it.
     #[error("{message}")]
     RefusedElsewhere {
         /// Error code for the reply.

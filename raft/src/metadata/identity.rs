@@ -1,4 +1,4 @@
-//! IDs of clusters, data directories and process runs, and the cluster version.
+//! The cluster version, and the IDs that identify a cluster, a data directory and one run of a process.
 
 use std::fmt;
 
@@ -26,7 +26,7 @@ macro_rules! random_id {
         }
 
         impl fmt::Display for $name {
-            /// Writes the hyphenated form of a UUID, like topic IDs.
+            /// Formats the ID as a hyphenated UUID, the same format as for topic IDs.
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 TopicId::new(self.0).fmt(f)
             }
@@ -35,12 +35,12 @@ macro_rules! random_id {
 }
 
 random_id! {
-    /// ID of a cluster, fixed for its life.
+    /// ID of a cluster. It never changes.
     ClusterId
 }
 
 random_id! {
-    /// ID of a data directory, from its first start until it is wiped.
+    /// ID of a data directory. It is created at the first start, and lost when the directory is wiped.
     DirectoryId
 }
 

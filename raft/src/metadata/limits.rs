@@ -61,7 +61,7 @@ impl MetadataLimit {
     /// Returns the name and the maximum value.
     const fn definition(self) -> (&'static str, u64) {
         match self {
-            // Every broker keeps all topics in memory, and replies about all topics list each of them.
+            // Every broker keeps all topics in memory, and some replies list every topic.
             Self::Topics => ("topics_max", 10_000),
             // One command contains the assignments of all partitions and must stay small.
             Self::PartitionsPerTopic => ("partitions_per_topic_max", 4_096),
@@ -74,7 +74,7 @@ impl MetadataLimit {
             Self::ProducerIdsPerBlock => ("producer_ids_per_block_max", 1_000_000),
             // Far more than is needed to set every config to its longest value.
             Self::ConfigsBytes => ("configs_bytes", 16 * 1024),
-            // The leaders of a topic keep the state of all its queues in memory. Dead-letter queues count too.
+            // Each partition leader keeps the state of all queues on its topic in memory. Dead-letter queues count too.
             Self::Queues => ("queues_max", 2_000),
             // This limit exists because the metadata stores a start offset for every partition of every queue.
             Self::QueuePartitions => ("queue_partitions_max", 1_000_000),

@@ -14,7 +14,7 @@ pub enum MetadataOutcome {
     Unchanged,
     /// The cluster was created.
     ClusterFormatted,
-    /// The cluster uses this version.
+    /// The cluster version was set to this value.
     ClusterVersionSet(ClusterVersion),
     /// The broker was registered, or its registration updated.
     BrokerRegistered(BrokerId),
@@ -42,7 +42,7 @@ pub enum MetadataOutcome {
     ReplicaDataDeleted {
         /// Topic ID.
         topic_id: TopicId,
-        /// Whether all brokers have confirmed, so that the topic ID is no longer kept.
+        /// Whether every broker has now confirmed. If so, the metadata forgets the topic ID.
         is_forgotten: bool,
     },
 }

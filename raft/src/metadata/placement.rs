@@ -11,12 +11,12 @@ use tidelog_proto::text::Counted;
 
 use super::{Assignment, MetadataState, Rack};
 
-/// Load of a broker that is available for replicas.
+/// The current load of a broker on which replicas may be placed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerLoad {
     /// Broker ID.
     pub broker_id: BrokerId,
-    /// The broker's rack. A broker without one counts as the only broker on its own rack.
+    /// The broker's rack. A broker without a rack is treated as if it had a rack to itself.
     pub rack: Option<Rack>,
     /// Number of replicas on the broker.
     pub replicas: usize,
@@ -95,7 +95,7 @@ pub fn place(
     Ok(assignments)
 }
 
-/// Counts the chosen brokers on the same rack as broker `at`.
+/// Counts how many brokers in `chosen` share a rack with the broker at position `at` in `loads`.
 pub(super) fn rack_mates(loads: &[BrokerLoad], chosen: &[usize], at: usize) -> usize {
     let rack = loads[at].rack.as_ref();
     chosen.iter().filter(|&&other| rack.is_some() && loads[other].rack.as_ref() == rack).count()

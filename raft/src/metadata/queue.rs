@@ -1,4 +1,4 @@
-//! Queues: their topic, the offsets where they start, and their configs.
+//! The metadata of a queue: its topic, its start offsets and its configs.
 
 mod configs;
 

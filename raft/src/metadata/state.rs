@@ -18,7 +18,7 @@ use crate::replica_id::ReplicaId;
 /// snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetadataState {
-    /// Index of the last change; 0 before the first.
+    /// Raft index of the last entry that changed the metadata; 0 if none has yet.
     pub(super) metadata_version: RaftIndex,
     /// The ID and version of the cluster; `None` until the cluster is created. All other fields are empty until then.
     pub(super) cluster: Option<Cluster>,
@@ -87,8 +87,8 @@ impl MetadataState {
         }
     }
 
-    /// Returns the version of the metadata: the index of the last change; 0 before the first. Comparable between
-    /// brokers.
+    /// Returns the metadata version: the Raft index of the last entry that changed the metadata, or 0 if none has yet.
+    /// Versions from different brokers can be compared.
     #[must_use]
     pub fn metadata_version(&self) -> RaftIndex {
         self.metadata_version
@@ -198,7 +198,7 @@ impl MetadataState {
         self.deleted.iter().map(|(id, topic)| (*id, topic))
     }
 
-    /// Lists the deleted topics for which this broker has yet to confirm that it deleted the files, ordered by ID.
+    /// Lists the deleted topics that still await this broker's confirmation that their files are gone, ordered by ID.
     pub fn deletions_pending_on(&self, broker_id: BrokerId) -> impl Iterator<Item = TopicId> {
         let pending = self.deleted.iter().filter(move |(_, topic)| topic.pending.contains(&broker_id));
         pending.map(|(id, _)| *id)
@@ -210,8 +210,8 @@ impl MetadataState {
         self.queues.get(name)
     }
 
-    /// Returns the numeric ID of the most recently created queue. A higher ID means that this broker has not applied
-    /// that queue's creation yet.
+    /// Returns the numeric ID of the most recently created queue. If a queue has a higher ID, this broker has not
+    /// applied its creation yet.
     pub fn last_queue(&self) -> QueueNumber {
         QueueNumber::new(self.last_queue)
     }

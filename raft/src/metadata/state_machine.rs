@@ -57,8 +57,8 @@ impl MetadataMachine {
     pub(crate) fn apply(&mut self, frame: &Frame) -> io::Result<Outcome> {
         let payload = frame.payload().filter(|_| frame.frame_type() == FrameType::CoordinatorCommand);
         let payload = payload.ok_or_else(|| foreign_entry(frame))?;
-        // Fail if the command cannot be decoded, as when a later release wrote it. Skipping it would make replicas
-        // diverge.
+        // Fail if the command cannot be decoded, for example because a later release wrote it. Skipping the command
+        // would make replicas diverge.
         let command = MetadataCommand::decode(&payload).map_err(io::Error::other)?;
         let index = frame.stamp().index;
         let outcome: Result<_, MetadataError> = self.state.apply(index, &command);

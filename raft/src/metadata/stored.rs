@@ -27,7 +27,7 @@ mod messages {
     include!("../generated/tidelog.metadata.rs");
 }
 
-/// A value with the stored form `S`.
+/// A value that is stored as the protobuf type `S`.
 pub(crate) trait Stored<S>: Sized {
     /// Returns the stored form.
     fn stored(&self) -> S;
@@ -219,7 +219,7 @@ pub enum StoredError {
         /// Name of the field.
         field: &'static str,
     },
-    /// This release would encode the value differently. The bytes are from a later release or invalid.
+    /// Re-encoding the decoded value gives different bytes. The input is invalid, or a later release wrote it.
     #[error("metadata has an unknown encoding, possibly from a later release")]
     NotOurs,
 }

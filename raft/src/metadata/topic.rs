@@ -24,7 +24,7 @@ pub struct Topic {
     pub id: TopicId,
     /// Unique name. May be reused after the topic is deleted.
     pub name: TopicName,
-    /// Whether the topic is internal to the brokers. Clients cannot change or delete it.
+    /// Whether the topic is for the brokers' own use. Clients cannot change or delete it.
     pub internal: bool,
     /// Intended number of replicas of each partition.
     pub replication_factor: u32,
@@ -66,8 +66,8 @@ impl Topic {
         u32::try_from(self.partitions.len()).unwrap_or(u32::MAX)
     }
 
-    /// Returns the lowest replica count of any partition, or `replication_factor` if that is higher. The count can
-    /// exceed the factor, because replicas may have been added since the topic was created.
+    /// Returns the number of replicas that every partition has, but at least `replication_factor`. The result can be
+    /// higher than that, because replicas may have been added since the topic was created.
     #[must_use]
     pub fn replicas_each(&self) -> u32 {
         let fewest = self.partitions.iter().map(|partition| partition.replicas.len()).min().unwrap_or(0);
@@ -105,8 +105,7 @@ impl Partition {
         self.replicas.iter().chain(&self.leaving).chain(&self.left)
     }
 
-    /// Checks whether a replica is waiting for its broker to delete its old files, before it is rebuilt under the same
-    /// ID.
+    /// Checks whether a replica is due to be rebuilt under the same ID, but its broker has yet to delete the old files.
     #[must_use]
     pub fn awaits_removal(&self) -> bool {
         self.wanted_joining().any(|replica| self.left.contains(&replica))

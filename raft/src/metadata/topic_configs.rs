@@ -32,7 +32,7 @@ pub use value::{ConfigKind, ConfigValue};
 
 use super::command::ConfigChange;
 
-/// Configs set for a topic. Also used for the topic defaults in a broker's config file.
+/// The configs that are explicitly set for a topic. The same type holds the topic defaults from a broker's config file.
 ///
 /// Every value is valid for its key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -110,8 +110,8 @@ impl TopicConfigs {
         self.set.iter().map(|(key, value)| (*key, *value))
     }
 
-    /// Returns the effective value of a config. The topic's own value takes precedence over the broker's topic defaults
-    /// in `broker`, which take precedence over the built-in default.
+    /// Returns the effective value of a config: the topic's own value if set, else the broker-wide default in `broker`,
+    /// else the built-in default.
     #[must_use]
     pub fn in_force(&self, key: TopicConfigKey, broker: &Self) -> ConfigInForce {
         let of = |source, value| ConfigInForce { key, value, source };
@@ -121,7 +121,7 @@ impl TopicConfigs {
             .unwrap_or_else(|| of(ConfigSource::Default, key.default_value()))
     }
 
-    /// Lists the effective values of all configs on a broker, ordered by key.
+    /// Lists the effective value of every config, ordered by key. `broker` holds the broker-wide defaults.
     pub fn describe(&self, broker: &Self) -> impl Iterator<Item = ConfigInForce> {
         TopicConfigKey::ALL.iter().map(|key| self.in_force(*key, broker))
     }

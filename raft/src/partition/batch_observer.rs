@@ -18,7 +18,7 @@ pub enum Stage {
     Replicate(BrokerId),
 }
 
-/// Receives the start and end time of each stage that one batch passes.
+/// Receives the start and end time of each stage that a batch goes through.
 pub trait ObserveStages: fmt::Debug + Send + Sync {
     /// Reports a completed stage. Runs on tasks of the group and on the storage thread, and must not block.
     fn passed(&self, stage: Stage, began_at: Instant, ended_at: Instant);

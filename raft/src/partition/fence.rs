@@ -1,4 +1,4 @@
-//! Prevents the append of a batch after a rejected one.
+//! Keeps a batch from being appended if Raft has rejected an earlier batch.
 //!
 //! The sequencer checks the sequence number of an idempotent batch on the assumption that all batches proposed before
 //! it will be appended. But Raft may reject one proposal and accept the next, for example when the lease expires and is
@@ -27,7 +27,7 @@ pub(crate) struct Ticket {
 }
 
 impl Fence {
-    /// Issues a ticket for a batch that the leader of `term` checks now.
+    /// Issues a ticket for a batch whose sequence number is being checked. `term` is the leader's current term.
     pub(crate) fn ticket(&self, term: RaftTerm) -> Ticket {
         Ticket { term, refusals: self.refusals.load(Ordering::Acquire) }
     }

@@ -147,7 +147,7 @@ async fn deletion_of_records_resumes_once_the_disk_has_space() {
     for number in 0..10 {
         append(&group, batch(&[&value(number)], None)).await.expect("there is space");
     }
-    // This append starts a new segment, which leaves room for a small entry after the disk is filled.
+    // This append starts a new segment. That segment still has room for a small entry once the disk is full.
     append(&group, batch(&["small"], None)).await.expect("there is space");
     machine.fill();
     let deleted = tokio::time::timeout(PATIENCE, group.delete_records(Offset::new(5))).await.expect("it is answered");

@@ -46,8 +46,8 @@ mod delivery_state;
 
 pub use delivery_state::Hold;
 
-/// Maximum number of batches that wait between their sequence check and their proposal to Raft. A longer queue allows
-/// larger appends, but more batches fail at once. The callers limit the total bytes.
+/// Maximum number of batches that have passed the sequence check but are not yet proposed to Raft. A longer queue
+/// allows larger appends, but also lets more batches fail at once. The callers limit the total bytes.
 const PROPOSALS_MAX: usize = 1024;
 
 /// How long a replica may be without a leader before it redirects its readers. Most elections end sooner.
@@ -128,8 +128,8 @@ impl Group {
         self.replica.close().boxed()
     }
 
-    /// Stops the group without syncing, because its files are about to be deleted. The syncs of a regular close would
-    /// needlessly delay other groups.
+    /// Stops the group without syncing. Use it when the group's files are about to be deleted: the syncs of a regular
+    /// close would needlessly delay other groups.
     ///
     /// # Errors
     /// The group had stopped already.
@@ -146,7 +146,7 @@ impl Group {
         .boxed()
     }
 
-    /// Changes the log's config, and how durable an entry must be to count as flushed. Applies to later appends.
+    /// Changes the log's config and `durability`, which decides when an entry counts as flushed. Affects later appends.
     ///
     /// # Errors
     /// A value is out of bounds, or the log is closed.
@@ -155,7 +155,7 @@ impl Group {
         with_writer(&self.replica.log.handle, move |writer| writer.set_config(config)).await
     }
 
-    /// Transfers leadership to broker `to`, or else the most up-to-date replica. Waits until the target leads.
+    /// Transfers leadership to broker `to`, by default to the most up-to-date replica. Waits until the target leads.
     ///
     /// # Errors
     /// This replica does not lead, no such replica can take over, or none did in time.
@@ -163,7 +163,7 @@ impl Group {
         self.replica.transfer_leadership(move |id| to.is_none_or(|to| id.broker() == to)).boxed()
     }
 
-    /// Waits up to 3 s until all of this replica's proposals are answered, after another replica has taken over.
+    /// Waits up to 3 s for all of this replica's proposals to be answered. Call it after a leadership transfer.
     pub fn drained(&self) -> BoxFuture<'_, ()> {
         self.replica.drained().boxed()
     }
@@ -174,7 +174,7 @@ impl Group {
         self.replica.log.repair.is(Health::Lost)
     }
 
-    /// Returns for how long the disk has made no progress; `None` if it is idle, or writes only wait for free space.
+    /// Returns how long the disk has been stalled; `None` if it is idle, or writes are merely waiting for free space.
     #[must_use]
     pub fn stalled_for(&self) -> Option<Duration> {
         self.replica.log.stalled_for()
@@ -186,8 +186,8 @@ impl Group {
         self.replica.raft.voter_ids().collect()
     }
 
-    /// Returns the lag of each other replica in entries, including entries in flight; empty if this replica does not
-    /// lead.
+    /// Returns by how many entries each other replica lags, counting entries in flight as missing. Empty if this
+    /// replica is not the leader.
     #[must_use]
     pub fn entries_behind(&self) -> Vec<(ReplicaId, u64)> {
         self.replica.entries_behind()
@@ -207,7 +207,7 @@ impl Group {
         self.replica.id
     }
 
-    /// On the leader, makes the next membership change towards the wanted replicas. No step lowers the number of
+    /// Makes the next membership change on the way to `replicas`. Call it on the leader. No step lowers the number of
     /// copies, and a new leader can resume after any step. The reassignment is done only once the replicas in `joining`
     /// have caught up.
     ///
@@ -241,7 +241,7 @@ impl Group {
     ) -> BoxFuture<'a, Result<(), CleanUpError>> {
         async move {
             if self.coordinator.is_some() {
-                // A coordinator's log has no retention: it deletes the entries that a snapshot covers.
+                // A coordinator's log has no retention. Instead, entries are deleted once a snapshot covers them.
                 return self.replica.release_segments(Release::Applied, None).await.map_err(CleanUpError::Io);
             }
             if self.replica.accepting().is_ok() {
@@ -287,7 +287,7 @@ impl Group {
         written.map_err(|_| ProduceError::Stopped)
     }
 
-    /// Compacts segments once, if due.
+    /// Runs one round of compaction, if one is due.
     async fn compact(&self, now_ms: i64, limits: DecodeLimits) -> Result<(), CleanUpError> {
         let handle = &self.replica.log.handle;
         let plan = ask_writer(handle, move |writer| writer.plan_compaction(now_ms, limits)).await;

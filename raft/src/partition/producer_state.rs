@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use tidelog_proto::batch::ProducerStamp;
 use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence};
 
-/// The number of recent batches kept per producer, and also the maximum that a producer may have in flight. A retry of
-/// an older batch gets an error instead of its original offset.
+/// How many recent batches are remembered per producer. A producer may have at most this many in flight. Retrying an
+/// older batch returns an error instead of the original offset.
 pub const BATCHES_MAX: usize = 16;
 
 /// A sequence number at most this far behind the expected one counts as a duplicate. Any other mismatch counts as a
@@ -61,7 +61,7 @@ pub struct Producer {
 pub struct ProducedBatch {
     /// The sequence number of its first record.
     pub base_sequence: Sequence,
-    /// The number of offsets that the batch occupies, at least 1. The batch uses as many sequence numbers.
+    /// The number of offsets that the batch occupies, at least 1. It uses one sequence number per offset.
     pub offset_count: u32,
     /// The offset of its first record.
     pub base_offset: Offset,
@@ -77,7 +77,7 @@ pub enum Verdict {
 }
 
 impl ProducedBatch {
-    /// Returns the sequence number after the batch.
+    /// Returns the first sequence number after this batch.
     fn next_sequence(&self) -> Sequence {
         self.base_sequence.advanced_by(self.offset_count)
     }
@@ -122,7 +122,7 @@ impl Producer {
         })
     }
 
-    /// Adds a batch. A batch of another epoch replaces all earlier batches.
+    /// Records a batch. If its producer epoch differs from the current one, all earlier batches are forgotten.
     pub(crate) fn note(&mut self, epoch: ProducerEpoch, batch: ProducedBatch) {
         if self.epoch != epoch {
             self.epoch = epoch;
@@ -148,7 +148,7 @@ impl Producers {
         self.by_id.get(&id)
     }
 
-    /// Lists the producers, longest inactive first.
+    /// Lists the producers, starting with the least recently active.
     pub fn iter(&self) -> impl Iterator<Item = (ProducerId, &Producer)> {
         self.by_last_index.values().filter_map(|id| self.by_id.get(id).map(|producer| (*id, producer)))
     }

@@ -24,8 +24,8 @@ pub(crate) struct Sequencer {
     /// Set when a batch is rejected while others are in flight. New idempotent batches are refused until none is in
     /// flight.
     is_draining: bool,
-    /// The first rejected batch of each producer without a committed batch. An unknown producer may start at any
-    /// sequence number, so without this map its next batch would be accepted and leave a gap.
+    /// For each producer that has no committed batch yet, the first batch that was rejected. An unknown producer may
+    /// start at any sequence number, so without this map its next batch would be accepted and leave a gap.
     refused: HashMap<ProducerId, (ProducerEpoch, Sequence)>,
 }
 
@@ -36,8 +36,8 @@ const REFUSED_MAX: usize = 1024;
 #[derive(Debug)]
 struct InFlight {
     expected: Producer,
-    /// The producer's batches in flight, oldest first. They complete in this order, except that a rejection may come
-    /// early.
+    /// The producer's batches in flight, oldest first. They complete in this order, except that a batch may be rejected
+    /// before earlier ones complete.
     batches: VecDeque<WaitedFor>,
 }
 
@@ -145,7 +145,7 @@ impl Sequencer {
         self.committed.apply(stamp, batch, index, append_time_ms);
     }
 
-    /// Records the outcome of a proposed batch. Returns the waiters of its retries, which get the same outcome.
+    /// Records the outcome of a proposed batch. Returns the callers that retried it, which must get the same outcome.
     pub(crate) fn answered(&mut self, batch: Sequenced, is_committed: bool) -> Vec<Waiter> {
         let id = batch.stamp.id;
         if !is_committed && self.committed.get(id).is_none() {

@@ -65,8 +65,8 @@ impl DataMachine {
             }
             FrameType::QueueChange => {
                 let payload = frame.payload().ok_or_else(|| foreign_entry(frame))?;
-                // Fail if the change cannot be decoded, as when a later release wrote it. Skipping it would make
-                // replicas diverge.
+                // Fail if the change cannot be decoded, for example because a later release wrote it. Skipping the
+                // change would make replicas diverge.
                 let change = QueueChange::decode(&payload).map_err(io::Error::other)?;
                 let is_applied = self.partition.queues().apply(&change, stamp.index);
                 Ok(if is_applied { Outcome::QueueChanged } else { Outcome::None })

@@ -1,4 +1,4 @@
-//! A replica exposes entries to readers, and acknowledges them to its leader, only once they are in its own log.
+//! A replica must have an entry in its own log before it shows the entry to readers or acknowledges it to the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +32,8 @@ fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(term), index)
 }
 
-/// Regression: the high watermark of a snapshot was published while the log still ended with entries of a former
-/// leader. Waiting readers got records that were never committed.
+/// Regression: a replica published a snapshot's high watermark while its log still ended with a former leader's
+/// entries. Waiting readers got records that were never committed.
 #[tokio::test]
 async fn snapshot_is_visible_only_after_the_log_restarts() {
     let (fixture, log, mut store) = open_store(GROUP, 0);

@@ -25,8 +25,8 @@ pub(crate) struct AddressBook {
     /// The current address of each broker. It is the registered address, unless discovery has found the broker
     /// elsewhere.
     known: watch::Sender<BTreeMap<BrokerId, Address>>,
-    /// The registered address of each broker in the last metadata seen. The metadata overrides a discovered address
-    /// only when the registered address changes.
+    /// Each broker's registered address, as of the last metadata update. A discovered address stays in use until the
+    /// registered address changes.
     registered: Mutex<BTreeMap<BrokerId, Address>>,
 }
 
@@ -103,7 +103,7 @@ impl AddressBook {
         }
     }
 
-    /// Returns the environment that stores the addresses.
+    /// Returns the environment through which the address file is accessed.
     pub(crate) fn environment(&self) -> &Arc<dyn Environment> {
         &self.environment
     }
@@ -124,7 +124,7 @@ impl AddressBook {
         });
     }
 
-    /// Sets the current address of a broker that moved, regardless of the metadata. Returns whether it changed.
+    /// Records that a broker has moved, overriding its address in the metadata. Returns whether the address changed.
     pub(crate) fn move_to(&self, broker: BrokerId, address: &Address) -> bool {
         self.known.send_if_modified(|known| known.insert(broker, address.clone()).as_ref() != Some(address))
     }
@@ -143,8 +143,8 @@ impl AddressBook {
                 (broker, found.cloned().unwrap_or(registered))
             };
             brokers = now.into_iter().map(current).collect();
-            // Keep the address of a removed broker until the next start: it may still be a member of the metadata
-            // group.
+            // Keep a removed broker's address until this broker restarts. The removed broker may still be a member of
+            // the metadata group.
             let removed = known.iter().filter(|(broker, _)| metadata.was_removed(**broker));
             brokers.extend(removed.map(|(broker, address)| (*broker, address.clone())));
             std::mem::replace(known, brokers.clone()) != brokers

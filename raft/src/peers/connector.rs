@@ -16,8 +16,8 @@ use tonic::transport::{Channel, Endpoint, Error};
 
 use crate::metadata::{Address, ClusterId};
 
-/// The maximum size of a message between brokers. A message bundles several requests, and must have room for the
-/// largest batch on top of an almost full bundle.
+/// The maximum size of a message between brokers. A message bundles several requests. Even when it is almost full, the
+/// largest possible batch must still fit.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 80 * 1024 * 1024;
 
 /// The timeout for opening a connection.
@@ -29,8 +29,8 @@ const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(1), Duration::from
 /// The largest HTTP/2 frame. Large frames carry large batches in fewer pieces.
 const FRAME_BYTES_MAX: u32 = 512 * 1024;
 
-/// The maximum size of a response message, except for segment data. The responses to a whole bundle of requests fit
-/// into this size.
+/// The maximum size of a response message, unless it carries segment data. Enough for the responses to all requests of
+/// one message.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 type Connecting = BoxFuture<'static, Result<Channel, Error>>;
@@ -50,14 +50,14 @@ pub struct Found {
     pub brokers: Vec<KnownBroker>,
 }
 
-/// An entry in the list of brokers that a peer has reported.
+/// One of the brokers that a peer reports as members of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownBroker {
     /// Its broker id.
     pub broker_id: BrokerId,
     /// The address that the reporting peer uses for this broker.
     pub address: Address,
-    /// Whether the broker is registered with a data directory that is not retired. If so, no new broker may use its id.
+    /// Whether the broker is registered and its data directory is not retired. If so, no new broker may use its id.
     pub is_registered: bool,
 }
 
@@ -92,7 +92,7 @@ impl Connector {
         })
     }
 
-    /// Connects to the broker at an address for requests between brokers.
+    /// Connects to the peer API of the broker at an address.
     pub(super) async fn connect(&self, address: &Address) -> Result<PeerClient<Channel>, Status> {
         Ok(PeerClient::new(self.channel(address).await?)
             .max_decoding_message_size(ANSWER_BYTES_MAX)

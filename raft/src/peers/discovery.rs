@@ -17,7 +17,7 @@ use crate::metadata::Address;
 /// The maximum number of addresses to probe in one search. No cluster has this many brokers.
 const ADDRESSES_MAX: usize = 1000;
 
-/// A broker of another cluster at a configured address.
+/// A broker that answered at a configured address but belongs to another cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stranger {
     /// The configured address.

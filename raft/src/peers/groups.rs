@@ -30,10 +30,10 @@ pub(crate) struct Open {
     pub(crate) replica: ReplicaId,
     pub(crate) raft: RaftHandle,
     pub(crate) leadership: watch::Receiver<Leadership>,
-    /// The latest term in which this replica started a leadership transfer. It no longer acts as leader in that term.
+    /// The latest term in which this replica started to transfer its leadership. It no longer leads in that term.
     pub(crate) given_up: Arc<AtomicU64>,
     pub(crate) log: Arc<ReplicaLog>,
-    /// Whether no leader is known, or this replica leads without contact to a majority.
+    /// True if no leader is known, or if this replica is the leader but cannot reach a majority.
     pub(crate) is_cut_off: Arc<watch::Sender<bool>>,
     /// Another replica that, according to broker heartbeats, leads in a later term. Tracked here because the local Raft
     /// instance may not notice the new leader while the disk is stalled.
@@ -67,7 +67,7 @@ impl Groups {
         self.open.send_modify(|open| drop(open.insert(group, opened)));
     }
 
-    /// Returns all open replicas. The guard blocks opening and closing of replicas.
+    /// Returns all open replicas. While the guard is held, no replica can be opened or closed.
     pub(crate) fn all(&self) -> watch::Ref<'_, BTreeMap<LogIdentity, Open>> {
         self.open.borrow()
     }

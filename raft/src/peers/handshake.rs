@@ -58,8 +58,8 @@ impl BrokerStart {
         is_same_cluster && introduction.to_broker_id != self.identity.broker_id.get()
     }
 
-    /// Checks the handshake of a caller against the metadata known here. Returns the caller, or the reason for the
-    /// rejection.
+    /// Checks a caller's handshake against the local metadata. Returns the caller's broker ID, or the reason for
+    /// rejecting it.
     pub(super) fn judge(
         &self,
         introduction: Option<&peer::Introduction>,

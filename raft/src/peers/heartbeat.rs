@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::wire;
 use crate::replica_id::ReplicaId;
 
-/// A broker without a heartbeat for this long counts as down.
+/// A broker counts as down if no heartbeat has arrived from it for this long.
 pub(super) const SILENCE: Duration = Duration::from_millis(1000);
 
 /// The number of clock readings kept per broker. Several are needed, because a delayed heartbeat distorts its reading.
@@ -36,7 +36,7 @@ pub(crate) struct Heartbeats {
     /// This broker's clock, with which the clocks of other brokers are compared.
     environment: Arc<dyn Environment>,
     heard: Mutex<PeerHeartbeats>,
-    /// Incremented to wake watchers when the set of groups that a broker leads changes, or a broker stops listening.
+    /// Incremented to wake watchers when a broker gains or loses a leadership, or starts to refuse connections.
     news: watch::Sender<u64>,
 }
 
@@ -90,7 +90,7 @@ impl Heartbeats {
         self.heard.lock()
     }
 
-    /// Watches a counter that increases when a broker's leaderships change or a broker stops listening.
+    /// Watches a counter that increases when a broker gains or loses a leadership, or starts to refuse connections.
     pub(crate) fn news(&self) -> watch::Receiver<u64> {
         self.news.subscribe()
     }
@@ -154,7 +154,7 @@ impl PeerHeartbeats {
         self.brokers.get(&broker).is_some_and(Broker::is_up)
     }
 
-    /// Returns the clock difference in milliseconds for each broker that is up and has enough readings.
+    /// Returns how far each broker's clock is ahead, in milliseconds. Only covers live brokers with enough readings.
     pub(super) fn clocks(&self) -> BTreeMap<BrokerId, i64> {
         let up = self.brokers.iter().filter(|(_, broker)| broker.is_up());
         up.filter_map(|(id, broker)| Some((*id, broker.clock_ahead_ms()?))).collect()
@@ -170,7 +170,7 @@ impl PeerHeartbeats {
         self.brokers.get(&broker).is_some_and(|broker| broker.is_up() && broker.leads.contains_key(&group))
     }
 
-    /// Returns the leadership claim with the highest term for a group, among the other brokers that are up.
+    /// Returns the group's leader according to the other live brokers. If several claim to lead, the highest term wins.
     pub(crate) fn leader(&self, group: LogIdentity) -> Option<LeaderClaim> {
         let up = self.brokers.values().filter(|broker| broker.is_up());
         up.filter_map(|broker| broker.leads.get(&group)).max().copied()

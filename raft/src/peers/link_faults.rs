@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use tidelog_proto::ids::BrokerId;
 use tokio::sync::watch;
 
-/// The brokers that fault injection cuts off. Requests and responses to them are dropped, but their messages still
-/// arrive.
+/// The brokers that fault injection cuts off. Everything sent to them is dropped, but messages from them still arrive.
 #[derive(Debug)]
 pub(crate) struct Cuts(watch::Sender<BTreeSet<BrokerId>>);
 
@@ -15,7 +14,7 @@ impl Cuts {
         Self(watch::Sender::new(BTreeSet::new()))
     }
 
-    /// Drops all messages to these brokers from now on, and delivers to all others.
+    /// From now on, drops all messages to the brokers in `to`. Any other broker is no longer cut off.
     pub(crate) fn set(&self, to: BTreeSet<BrokerId>) {
         self.0.send_replace(to);
     }

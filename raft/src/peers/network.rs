@@ -1,4 +1,4 @@
-//! openraft's network for one group, over streams that all groups share.
+//! Implements openraft's network interface for one group. All groups send over the same streams.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -40,7 +40,7 @@ use crate::replica_id::ReplicaId;
 /// Maximum number of requests in flight from one group to one follower. Each carries up to 1 MiB of entries.
 const IN_FLIGHT_MAX: usize = 8;
 
-/// How long to wait for an open stream before the follower counts as unreachable.
+/// How long to wait for the stream to open before the follower counts as unreachable.
 const OPEN_WITHIN: Duration = Duration::from_secs(1);
 
 /// Snapshots are sent in parts of at most this many bytes.
@@ -59,7 +59,7 @@ pub(crate) struct PeerNetwork {
     group: LogIdentity,
     to: ReplicaId,
     link: Arc<Link>,
-    /// Whether to use the stream for votes and heartbeats, where requests do not queue behind log entries.
+    /// Whether to send on the urgent stream, which keeps votes and heartbeats from queuing behind log entries.
     is_urgent: bool,
 }
 
@@ -87,7 +87,7 @@ fn unreachable(to: ReplicaId) -> Unreachable<TypeConfig> {
 }
 
 impl PeerNetwork {
-    /// Returns the last index in this broker's log of the group.
+    /// Returns the index of the last entry in the local replica's log.
     fn last_index(&self) -> u64 {
         let log = self.peers.groups().log(self.group);
         log.map_or(0, |log| log.reader.end_index().get().saturating_sub(1))
@@ -204,7 +204,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin> Appends<
         Ok(())
     }
 
-    /// Checks whether the follower is not a voter yet. A follower that has been a voter is never throttled again.
+    /// Checks whether the follower is still a learner. Once it has become a voter, it is never throttled again.
     fn is_still_newcomer(&self) -> bool {
         let raft = self.peers.groups().raft(self.group).filter(|_| self.group != METADATA_LOG);
         raft.is_some_and(|raft| raft.voter_ids().all(|voter| voter != self.to))

@@ -19,15 +19,15 @@ use tonic::{Status, Streaming};
 use super::Peers;
 use super::heartbeat::SILENCE;
 
-/// Maximum number of requests, from all groups together, that are queued for one stream. The queue is long enough to
-/// fill a message, and short enough for a slow peer to exert back-pressure on the groups.
+/// Maximum number of requests queued for one stream, across all groups. This is enough to fill a message, yet few
+/// enough that a slow peer soon slows the groups down.
 const REQUESTS_MAX: usize = 64;
 
 /// A message is sent once it has this many bytes, or earlier if no more requests are waiting.
 const MESSAGE_BYTES: usize = 1024 * 1024;
 
-/// The number of unanswered requests at which the stream starts to prune those whose callers have given up. Without
-/// pruning, they could accumulate while a peer is slow.
+/// Once this many requests are unanswered, the stream starts to forget those whose callers have given up. Otherwise
+/// they could pile up while a peer is slow.
 const WAITING_MIN: usize = 1024;
 
 /// The timeout for opening the stream.
@@ -104,7 +104,7 @@ impl Lane {
         Self { open, task: tokio::spawn(keep_open(peers, to, sender)) }
     }
 
-    /// Returns the open stream, or waits for one until the timeout.
+    /// Returns the stream, waiting up to `within` for it to open.
     pub(crate) async fn open(&self, within: Duration) -> Option<Arc<OpenLane>> {
         let mut open = self.open.clone();
         let opened = timeout(within, open.wait_for(Option::is_some)).await.ok()?.ok()?;
@@ -121,7 +121,7 @@ impl Lane {
 }
 
 impl OpenLane {
-    /// Waits for room for one request; `None` once the stream broke.
+    /// Waits until the stream has room for one request; `None` if the stream has broken.
     pub(crate) async fn slot(&self) -> Option<Slot<'_>> {
         let permit = self.requests.reserve().await.ok()?;
         Some(Slot { lane: self, permit })
@@ -235,7 +235,7 @@ fn outgoing(
     stream::iter([introduction]).chain(rest)
 }
 
-/// Estimates the bytes of a request in a message.
+/// Estimates how many bytes a request adds to a message.
 pub(super) fn bytes_of(request: &peer::Request) -> usize {
     const WITHOUT_FRAMES: usize = 128;
     let Some(Message::Append(append)) = &request.message else { return WITHOUT_FRAMES };

@@ -40,8 +40,8 @@ impl Peers {
         Ok(parts.map(move |part| read_part(part?, group.seed())).boxed())
     }
 
-    /// Copies the leader's compacted segments before installing its snapshot, because a snapshot contains no records.
-    /// The local log then continues after the copied segments, with the first entry that the snapshot does not cover.
+    /// Copies the leader's compacted segments. Call it before installing the snapshot, which has no records. The local
+    /// log then continues after the copied segments, with the first entry that the snapshot does not cover.
     pub(super) async fn take_over(
         &self,
         log: &ReplicaLog,
@@ -67,7 +67,7 @@ impl Peers {
         Ok(())
     }
 
-    /// Streams the entries that another broker requests, at the rate of the throttle.
+    /// Streams the entries that another broker has requested, no faster than the throttle allows.
     pub(super) fn log_parts(
         &self,
         request: &peer::ReadLogRequest,

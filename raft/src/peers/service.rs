@@ -30,10 +30,10 @@ use crate::snapshot::format::{StateContent, StoredState};
 /// The timeout for the caller's handshake.
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a vote request waits for its target replica, which this broker may be about to open.
+/// How long a vote request waits for its target replica to be opened on this broker.
 const OPENING_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// How long to wait for the log to be reset to start after an installed snapshot.
+/// After a snapshot is installed, the log is reset to start after it. This is how long to wait for that reset.
 const REPLACED_WITHIN: Duration = Duration::from_secs(20);
 
 /// The maximum number of responses in one message.
@@ -160,8 +160,8 @@ impl Peer for PeerService {
             // openraft responds before the log is reset to start after the snapshot. Wait for that reset, because the
             // leader takes the response as proof that this replica has everything that the snapshot covers.
             let is_held = !is_taken || timeout(REPLACED_WITHIN, log.holds(applied)).await == Ok(true);
-            // The copied segments no longer need protection from compaction if the snapshot was rejected or is fully
-            // installed. After a timeout they stay protected, because the log has yet to be reset.
+            // Allow compaction of the copied segments again if the snapshot was rejected or is fully installed. After a
+            // timeout they must stay protected, because the log has yet to be reset.
             if !is_taken || is_held {
                 log.hold_beginning(None);
             }
@@ -199,7 +199,7 @@ struct Session {
     requests: Streaming<peer::Requests>,
     /// Requests in progress, each with its size in bytes.
     at_work: FuturesUnordered<BoxFuture<'static, (peer::Answer, usize)>>,
-    /// The bytes of all requests in progress. At the limit the stream stops reading, which slows the caller down.
+    /// The total size of the requests in progress. At the limit, reading pauses, which slows the caller down.
     at_work_bytes: usize,
 }
 

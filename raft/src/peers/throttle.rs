@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 pub(crate) struct Pace {
     /// The rate limit; `None` means unlimited.
     bytes_per_second: Option<u64>,
-    /// When the next bytes may be sent.
+    /// The earliest time at which more data may be sent.
     next: Mutex<Instant>,
 }
 
@@ -19,8 +19,8 @@ impl Pace {
         Self { bytes_per_second, next: Mutex::new(Instant::now()) }
     }
 
-    /// Waits until bytes may be sent. Concurrent callers may all proceed at once; later callers then wait long enough
-    /// to make up for all the bytes sent.
+    /// Waits until the rate limit allows sending. Concurrent callers may all proceed at once and exceed the limit.
+    /// Later callers then wait longer to make up for it.
     pub(crate) async fn ready(&self) {
         let next = *self.next.lock();
         if next > Instant::now() {

@@ -115,7 +115,7 @@ pub(crate) fn appended(result: StreamAppendResult<TypeConfig>) -> Reply {
     }
 }
 
-/// Decodes the response to appended entries; `None` if it answers another kind of request.
+/// Decodes the response to an append request; `None` if the reply is for another kind of request.
 pub(crate) fn read_appended(reply: Reply) -> Option<StreamAppendResult<TypeConfig>> {
     match reply {
         Reply::Matched(matched) => Some(Ok(read_if_said(matched.last)?)),
@@ -174,7 +174,7 @@ pub(crate) fn transfer_answer(response: &TransferLeaderResponse<TypeConfig>) -> 
     Reply::Transfer(peer::TransferAnswer { accepted: response.is_ok(), vote, last })
 }
 
-/// Decodes the response to a transfer of leadership.
+/// Decodes the response to a leadership transfer request.
 pub(crate) fn read_transfer_answer(
     request: &TransferLeaderRequest<TypeConfig>,
     reply: Reply,

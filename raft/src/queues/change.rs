@@ -32,8 +32,8 @@ impl fmt::Display for QueueNumber {
     }
 }
 
-/// A change to one queue in one partition. It lists the new state of each record, so replicas need no decisions of
-/// their own to apply it.
+/// A change to one queue in one partition. It lists the new state of each affected record, so replicas can apply it
+/// without deciding anything themselves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueChange {
     /// The queue.
@@ -48,7 +48,7 @@ pub struct QueueChange {
     /// Advances the frontier, the offset at which new records begin. A lower value than the current one is ignored.
     /// Records below the frontier count as settled unless the state lists them as unsettled.
     pub frontier: Offset,
-    /// Records that are now settled and need no stored outcome (`Ending`). Their state is removed.
+    /// Records that are now settled, and whose outcome (`Ending`) need not be kept. Their state is removed.
     pub settled: Runs,
     /// Unsettled records with their new state.
     pub unsettled: Vec<RecordRun>,
@@ -59,8 +59,8 @@ pub struct QueueChange {
     pub blocked: OffsetMap,
     /// Settled records, each with an [`Ending`](super::Ending) that says how it was settled.
     pub endings: OffsetMap,
-    /// Failed deliveries of records in `unsettled`, ordered by offset. The details stay in the log entry, and the state
-    /// keeps only that entry's index.
+    /// The failed deliveries, ordered by offset. Each belongs to a record in `unsettled`. The details stay in the log
+    /// entry, and the state keeps only that entry's index.
     pub failures: Vec<Failure>,
     /// Results that consumers attached to accepted records. The values stay in the log entry, and the state keeps only
     /// that entry's index.
@@ -73,7 +73,7 @@ pub struct QueueChange {
     /// The new value of [`QueueState::lock_blocks`](super::QueueState::lock_blocks), which reserves lock IDs. Ignored
     /// unless it is higher than the current value.
     pub lock_blocks: u64,
-    /// Sets or replaces the writer of dead letters.
+    /// If set, the producer that writes dead letters from now on.
     pub dead_letter_writer: Option<DeadLetterWriter>,
     /// The number of accepted records in this change.
     pub accepted: u64,
@@ -105,7 +105,7 @@ pub struct Failure {
     pub member: Option<Arc<str>>,
     /// A human-readable reason for the failure.
     pub reason: Option<Arc<str>>,
-    /// The log entry with the previous failure of the record.
+    /// The index of the log entry that describes this record's previous failure.
     pub previous: Option<RaftIndex>,
 }
 
@@ -147,7 +147,7 @@ pub struct Forget {
 pub struct Seek {
     /// The offset from which the queue delivers next.
     pub offset: Offset,
-    /// The seek invalidates all record locks with an ID up to and including this one.
+    /// The highest lock ID that the seek invalidates. All lower IDs become invalid too.
     pub last_lock: u64,
 }
 

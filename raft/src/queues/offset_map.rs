@@ -1,4 +1,4 @@
-//! A map from offsets to small values, in about 8 bytes per entry.
+//! A map from offsets to small values. It uses about 8 bytes per entry.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,8 +10,8 @@ use tidelog_proto::ids::Offset;
 /// The maximum number of entries in a chunk. It bounds the cost of an update, which may copy and scan a whole chunk.
 const CHUNK_ENTRIES_MAX: usize = 512;
 
-/// The number of low bits that hold the value in each `u64` entry. The high bits hold the offset, relative to the
-/// chunk's base offset.
+/// Each entry is one `u64`. This many low bits hold the value. The high bits hold the offset, relative to the chunk's
+/// base offset.
 const VALUE_BITS: u32 = 48;
 const DISTANCE_MAX: u64 = u64::MAX >> VALUE_BITS;
 
@@ -51,7 +51,7 @@ impl OffsetMap {
         self.len * 10 + self.chunk_bytes()
     }
 
-    /// Returns the memory that the chunks need besides their entries.
+    /// Returns the memory overhead of the chunks, not counting their entries.
     pub(super) fn chunk_bytes(&self) -> usize {
         self.chunks.len() * 96
     }
@@ -186,7 +186,7 @@ impl OffsetMap {
         self.chunks.range(..=offset.get()).next_back().map(|(base, _)| *base)
     }
 
-    /// Returns a base offset for a new chunk, given that no existing chunk reaches `offset`.
+    /// Picks the base offset of a new chunk that will hold `offset`. No existing chunk may cover `offset`.
     fn free_base(&self, offset: Offset) -> u64 {
         let free_from = self.base_at(offset).map_or(0, |base| base + DISTANCE_MAX + 1);
         free_from.max(offset.get() & !DISTANCE_MAX)

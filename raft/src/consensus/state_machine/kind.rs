@@ -1,4 +1,4 @@
-//! The state machines of all kinds of groups behind one type, so that openraft is compiled only once.
+//! Wraps the state machines of all kinds of groups in one type, so that openraft is compiled only once.
 
 use std::io;
 
@@ -78,7 +78,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Rejects the snapshot of another kind of group.
+    /// Rejects a snapshot that belongs to another kind of group.
     pub(crate) fn check_kind(&self, content: &StateContent) -> io::Result<()> {
         match (self, content) {
             (Self::Data(_), StateContent::Data(_))

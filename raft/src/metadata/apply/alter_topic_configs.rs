@@ -24,7 +24,7 @@ impl MetadataState {
         Ok(MetadataOutcome::TopicConfigsAltered(topic))
     }
 
-    /// Returns a topic that clients may change.
+    /// Looks up a topic, and checks that clients may change it.
     pub(super) fn changeable_topic(&self, topic_id: TopicId) -> Result<&Arc<Topic>, MetadataError> {
         let topic = self.topic(topic_id).ok_or(MetadataError::UnknownTopic { topic_id })?;
         if topic.internal { Err(MetadataError::InternalTopic { name: topic.name.clone() }) } else { Ok(topic) }

@@ -38,8 +38,8 @@ impl MetadataState {
         Ok(MetadataOutcome::ReplicasAssigned(topic))
     }
 
-    /// Clears the topic's pending replication factor (`replicas_wanted`) once every partition has reached it, or when a
-    /// reassignment has reduced a partition's replicas (`is_fewer`).
+    /// Clears the topic's pending replication factor (`replicas_wanted`) once every partition has that many replicas.
+    /// Also clears it if `is_fewer`, which means that a reassignment has lowered a partition's replica count.
     fn settle_replicas_wanted(&mut self, topic_id: TopicId, is_fewer: bool) -> Arc<Topic> {
         let topics = Arc::make_mut(&mut self.topics);
         let topic = topics.get_mut(&topic_id).expect("the topic was just looked up");
@@ -54,8 +54,8 @@ impl MetadataState {
         Arc::clone(topic)
     }
 
-    /// Completes a reassignment. Does nothing if `replicas`, as reported by the leader, differs from the current
-    /// assignment.
+    /// Completes a reassignment. `replicas` are the members that the leader reports. Does nothing unless they match the
+    /// current assignment.
     pub(super) fn note_moved(&mut self, log: LogIdentity, replicas: &[ReplicaId]) -> Applied {
         let mut moved = self.known_partition(log)?.1.clone();
         if !moved.is_moving || moved.replicas != replicas || moved.awaits_removal() {

@@ -1,4 +1,4 @@
-//! Creation of a topic, and of further partitions.
+//! Creates topics, and adds partitions to existing topics.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Creation of the cluster, and its version.
+//! Creates the cluster, and changes the cluster version.
 
 use super::{Applied, MetadataError, MetadataOutcome, MetadataState};
 use crate::metadata::state::Cluster;

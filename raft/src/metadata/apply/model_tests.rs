@@ -101,7 +101,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The cluster and a model of its history.
+/// The cluster under test, and a model of what has happened to it.
 #[derive(Default)]
 struct Run {
     cluster: Cluster,
@@ -110,7 +110,7 @@ struct Run {
     log: Vec<(RaftIndex, bytes::Bytes)>,
     /// All replica IDs ever assigned, with their partitions.
     issued: BTreeMap<ReplicaId, (TopicId, usize)>,
-    /// Brokers that have not confirmed a deletion yet.
+    /// For each deleted topic, the brokers that have not confirmed the deletion yet.
     pending: BTreeMap<TopicId, BTreeSet<BrokerId>>,
     producer_ids_end: u64,
     /// Last directory that each broker registered with.
@@ -188,7 +188,7 @@ impl Run {
         }
     }
 
-    /// Picks a topic, and returns its number and the partition's state.
+    /// Picks a partition. Returns the number of its topic, and the partition's state if it exists.
     fn pick_partition(&self, topic: u32, partition: u32) -> (u32, Option<Partition>) {
         let topic = self.pick_topic(topic);
         let known = self.cluster.state.topic(topic_id(topic));
@@ -366,8 +366,8 @@ impl Run {
         }
     }
 
-    /// Checks whether this release can decode a snapshot of the cluster: newer brokers may have raised the cluster
-    /// version.
+    /// Checks whether this release can decode a snapshot of the cluster. It cannot if newer brokers have raised the
+    /// cluster version too far.
     fn is_readable(&self) -> bool {
         self.cluster.state.cluster_version() <= Some(ClusterVersion::NEWEST)
     }

@@ -68,7 +68,7 @@ impl MetadataState {
 }
 
 impl Broker {
-    /// Returns the record that is kept after the broker is removed.
+    /// Returns what the metadata must remember about this broker once it is removed.
     pub(super) fn as_removed(&self) -> RemovedBroker {
         RemovedBroker { directory_id: self.directory_id, next_incarnation: self.next_incarnation }
     }

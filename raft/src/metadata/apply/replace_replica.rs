@@ -1,4 +1,4 @@
-//! Replacement of single damaged replicas, while their brokers stay in the cluster.
+//! Replaces individual damaged replicas. Their brokers stay in the cluster.
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::BrokerId;

@@ -10,7 +10,7 @@ use crate::metadata::command::Assignment;
 use crate::metadata::{AssignmentError, Partition};
 use crate::replica_id::ReplicaId;
 
-/// Validated new partitions, and the updated incarnation counters from which their replica IDs were drawn.
+/// New partitions that passed validation, and the brokers' incarnation counters after allocating their replica IDs.
 pub(super) struct NewPartitions {
     pub(super) partitions: Vec<Partition>,
     /// The next unused incarnation number of each broker that gets a replica.

@@ -1,4 +1,4 @@
-//! Tests each metadata command for its effect, its effect when repeated, and its errors.
+//! Tests each metadata command: what it changes, what happens when it is repeated, and how it fails.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;

@@ -12,9 +12,9 @@ pub type Move = (LogIdentity, Assignment);
 /// A working copy of the replica placement, modified while reassignments are planned.
 struct Balance {
     loads: Vec<BrokerLoad>,
-    /// Every partition with the positions of its brokers in `loads`, preferred leader first.
+    /// Each partition and its brokers, preferred leader first. Brokers are given as positions in `loads`.
     partitions: Vec<(LogIdentity, Vec<usize>)>,
-    /// Whether each partition is reassigned.
+    /// For each partition, whether the plan reassigns it.
     moved: Vec<bool>,
 }
 
@@ -77,7 +77,7 @@ impl Balance {
                 if self.loads[from].replicas <= self.loads[to].replicas + 1 {
                     break;
                 }
-                // Prefer to move a replica whose move also evens out the number of leaders per broker.
+                // Prefer a move that also evens out the number of leaders per broker.
                 let wants_leader = self.loads[from].leaders > self.loads[to].leaders;
                 let candidates = (0..self.partitions.len()).filter_map(|partition| {
                     let place = self.place_of(partition, from).filter(|_| self.place_of(partition, to).is_none())?;

@@ -1,4 +1,4 @@
-//! Additional replicas for topics that were created before enough brokers were registered.
+//! Adds replicas to topics that were created before enough brokers were registered.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +16,8 @@ impl MetadataState {
         self.missing_replicas(&waiting.collect(), is_available)
     }
 
-    /// Returns the reassignments that raise the partitions of some topics to the `wanted` number of replicas, as far as
-    /// brokers are available. Each new replica goes to the broker with the fewest replicas, preferably on a rack
+    /// Plans reassignments that add replicas until each partition has the number that `wanted` gives for its topic, or
+    /// no broker is available. Each new replica goes to the broker with the fewest replicas, preferably on a rack
     /// without a replica of the partition. Skips partitions that are being reassigned.
     #[must_use]
     pub fn missing_replicas(

@@ -9,7 +9,7 @@ use super::{Stored, StoredError, decode, messages, stored_structs, stored_varian
 use crate::metadata::command::{Assignment, ConfigChange, CreateTopic, MetadataCommand, PutQueue, RegisterBroker};
 use crate::replica_id::ReplicaId;
 
-/// Maximum size of a command in bytes. Three times the size needed for the largest topic.
+/// Maximum size of a command in bytes. This is three times what it takes to create the largest topic.
 pub const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 
 impl MetadataCommand {

@@ -1,4 +1,4 @@
-//! Consistency checks of a decoded state: invariants that every command preserves.
+//! Checks that a decoded state satisfies the invariants that every command preserves.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ pub enum Contradiction {
     /// The state is not empty, although no cluster has been created.
     #[error("snapshot has content but no cluster record")]
     NoCluster,
-    /// The metadata version does not match the state, or exceeds the maximum index.
+    /// The state is not empty but its metadata version is 0, or the version exceeds the highest Raft index.
     #[error("metadata version is invalid")]
     Version,
     /// Two brokers have the same data directory.
@@ -76,7 +76,7 @@ pub enum Contradiction {
         /// Replica ID.
         replica: ReplicaId,
     },
-    /// A deleted topic has no broker left to confirm the deletion, or lists an unregistered one.
+    /// A deleted topic awaits confirmation from no broker at all, or from an unregistered broker.
     #[error("deleted topic {topic_id} has no broker left to confirm the deletion, or lists an unregistered one")]
     Pending {
         /// Topic ID.

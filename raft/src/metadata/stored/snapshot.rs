@@ -15,7 +15,7 @@ use crate::metadata::{
     RemovedBroker, Topic, TopicConfigs,
 };
 
-/// Maximum size of a snapshot in bytes. Larger than the snapshot of a cluster at all of its limits.
+/// Maximum size of a snapshot in bytes. It suffices even for a cluster that has reached all metadata limits.
 pub const SNAPSHOT_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Version of the layout. No other version is supported.

@@ -1,4 +1,4 @@
-//! Snapshots round-trip, and damaged or inconsistent ones are rejected.
+//! Tests that snapshots survive encoding and decoding, and that damaged or inconsistent ones are rejected.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;

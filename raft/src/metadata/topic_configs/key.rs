@@ -144,7 +144,7 @@ impl TopicConfigKey {
         Self::ALL.iter().copied().find(|known| known.as_str() == key)
     }
 
-    /// Returns the config with the most similar name, including Kafka's names.
+    /// Returns the config whose name is most similar to `key`. Kafka's names for the configs are compared too.
     #[must_use]
     pub fn nearest(key: &str) -> Self {
         let names = || Self::ALL.iter().map(|key| (key.as_str(), *key)).chain(aliases());

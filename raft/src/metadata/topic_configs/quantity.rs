@@ -8,7 +8,7 @@ use tidelog_proto::text::{DurationText, SizeText, annotated_bytes, annotated_ms,
 /// What a numeric config measures, which decides the unit suffixes that it accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Counted {
-    /// A duration. The field is the length of the config's unit in milliseconds.
+    /// A duration. The field says how many milliseconds one unit of the config lasts.
     Time(u64),
     Bytes,
     Things,

@@ -1,16 +1,16 @@
-//! Effective configs of a topic, converted to the settings of the log and of produce requests.
+//! Converts a topic's effective configs into log settings and limits for produce requests.
 
 use tidelog_log::{CleanupPolicy, LogConfig};
 use tidelog_proto::batch::{DecodeLimits, ProduceLimits, TimestampType};
 
 use super::{ConfigValue, TopicConfigKey, TopicConfigs};
 
-/// Effective values of all configs of a topic on a broker.
+/// The values of all topic configs as they apply on one broker.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TopicSettings {
     /// Maximum size of a batch as produced, including its header.
     pub batch_bytes_max: u32,
-    /// How old records are removed.
+    /// The policy for removing old records.
     pub cleanup_policy: CleanupPolicy,
     /// Maximum decompressed size of the records in a batch.
     pub decompressed_batch_bytes_max: u32,
@@ -86,7 +86,7 @@ impl TopicConfigs {
     }
 }
 
-/// Returns a numeric config's value; `None` for no limit. A test verifies that no other config is passed here.
+/// Returns a numeric config's value; `None` for no limit. A test verifies that only numeric configs are passed here.
 fn limit(value: ConfigValue) -> Option<u64> {
     match value {
         ConfigValue::Number(number) => Some(number),

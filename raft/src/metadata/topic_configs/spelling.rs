@@ -6,7 +6,7 @@
 use super::{ConfigKind, TopicConfigKey, parse_quantity};
 use crate::metadata::command::ConfigChange;
 
-/// Maps Kafka config names to the configs that Tidelog names differently. Dots in the Kafka names are written as
+/// The Kafka names of configs that have a different name in Tidelog. Dots in the Kafka names are written as
 /// underscores.
 const ALIASES: [(&str, TopicConfigKey); 3] = [
     ("max_message_bytes", TopicConfigKey::BatchBytesMax),
@@ -46,7 +46,7 @@ pub fn canonical_config(key: String, value: Option<String>) -> ConfigChange {
     ConfigChange { key: known.to_string(), value }
 }
 
-/// Finds a config by its name, its name with dots or hyphens, or its Kafka name.
+/// Finds a config by its Tidelog or Kafka name. Dots and hyphens count as underscores.
 fn find(key: &str) -> Option<TopicConfigKey> {
     let key = folded(key);
     let alias = ALIASES.iter().find(|(alias, _)| *alias == key).map(|(_, known)| *known);

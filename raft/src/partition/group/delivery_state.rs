@@ -14,7 +14,7 @@ use crate::replica::applied;
 use crate::replica::leadership_transfer::TransferDelay;
 use crate::replicated_log::ProduceError;
 
-/// The part of a log that retention and compaction must keep for queues.
+/// The part of a log that queues still need. Retention and compaction must keep it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hold {
     /// The first record that retention must keep.
@@ -25,8 +25,8 @@ pub struct Hold {
 }
 
 impl Group {
-    /// Returns a receiver that gets a [`TransferDelay`] before the next planned leadership transfer. The transfer waits
-    /// up to one second for that guard to be dropped.
+    /// Subscribes to the next planned leadership transfer. The receiver gets a [`TransferDelay`] guard beforehand, and
+    /// the transfer waits up to one second for the guard to be dropped.
     pub fn next_transfer(&self) -> oneshot::Receiver<TransferDelay> {
         let (sender, receiver) = oneshot::channel();
         let mut subscribers = self.replica.before_transfer.lock();
