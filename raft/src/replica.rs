@@ -1,4 +1,4 @@
-//! A replica of a Raft group of any kind: opening, proposals, retention and shutdown.
+//! Opens and closes a replica of any kind of Raft group, proposes entries, and deletes old segments.
 
 mod error;
 pub(crate) mod leadership_transfer;
@@ -104,15 +104,15 @@ pub(crate) struct Replica {
     pub(crate) is_cut_off: Arc<watch::Sender<bool>>,
     pub(crate) peers: Peers,
     pub(crate) recent_ends: Mutex<RecentEnds>,
-    /// The subscribers to the next planned transfer of the leadership.
+    /// The subscribers to notify before the next planned leadership transfer.
     pub(crate) before_transfer: Mutex<Vec<oneshot::Sender<leadership_transfer::TransferDelay>>>,
     files: StateFiles,
     chosen_snapshot: ChosenSnapshot,
     follower: JoinHandle<()>,
 }
 
-/// Initializes the group if this replica is an initial voter. Returns whether to start an election at once. `known`
-/// holds the newest persisted snapshot's last entry and membership.
+/// Initializes the group if this replica is an initial voter. Returns whether to start an election at once. `known` is
+/// the last entry and the membership from the newest snapshot on disk.
 async fn begin(
     store: &mut LogStore,
     replica: ReplicaId,
@@ -177,8 +177,8 @@ impl Replica {
         if let Some(stored) = &stored {
             let applied_end = RaftIndex::new(stored.applied.index() + 1);
             log.note_restart(applied_end, stored.content.next_offset());
-            // Mark the snapshot's entries as committed now, because an idle group would never do so. Until then, they
-            // are neither checked for corruption nor available for copying to other replicas.
+            // Mark the snapshot's entries as committed now, because an idle group would never do so. Uncommitted
+            // entries are neither checked for corruption nor available for copying to other replicas.
             log.reader.advance_committed(applied_end).map_err(|error| OpenGroupError::Io(io::Error::other(error)))?;
         }
         let (applied, content) = stored.map(|stored| ((stored.applied, stored.membership), stored.content)).unzip();
@@ -349,13 +349,13 @@ impl Replica {
             .min()
     }
 
-    /// Returns the leadership if this replica is the leader and ready for requests.
+    /// Returns the leadership state. Fails unless this replica leads and is ready for requests.
     pub(crate) fn serving(&self) -> Result<Leadership, ProduceError> {
         let leadership = *self.leadership.borrow();
         if leadership.is_serving { Ok(leadership) } else { Err(ProduceError::NotLeader(leadership)) }
     }
 
-    /// Returns the leadership if this replica is the leader, is ready for requests, and has disk space for proposals.
+    /// Returns the leadership state. Fails unless this replica leads, is ready for requests, and has free disk space.
     pub(crate) fn accepting(&self) -> Result<Leadership, ProduceError> {
         let leadership = self.serving()?;
         if self.log.stalls.is_stalled() { Err(ProduceError::DiskFull) } else { Ok(leadership) }
@@ -384,7 +384,7 @@ pub(crate) async fn read_barrier(
     }
 }
 
-/// Converts openraft's result of a proposal to the applied entry or a `ProduceError`.
+/// Converts the result that openraft returns for a proposal: either the applied entry or a `ProduceError`.
 pub(crate) fn applied(
     outcome: ClientWriteResult<TypeConfig>,
     leadership: &watch::Receiver<Leadership>,
@@ -436,8 +436,8 @@ async fn newest_state(
     blocking(find).await.map_err(OpenGroupError::Io)?
 }
 
-/// Returns the index of a snapshot that covers the purged entries, normally the snapshot at `purged`. Falls back to the
-/// newest snapshot if that file is missing, since earlier releases could lose it in a crash.
+/// Returns the index of a snapshot that covers the purged entries, normally the snapshot at `purged`. Earlier releases
+/// could lose that file in a crash. If it is missing, the newest snapshot is used.
 async fn standing_state(
     files: StateFiles,
     purged: RaftIndex,

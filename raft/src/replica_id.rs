@@ -37,7 +37,7 @@ impl ReplicaId {
         BrokerId::new((self.0 >> 32) as u32)
     }
 
-    /// Returns the incarnation, the number that tells this replica apart from others that its broker has had.
+    /// Returns the incarnation, which distinguishes this replica from earlier ones on the same broker.
     #[must_use]
     pub const fn incarnation(self) -> u32 {
         #[expect(clippy::cast_possible_truncation, reason = "the low half is the incarnation")]

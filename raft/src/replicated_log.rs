@@ -91,8 +91,8 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// Checks whether broker `me` sees the election as over: either its own replica is serving as leader, or another
-    /// broker leads.
+    /// Checks whether the election is over, as seen by broker `me`: either its own replica is serving as leader, or
+    /// another broker leads.
     #[must_use]
     pub fn is_settled(&self, me: BrokerId) -> bool {
         self.is_serving || self.leader.is_some_and(|leader| leader != me)
@@ -138,11 +138,11 @@ pub struct AppendedBatch {
     pub is_duplicate: bool,
 }
 
-/// Error from an append or from a change of the log start offset. After `Stopped`, the request's outcome is unknown.
-/// After any other error, the request had no effect.
+/// Error from appending a batch or from raising the log start offset. After `Stopped`, the request's outcome is
+/// unknown. After any other error, the request had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProduceError {
-    /// Another replica leads, no leader is known, or this replica was elected and does not serve yet.
+    /// Another replica leads, no leader is known, or this replica has been elected but is not serving yet.
     #[error("{}", not_leader(.0))]
     NotLeader(Leadership),
     /// The producer's epoch is fenced, or the sequence number is not the next one.
@@ -164,7 +164,7 @@ pub enum ProduceError {
     /// The partition stores consumer groups, and accepts no records.
     #[error("the partition stores consumer groups and accepts no records")]
     NoRecords,
-    /// The disk is full. Batches accepted earlier wait for space.
+    /// The disk is full. Batches that were already accepted keep waiting for free space.
     #[error("the disk is full; the partition accepts records again once space is free")]
     DiskFull,
     /// The replica failed, stopped or lost the leadership. Whether the batch is stored is unknown.

@@ -46,7 +46,7 @@ impl AdminService {
         Self { node }
     }
 
-    /// Returns the node, after it has joined its cluster.
+    /// Waits until the node has joined its cluster, then returns it.
     async fn joined(&self) -> &Node {
         self.node.joined().await;
         &self.node
@@ -118,7 +118,7 @@ fn read<T>(request: Request<T>) -> T {
     request.into_inner()
 }
 
-/// Logs a change requested by an administrator, and returns the request.
+/// Logs an administrator's request for a change, and returns the request.
 pub(crate) fn noted<T: fmt::Debug>(request: Request<T>) -> T {
     let caller = request.extensions().get::<Caller>().map(|caller| caller.address.to_string());
     let request = request.into_inner();

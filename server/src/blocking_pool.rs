@@ -1,4 +1,4 @@
-//! Runs blocking work off the runtime's workers: reads from disk, and validation of large batches.
+//! Keeps blocking work off the async worker threads: reading from disk, and validating large batches.
 
 use std::sync::Arc;
 

@@ -122,8 +122,8 @@ impl Broker {
         self.http_address
     }
 
-    /// Returns a function that encodes the metrics in the format of the HTTP port. That function returns an empty
-    /// string once the broker has stopped.
+    /// Returns a function that renders the metrics as the HTTP port serves them. That function returns an empty string
+    /// once the broker has stopped.
     pub fn metrics(&self) -> impl Fn() -> String + Send + Sync + 'static {
         let path = Arc::downgrade(&self.node.path);
         move || path.upgrade().map(|path| path.metrics_text()).unwrap_or_default()
@@ -196,7 +196,7 @@ pub fn recover_metadata(data_dir: &Path) -> BoxFuture<'_, Result<BrokerId, Broke
     .boxed()
 }
 
-/// Returns the address at which clients and other brokers reach a broker that listens at `listen`.
+/// Returns the address that clients and other brokers use to reach this broker, which is bound to `listen`.
 fn advertised_address(config: &BrokerConfig, listen: SocketAddr) -> Result<Address, BrokerError> {
     let chosen = || advertised(listen).map(|address| address.to_string());
     let advertised = config.advertise.clone().or_else(chosen).ok_or(BrokerError::NoAddress { listen })?;

@@ -61,10 +61,10 @@ const TICK: Duration = Duration::from_millis(500);
 /// coordinator answers all heartbeats that arrived before it.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Timeout of a leadership check.
+/// How long a quorum has to confirm this broker's leadership.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Interval between two runs that delete expired groups and offsets.
+/// How often expired groups and offsets are deleted.
 const TIDY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How many earlier snapshots of the coordinator's state are kept, to measure how fast each group's offsets advance.
@@ -218,8 +218,8 @@ impl Groups {
                 self.sessions.lock().iter_mut().for_each(|sessions| sessions.note_assigned(&group_id));
                 return group_id;
             } else {
-                // A group reads a partition from the start if the partition lies beyond its topic's recorded partition
-                // count. Topics that appear after the group's first assignment must also be read from the start, so
+                // A group reads a partition from the start if it was added after the topic's partition count was
+                // recorded. Topics that appear after the group's first assignment must also be read from the start, so
                 // record their counts as 0.
                 if self.sessions.lock().as_ref().is_some_and(|sessions| sessions.is_assigned(&group_id)) {
                     partition_counts.values_mut().for_each(|count| *count = 0);
@@ -265,8 +265,8 @@ impl Groups {
         plan
     }
 
-    /// Confirms this broker's leadership with a quorum whenever a heartbeat is unanswered. Returns when a confirmation
-    /// fails.
+    /// Whenever a heartbeat is waiting for its answer, asks a quorum to confirm this broker's leadership. Returns when
+    /// a confirmation fails.
     async fn confirm(&self) {
         loop {
             self.heard.notified().await;

@@ -57,7 +57,7 @@ pub struct DataPlane {
 }
 
 impl DataPlane {
-    /// Creates the state without partitions.
+    /// Creates a data plane that has no partitions yet.
     #[must_use]
     pub fn new(config: Arc<BrokerConfig>) -> Self {
         Self {
@@ -78,7 +78,7 @@ impl DataPlane {
         self.disk_shortage.store(shortage.map(Arc::new));
     }
 
-    /// Ends all streams after completing the requests that were already read.
+    /// Ends all streams. Each stream first completes the requests that it has already read.
     pub fn end_streams(&self) {
         self.ending.send_replace(true);
     }
@@ -100,7 +100,7 @@ impl DataPlane {
         self.ending.subscribe()
     }
 
-    /// Creates the budget of in-flight produce bytes for a new connection.
+    /// Creates the budget that limits a new connection's unacknowledged produce bytes.
     pub(crate) fn in_flight_budget(&self) -> InFlightBudget {
         InFlightBudget::new(self.config.connection_in_flight_bytes_max, Arc::clone(&self.broker_bytes))
     }

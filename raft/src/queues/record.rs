@@ -15,7 +15,7 @@ pub struct UnsettledRecord {
     pub phase: RecordPhase,
     /// The number of failed delivery attempts.
     pub attempts: u32,
-    /// How often members returned the record without processing it.
+    /// How many times members returned the record without processing it.
     pub releases: u32,
     /// The ID of the last known lock on the record; 0 if there was none.
     pub lock_id: u64,
@@ -38,10 +38,10 @@ pub enum RecordPhase {
         /// Whether the record was cancelled after the delivery.
         is_cancelled: bool,
     },
-    /// The record is not due yet. It is either waiting for a retry, or delayed and holding back later records with the
+    /// The record is not due yet. Either it waits for a retry, or it is delayed and holds back later records with the
     /// same key.
     Waiting {
-        /// The end of the wait.
+        /// When the wait ends.
         due_ms: i64,
     },
     /// The record is being copied to the dead-letter topic.
@@ -56,8 +56,8 @@ pub enum RecordPhase {
     Blocking,
 }
 
-/// The key hash and priority of a record, which determine the order of delivery. They are packed to fit into a value of
-/// an [`OffsetMap`].
+/// The key hash and priority of a record, which determine the order of delivery. They are packed into 64 bits, so that
+/// an [`OffsetMap`] can store them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordOrder(u64);
 
@@ -112,20 +112,20 @@ impl RecordOrder {
 /// The state of a delayed record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delay {
-    /// The end of the delay, in milliseconds since 1970.
+    /// When the delay ends, in milliseconds since 1970.
     pub due_ms: i64,
     /// The priority of the record.
     pub priority: u8,
 }
 
 impl Delay {
-    /// Unpacks a value of an [`OffsetMap`].
+    /// Unpacks a delay that was stored in an [`OffsetMap`].
     #[must_use]
     pub const fn from_bits(bits: u64) -> Self {
         Self { due_ms: (bits >> 4).cast_signed(), priority: (bits & 15) as u8 }
     }
 
-    /// Packs the delay into a value of an `OffsetMap`. The packed values sort by due time.
+    /// Packs the delay for storing in an `OffsetMap`. The packed values sort by due time.
     #[must_use]
     pub fn bits(self) -> u64 {
         u64::try_from(self.due_ms).unwrap_or(0).min(OffsetMap::VALUE_MAX >> 4) << 4 | u64::from(self.priority & 15)
@@ -135,8 +135,8 @@ impl Delay {
 /// How a record was settled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// A member accepted the record. This is stored only at or above the queue's frontier, where an unlisted record
-    /// would count as new.
+    /// A member accepted the record. This ending is stored only for records at or above the queue's frontier, which
+    /// would count as new without it.
     Accepted,
     /// The queue gave up on the record, which became a dead letter.
     Dead {
@@ -159,7 +159,7 @@ pub enum Ending {
 }
 
 impl Ending {
-    /// Unpacks a value of an [`OffsetMap`]; `None` if the bits encode no known variant.
+    /// Unpacks an ending that was stored in an [`OffsetMap`]; `None` if the bits encode no known variant.
     #[must_use]
     pub const fn from_bits(bits: u64) -> Option<Self> {
         Some(match (bits & 15, bits >> 4) {
@@ -174,7 +174,7 @@ impl Ending {
         })
     }
 
-    /// Packs the outcome into a value of an `OffsetMap`.
+    /// Packs the ending for storing in an `OffsetMap`.
     #[must_use]
     pub const fn bits(self) -> u64 {
         let (kind, detail) = match self {
@@ -221,7 +221,7 @@ pub enum FailureCause {
     InvalidHeader = 6,
     /// The record has expired.
     Expired = 7,
-    /// Retention deletes the record before it can be delivered.
+    /// Retention is about to delete the record, which is still unsettled.
     Retention = 8,
 }
 

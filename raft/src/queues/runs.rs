@@ -88,7 +88,7 @@ impl Runs {
 }
 
 impl FromIterator<Offset> for Runs {
-    /// Collects offsets in ascending order.
+    /// Collects offsets, which must arrive in ascending order.
     fn from_iter<I: IntoIterator<Item = Offset>>(offsets: I) -> Self {
         let mut runs = Self::default();
         offsets.into_iter().for_each(|offset| runs.push(offset));

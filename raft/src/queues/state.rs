@@ -1,4 +1,4 @@
-//! The replicated delivery state, and the application of changes.
+//! The replicated delivery state of queues, and how a change is applied to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -22,9 +22,9 @@ pub struct PartitionQueues {
 pub struct QueueState {
     /// The unsettled records that are neither in `summary.delayed` nor in `summary.blocked`.
     pub unsettled: BTreeMap<Offset, UnsettledRecord>,
-    /// The message IDs of records that the queue has recently read, ordered by offset. Used to detect duplicates.
+    /// The message IDs of recently read records, ordered by offset. The queue uses them to detect duplicates.
     pub message_ids: VecDeque<MessageId>,
-    /// The highest record lock ID that a seek has invalidated. All lower IDs are invalid too.
+    /// A seek has invalidated all record locks with an ID up to and including this one.
     pub fenced_locks: u64,
     /// Keeps lock IDs unique across leaders. Lock IDs come in blocks of 2^32, and a new leader starts at block
     /// `leader epoch + lock_blocks`. A leader that needs more than one block raises this number.
@@ -48,10 +48,9 @@ pub struct QueueSummary {
     pub blocked: OffsetMap,
     /// Settled records, each with an [`Ending`] that says how it was settled.
     pub endings: OffsetMap,
-    /// `endings` is complete from this offset on. In that range, a settled record without an entry in `endings` was
-    /// accepted or filtered out.
+    /// From this offset on, `endings` lists every settled record except those accepted or filtered out.
     pub known_from: Offset,
-    /// Maps each accepted record that has a result to the index of the log entry that stores the result.
+    /// For each record that was accepted with a result: the index of the log entry that stores the result.
     pub results: OffsetMap,
     /// The producer that writes to the dead-letter topic; `None` before the first dead letter.
     pub dead_letter_writer: Option<DeadLetterWriter>,
@@ -81,7 +80,7 @@ impl PartitionQueues {
         self.queues.get(&queue)
     }
 
-    /// Lists the queues with state, ordered by number.
+    /// Lists the queues that have state in this partition, ordered by queue number.
     pub fn iter(&self) -> impl Iterator<Item = (QueueNumber, &Arc<QueueState>)> {
         self.queues.iter().map(|(number, state)| (*number, state))
     }
@@ -92,8 +91,8 @@ impl PartitionQueues {
         self.queues.is_empty()
     }
 
-    /// Applies the change from the log entry at `index`. Ignores the change and returns `false` if it is based on
-    /// another version of the queue's state.
+    /// Applies the change from the log entry at `index`. If the change was made for a different version of the queue's
+    /// state, ignores it and returns `false`.
     pub fn apply(&mut self, change: &QueueChange, index: RaftIndex) -> bool {
         if change.is_deleted {
             self.queues.remove(&change.queue);
@@ -162,8 +161,8 @@ impl QueueState {
 
     fn forget(&mut self, forget: Forget) {
         let summary = &mut self.summary;
-        // Keep the `endings` at or above the frontier. A settled record in that range would otherwise count as new and
-        // be delivered again.
+        // Keep the `endings` at or above the frontier. Without them, their records would count as new and be delivered
+        // again.
         let endings_below = forget.endings_below.min(summary.frontier);
         summary.endings.remove(Offset::ZERO..endings_below);
         summary.known_from = summary.known_from.max(endings_below);
@@ -174,7 +173,7 @@ impl QueueState {
 }
 
 impl QueueSummary {
-    /// Returns an upper bound in bytes for both the encoded size and the memory use.
+    /// Returns an upper bound, in bytes, on both the summary's encoded size and its memory use.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.delayed.bytes() + self.blocked.bytes() + self.endings.bytes() + self.results.bytes() + size_of::<Self>()

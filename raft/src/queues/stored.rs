@@ -1,4 +1,4 @@
-//! Encoding of changes in the log, and of the whole state in snapshots.
+//! Encodes queue changes for the log, and the whole queue state for snapshots.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,8 +62,8 @@ impl QueueChange {
 }
 
 impl PartitionQueues {
-    /// Encodes the state. Empty if no queue has state, so that a partition without queues has the same snapshot as in
-    /// cluster version 1.
+    /// Encodes the state. The result is empty if no queue has state. A partition without queues thus has the same
+    /// snapshot as in cluster version 1.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         messages::Queues { queues: self.queues.stored() }.encode_to_vec().into()

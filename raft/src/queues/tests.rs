@@ -86,7 +86,7 @@ fn full_state() -> PartitionQueues {
     queues
 }
 
-/// Returns [`full_state`] after one more change.
+/// Returns the result of applying `change` to [`full_state`].
 fn after(change: &QueueChange) -> QueueState {
     let mut queues = full_state();
     assert!(queues.apply(change, RaftIndex::new(8)));
@@ -230,7 +230,7 @@ fn naive() -> impl Strategy<Value = Naive> {
     ]
 }
 
-/// Returns one item for each collection in the state that lists the record at `offset`.
+/// Looks up `offset` in each of the state's collections, and returns one item per match.
 fn listings(state: &QueueState, offset: Offset) -> Vec<Naive> {
     let summary = &state.summary;
     let mut found = Vec::from_iter(state.unsettled.get(&offset).copied().map(Naive::Unsettled));

@@ -1,4 +1,4 @@
-//! Errors of opening a replica.
+//! Errors that can occur while a replica is opened.
 
 use std::io;
 
@@ -23,7 +23,7 @@ pub enum OpenGroupError {
     /// No snapshot covers the entries deleted from the log.
     #[error("the entries up to {purged} were deleted, and the snapshot that covers them is missing")]
     StateMissing {
-        /// The last deleted entry.
+        /// The index of the last entry that was deleted from the log.
         purged: RaftIndex,
     },
     /// The log is damaged at an entry that the group must read to start.
@@ -41,7 +41,7 @@ impl OpenGroupError {
     /// Checks whether data of the replica is damaged or missing.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
-            // `NotFound` means that the log was lost: the journal knows the replica, but its log is missing.
+            // `NotFound` means that the log was lost: the journal lists the replica, but its log is missing.
             Self::Io(error) => error.kind() == io::ErrorKind::NotFound || is_damage(error),
             Self::File(error) => error.is_damage(),
             Self::State(error) => !error.is_of_later_release(),

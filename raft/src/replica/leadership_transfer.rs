@@ -12,11 +12,10 @@ use crate::consensus::type_config::LogId;
 use crate::replica::Replica;
 use crate::replica_id::ReplicaId;
 
-/// The maximum number of entries by which the target of a leadership transfer may lag. Writes are paused while the
-/// target catches up.
+/// How many entries the target of a leadership transfer may be behind. Writes pause while it catches up.
 const LAG_MAX: u64 = 128;
 
-/// The timeout for the successor to take over. An ordinary election would follow soon after.
+/// How long the successor has to take over. If it does not, an ordinary election follows soon.
 const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(3);
 
 /// How long a former leader waits for its successor to commit the pending proposals. That normally takes one round trip
@@ -34,8 +33,8 @@ pub struct TransferDelay {
 }
 
 impl Replica {
-    /// Transfers the leadership to the most up-to-date live replica that `is_wanted` accepts. Waits until that replica
-    /// leads.
+    /// Transfers the leadership, and waits until the successor leads. The successor is the most up-to-date of the live
+    /// replicas that `is_wanted` accepts.
     ///
     /// # Errors
     /// This replica does not lead, no such replica can take over, or none did in time.
@@ -104,7 +103,7 @@ pub enum TransferError {
     /// This replica does not lead.
     #[error("this broker does not lead the partition")]
     NotLeader,
-    /// No requested replica can take over: it is offline, lags too far, or is not a voter.
+    /// None of the requested replicas can take over: each is offline, lags too far, or is not a voter.
     #[error("no requested replica can take over: it is offline, lags too far, or is not a voter")]
     NobodyElse,
     /// The successor did not take over in time. An election will follow.

@@ -1,5 +1,4 @@
-//! Changes the members of a group step by step. Every step leaves a working group, in case of a crash before the next
-//! one.
+//! Changes the members of a group step by step. The group works after every step, so a crash between steps is safe.
 //!
 //! A new replica joins as a learner, catches up, and then becomes a voter. The same change removes the voter that it
 //! replaces, so the number of copies never drops. Only the leader takes steps. After a failover, the next leader
@@ -22,8 +21,8 @@ use crate::replica_id::ReplicaId;
 /// A replica counts as caught up if it has every entry that the leader had this long ago.
 const LAG_MAX_TIME: Duration = Duration::from_millis(500);
 
-/// Samples of the leader's last index expire after this time. Comparing a follower with an older sample could make it
-/// count as caught up despite a large lag.
+/// How long a sample of the leader's last index stays valid. Measured against an older sample, a follower that is far
+/// behind could appear caught up.
 const ENDS_KNOWN_FOR: Duration = Duration::from_secs(2);
 
 /// The timeout for committing the no-op in [`Replica::confirm_caught_up`].
@@ -58,8 +57,8 @@ enum Step {
 }
 
 impl Members {
-    /// Returns the next step towards a group with the members in `wanted` and `voter_count` voters. The leader `me` is
-    /// preferred as a voter, then the current voters, then replicas that have caught up.
+    /// Returns the next step towards the target: `wanted` as the members, `voter_count` of them voters. The voters are
+    /// chosen in this order: the leader `me`, current voters, replicas that have caught up.
     fn next_step(&self, wanted: &[ReplicaId], voter_count: usize, me: ReplicaId) -> Step {
         let all: BTreeSet<ReplicaId> = wanted.iter().copied().collect();
         let missing: BTreeSet<_> =
@@ -107,7 +106,7 @@ impl RecentEnds {
 }
 
 impl Replica {
-    /// Returns the index that a replica's log must reach for the replica to count as caught up.
+    /// Returns the log index that a replica must reach to count as caught up.
     fn recent_end(&self) -> u64 {
         let last = self.raft.data_metrics().borrow_watched().last_log.map_or(0, |last| last.index());
         self.recent_ends.lock().note(Instant::now(), last)

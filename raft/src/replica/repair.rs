@@ -23,7 +23,7 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_
 /// A repair reads the local log in parts of about this many bytes.
 const PART_BYTES: u64 = 1024 * 1024;
 
-/// Starts to watch a log for damage, which is repaired once the group is open.
+/// Starts to watch a log for damage. Repairs begin only once the group is open.
 pub(crate) fn watch_over(log: &Arc<ReplicaLog>, peers: &Peers) {
     log.repair.set(Health::Opening);
     let (watched, peers, runtime) = (Arc::downgrade(log), peers.clone(), Handle::current());
@@ -94,7 +94,7 @@ async fn try_repair(
                 return Ok(Some(*other));
             }
         }
-        // The next missing entries may be intact in the local segment, even though no other replica could supply them.
+        // No other replica could supply the next missing entries, but they may be intact in the local segment.
         repair = copy_local_entries(log, repair).await?;
         if repair.missing().start == before {
             break;

@@ -64,8 +64,8 @@ impl StateFiles {
         small_file::write(self.environment.as_ref(), &self.path(index), SmallFileKind::GroupState, state)
     }
 
-    /// Removes all snapshots below `index` (exclusive). Continues past a file that cannot be removed, which the next
-    /// call retries.
+    /// Removes all snapshots below `index` (exclusive). If a file cannot be removed, skips it; the next call tries
+    /// again.
     ///
     /// # Errors
     /// Fails at the end if any file could not be removed.

@@ -262,7 +262,7 @@ mod tests {
         }
     }
 
-    /// Appends a field to the message `inner` at the end of `outer`, and corrects the lengths of the enclosing
+    /// Appends `field` to `inner`, a nested message at the end of `outer`. Corrects the lengths of the enclosing
     /// messages.
     fn with_field(outer: &[u8], inner: &[u8], field: &[u8]) -> Vec<u8> {
         assert!(outer.ends_with(inner));

@@ -1,4 +1,4 @@
-//! Changes the cluster metadata, and converts errors for replies.
+//! Proposes changes to the cluster metadata, and converts their errors to API errors.
 
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;

@@ -52,8 +52,8 @@ pub(crate) fn topic<'a>(state: &'a MetadataState, selector: &TopicSelector) -> R
     })
 }
 
-/// Maximum number of partitions in a response. No cluster has more partitions, so a request can exceed it only by
-/// listing a topic repeatedly.
+/// Maximum number of partitions in a response. A cluster cannot have more than this, so a request exceeds the limit
+/// only if it lists a topic repeatedly.
 const PARTITIONS_MAX: usize = 100_000;
 
 /// Rejects a request whose response would have too many partitions.

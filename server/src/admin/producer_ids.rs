@@ -14,7 +14,7 @@ const BLOCK: u32 = 1000;
 /// The producer IDs that this broker may assign.
 #[derive(Debug, Default)]
 pub(crate) struct ProducerIds {
-    /// Unused IDs, in the order of their allocation. No range is empty.
+    /// The unused IDs, as non-empty ranges in the order in which they were allocated.
     blocks: Mutex<VecDeque<Range<u64>>>,
 }
 

@@ -1,5 +1,5 @@
-//! Tracks findings (rule violations seen by single checks) over time, and decides when alerts fire and resolve. The
-//! caller passes the current time.
+//! Decides when alerts fire and resolve, by tracking findings over time. A finding is a rule violation seen by one
+//! check. The caller passes the current time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub(crate) struct AlertBook {
     after: Duration,
     /// The tracked findings, by rule and consumer group.
     known: BTreeMap<(AlertRule, Option<String>), Entry>,
-    /// The number of findings that the last check dropped because their rule already had [`ALERTS_PER_RULE_MAX`]
+    /// How many findings the last check dropped. A finding is dropped if its rule already has [`ALERTS_PER_RULE_MAX`]
     /// alerts.
     left_out: usize,
 }
@@ -26,7 +26,7 @@ pub(crate) struct AlertBook {
 struct Entry {
     alert: Alert,
     since: Instant,
-    /// The time of the last check that reported the finding.
+    /// When a check last reported the finding.
     found: Instant,
     is_firing: bool,
 }
@@ -51,8 +51,8 @@ pub(crate) struct AlertChange {
 }
 
 impl AlertBook {
-    /// Creates a book without alerts. An alert fires once its violation has lasted for the duration `after`, and
-    /// resolves once the violation has been gone equally long. Some rules fire immediately instead.
+    /// Creates an empty book. An alert fires once its violation has lasted for the duration `after`, and resolves once
+    /// the violation has been absent for the same duration. Some rules fire immediately instead.
     pub(crate) fn new(after: Duration) -> Self {
         Self { after, known: BTreeMap::new(), left_out: 0 }
     }

@@ -154,8 +154,8 @@ fn lagging_groups(node: &Node, limit_seconds: u64) -> Vec<Finding> {
             format!("group {group} committed an offset beyond the end of {}: {remedy}", name(node, partition));
         Finding { rule: AlertRule::GroupLag, group: Some(group), message }
     });
-    // A group can both lag and have an offset beyond the log end. Its alert shows only its last finding, so put the
-    // offset findings last.
+    // A group can both lag and have an offset beyond the log end. Its alert shows only the last finding, so list the
+    // out-of-range offsets last.
     behind.into_iter().map(finding).chain(lost).collect()
 }
 

@@ -32,7 +32,7 @@ const CHANGES_PER_REQUEST_MAX: usize = 100;
 /// Timeout of one request, including the time to connect.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Attempts per request, spread over about five minutes so that the receiver may restart.
+/// How many times a request is tried. The attempts span about five minutes, which gives the receiver time to restart.
 const TRIES_MAX: u32 = 10;
 
 /// Delay after the first attempt; doubled after each further one.
@@ -138,7 +138,7 @@ impl Webhook {
         }
     }
 
-    /// Sends one request on a new connection, as requests are rare.
+    /// Sends one request. Opens a new connection each time, because requests are rare.
     async fn post(&self, body: Bytes) -> Result<StatusCode, DeliveryError> {
         let WebhookUrl { authority, path } = &self.url;
         let host = authority.host().trim_matches(['[', ']']);

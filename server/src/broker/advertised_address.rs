@@ -1,4 +1,4 @@
-//! Chooses the advertised address of a broker that listens on all interfaces and does not set `advertise`.
+//! Chooses which address to advertise when the broker listens on all interfaces and `advertise` is not set.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -60,7 +60,7 @@ impl Network {
         best.or_else(|| self.if_inet6.lines().find_map(global_ipv6).map(IpAddr::V6).filter(|_| has_ipv6))
     }
 
-    /// Returns the IPv4 addresses of this machine: its local host routes.
+    /// Returns this machine's IPv4 addresses, which `fib_trie` lists as local host routes.
     fn ipv4_addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
         let lines = self.fib_trie.lines().map(str::trim);
         let pairs = lines.clone().zip(lines.skip(1));

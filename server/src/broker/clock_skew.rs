@@ -9,17 +9,17 @@ use crate::replicas::Node;
 /// Tolerated difference between clocks. Heartbeats take milliseconds, and clocks without NTP drift by seconds a day.
 pub(crate) const DEVIATION_MAX_MS: u64 = 60_000;
 
-/// How long retention ignores a sudden forward jump of this broker's wall clock.
+/// If this broker's wall clock suddenly jumps forward, retention ignores the jump for this long.
 const DOUBT: Duration = Duration::from_secs(10 * 60);
 
-/// Returns how far this broker's clock is ahead of most brokers' clocks, in milliseconds; negative if it is behind.
+/// Returns how many milliseconds this broker's clock is ahead of the majority of brokers; negative if it is behind.
 /// `None` if the difference is tolerable, or if too few brokers are reachable.
 pub(crate) fn deviation_ms(node: &Node) -> Option<i64> {
     let brokers = node.metadata.state().borrow().brokers().len();
     deviation_of(&node.peers().clocks_ahead_ms().into_values().collect::<Vec<_>>(), brokers)
 }
 
-/// Computes [`deviation_ms`] from how far the other clocks are ahead of this one, in a cluster of `brokers` brokers.
+/// Computes [`deviation_ms`]. `others_ahead_ms` says how far each other clock is ahead; `brokers` is the cluster size.
 fn deviation_of(others_ahead_ms: &[i64], brokers: usize) -> Option<i64> {
     let is_far = |ahead_ms: &&i64| ahead_ms.unsigned_abs() > DEVIATION_MAX_MS;
     let (mut ahead, mut behind): (Vec<i64>, Vec<i64>) =

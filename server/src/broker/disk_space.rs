@@ -15,7 +15,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// After the disk was full, the broker accepts records again once `reserve + reserve / MARGIN_SHARE` bytes are free.
 const MARGIN_SHARE: u64 = 16;
 
-/// Measures the free space of the data directory's file system once, and records the result in the data plane (`path`).
+/// Measures the free space on the data directory's file system, and stores the result in the data plane (`path`).
 pub async fn check(environment: &Arc<dyn Environment>, path: &DataPlane) {
     let (environment, dir) = (Arc::clone(environment), path.config.data_dir.clone());
     // The measurement is usually instant, but blocks if the disk hangs.

@@ -1,4 +1,4 @@
-//! Finds the cluster of a starting broker by comparing its data directory with the brokers given by `join`.
+//! Decides which cluster a starting broker belongs to, based on its data directory and on the brokers listed in `join`.
 //!
 //! | Data directory | Brokers at `join` | Result |
 //! |---|---|---|
@@ -121,8 +121,8 @@ async fn wait_for_cluster(connector: &Connector, others: &[Address]) -> (Address
     }
 }
 
-/// Returns a broker in `join` that belongs to another cluster; `None` if any broker in `join` belongs to this broker's
-/// cluster.
+/// Returns one of the brokers in `join` if they belong to another cluster. Returns `None` if none responds, or if any
+/// of them belongs to this broker's cluster.
 async fn other_cluster(connector: &Connector, others: &[Address], own: DirectoryIdentity) -> Option<(Address, Found)> {
     let answers = timeout(COMPARE_TIMEOUT, ask_all(connector, others)).await.unwrap_or_default();
     let found: Vec<_> = answers.into_iter().filter_map(|(address, answer)| Some((address, answer.ok()?))).collect();

@@ -12,7 +12,7 @@ use tidelog_raft::peers::Connector;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// Maximum number of connections that the kernel queues until they are accepted.
+/// How many connections may wait in the kernel to be accepted.
 const BACKLOG: u32 = 1024;
 
 /// The disk, clocks and network that a broker uses.
@@ -72,7 +72,7 @@ impl Port for TcpListener {
     }
 }
 
-/// Accepts the next connection, without Nagle's delay of small writes.
+/// Accepts the next connection, and disables Nagle's algorithm on it.
 async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     loop {
         let (stream, peer) = listener.accept().await?;

@@ -1,4 +1,4 @@
-//! Errors of starting and stopping a broker.
+//! Errors that can occur while a broker starts or stops.
 
 use std::io;
 
@@ -43,9 +43,9 @@ pub enum StartError {
     OtherCluster {
         /// The broker's cluster.
         own: DirectoryIdentity,
-        /// The broker to join.
+        /// The address given by `--join`.
         address: Address,
-        /// The cluster of the broker to join.
+        /// The cluster that the broker at `address` belongs to.
         found: ClusterId,
     },
     /// The metadata group rejects the broker.

@@ -1,4 +1,4 @@
-//! Checks the configs of a broker and their combination.
+//! Validates a broker's configs, individually and against each other.
 
 use super::error::ConfigError;
 use super::parse::GRPC_PORT;

@@ -54,7 +54,7 @@ pub(super) fn is_service_link(variable: &str, value: &str) -> bool {
     })
 }
 
-/// Returns name and value of the variable that names the trace collector, and whether its protocol is gRPC.
+/// Finds the variable that sets the trace collector. Returns its name, its value, and whether the protocol is gRPC.
 pub(super) fn collector(variables: &[(String, String)]) -> Option<(&str, &str, bool)> {
     let find = |names: [&str; 2]| {
         let set = |name: &&str| variables.iter().find(|(variable, text)| variable == name && !text.trim().is_empty());

@@ -1,4 +1,4 @@
-//! Errors of invalid configuration.
+//! Errors that report an invalid configuration.
 
 use std::fmt;
 
@@ -70,7 +70,7 @@ pub enum ConfigError {
         /// The config.
         key: BrokerConfigKey,
     },
-    /// Two limits contradict each other: the value of the config `low` is too small for the value of the config `high`.
+    /// Two limits contradict each other: the config `low` is set too small for the config `high`.
     Contradiction {
         /// The limit that is too low.
         low: BrokerConfigKey,
@@ -119,7 +119,7 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// Returns the key of a topic config as the broker's configuration file names it.
+/// Returns the key under which the broker's configuration file sets a topic config.
 pub(super) fn topic_key(key: TopicConfigKey) -> String {
     format!("topic.{key}")
 }

@@ -1,4 +1,4 @@
-//! Expansion of `~` and environment variables at the start of paths, for values that no shell expands.
+//! Expands `~` and environment variables at the start of a path, for values that do not pass through a shell.
 
 use std::env;
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@ use tidelog_raft::metadata::{TopicConfigKey, canonical_config};
 
 use super::table::BrokerConfigKey;
 
-/// The prefix of topic configs within the broker's configs.
+/// The prefix that marks a topic config in the broker's configuration.
 pub(super) const TOPIC_PREFIX: &str = "topic.";
 
 /// Maps the names of Kafka's broker configs, with underscores instead of dots, to the equivalent Tidelog configs.

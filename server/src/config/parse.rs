@@ -35,7 +35,7 @@ impl<T: Parsed> Parsed for Option<T> {
     }
 }
 
-/// Implements [`Parsed`]; an optional second expression is the value of an unset config.
+/// Implements [`Parsed`] for a type. An optional second expression gives the value to use if the config is not set.
 macro_rules! parsed {
     ($($type:ty = |$text:pat_param, $row:pat_param| $parse:expr $(, $unset:expr)?;)*) => {
         $(impl Parsed for $type {

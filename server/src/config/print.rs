@@ -1,4 +1,4 @@
-//! Prints the configuration file with every default.
+//! Prints a configuration file that lists every config with its default.
 
 use std::fmt::{self, Write as _};
 

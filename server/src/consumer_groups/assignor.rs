@@ -1,4 +1,4 @@
-//! The assignors: three ways to distribute partitions over the members of a group. Pure and deterministic.
+//! The assignors: three ways to distribute partitions over a group's members. They do no I/O and are deterministic.
 
 use std::collections::{BTreeMap, BTreeSet};
 

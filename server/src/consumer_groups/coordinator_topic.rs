@@ -46,7 +46,7 @@ pub(crate) async fn create(node: &Node) -> Result<(), v1::Error> {
     create_planned(node, plan).await.map(drop)
 }
 
-/// Adds replicas if the topic was created when the cluster had fewer brokers. Only the metadata leader does so.
+/// Adds replicas if brokers have joined since the topic was created. Only the metadata leader does so.
 pub(crate) async fn grow(node: &Node) {
     if !node.metadata.leadership().borrow().is_serving {
         return;
@@ -129,14 +129,14 @@ impl Node {
         Ok(())
     }
 
-    /// Returns the coordinators of all partitions that this broker leads.
+    /// Returns the coordinator of each `__coordinator` partition that this broker leads.
     pub(crate) fn all_groups(&self) -> Vec<Arc<Groups>> {
         let open = self.partitions();
         let led = open.values().filter(|open| open.group.leadership().borrow().is_serving);
         led.filter_map(|open| Some(Arc::clone(&open.coordination.as_ref()?.groups))).collect()
     }
 
-    /// Converts a coordinator's error to a reply error that names the leader, if known.
+    /// Converts a coordinator's error to an API error, which names the leader if it is known.
     pub(crate) fn coordination_error(&self, error: &ProduceError) -> v1::Error {
         let unled = Leadership { leader: None, epoch: LeaderEpoch::new(0), is_serving: false };
         reply_error::produce_error(&self.path.table.load(), unled, None, error)

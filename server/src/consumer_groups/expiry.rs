@@ -6,11 +6,11 @@ use std::time::Duration;
 use tidelog_proto::group::GroupId;
 use tokio::time::Instant;
 
-/// How long a coordinator must itself see a group idle before it also counts the idle time under earlier coordinators.
-/// That earlier time comes from the wall clock, which may be wrong.
+/// A coordinator must see a group idle for this long before it also counts idle time from before it took over. That
+/// earlier time comes from the wall clock, which may be wrong.
 const WATCHED_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The groups without members, as observed by one coordinator over its cleanup runs.
+/// The groups without members that this coordinator has seen in its periodic cleanups.
 ///
 /// The wall clock alone never expires a group, as a clock that is briefly ahead would expire all of them. At first,
 /// only the idle time that this coordinator has measured on the monotonic clock counts. Once that reaches a day, the
@@ -59,7 +59,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(60 * 60);
     const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-    /// Runs one check at hour `hours`, with the wall clock fast by `ahead` hours. Returns the number of expired groups.
+    /// Runs one check at hour `hours`, with the wall clock `ahead` hours too fast. Returns how many groups expired.
     fn count_expired(groups: &mut IdleGroups, start: Instant, hours: u32, ahead: u32, last_active_ms: i64) -> usize {
         let wall_ms = i64::try_from((HOUR * (hours + ahead)).as_millis()).expect("it fits");
         let idle = [(GroupId::new("g").expect("a name"), last_active_ms)];

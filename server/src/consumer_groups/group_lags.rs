@@ -17,11 +17,11 @@ pub(crate) struct GroupLag {
 /// The lag of a group, as of the last periodic measurement.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LagResult {
-    /// The lag from the last measurement in which all of the group's partitions reported their offsets.
+    /// The lag as of the last complete measurement, that is, one in which all of the group's partitions answered.
     pub(super) lag: GroupLag,
     /// Whether the latest measurement succeeded. If it did not, `lag` is stale.
     pub(super) is_known: bool,
-    /// A partition whose log end offset is below the group's committed offset: the group reads nothing there.
+    /// A partition, if any, where the group's committed offset is beyond the log end. The group reads nothing there.
     pub(super) beyond_end: Option<LogIdentity>,
 }
 

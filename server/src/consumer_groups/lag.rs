@@ -132,8 +132,8 @@ fn leader_of(node: &Node, partition: LogIdentity) -> Option<BrokerId> {
     here.or_else(|| node.peers().leader(partition)?.leader)
 }
 
-/// Asks the broker `leader` for the lag at each committed offset in `places`. The result may be shorter than `places`;
-/// the lag of the missing entries is unknown.
+/// Asks the broker `leader` for the lag at each committed offset in `places`. If the result is shorter than `places`,
+/// the lag at the remaining places is unknown.
 async fn ask(node: &Node, leader: BrokerId, places: &[Place]) -> Vec<PartitionLag> {
     let mut lags = Vec::with_capacity(places.len());
     for places in places.chunks(QUERIES_MAX) {
@@ -161,14 +161,14 @@ fn listed(result: &v1::ListOffsetsResult) -> Option<&v1::ListedOffset> {
     }
 }
 
-/// Returns the number of existing records from a committed offset up to the log end offset; `None` if the committed
-/// offset lies beyond the end.
+/// Counts the records that are still in the log between a committed offset and the log end. Returns `None` if the
+/// committed offset lies beyond the end.
 fn lag_between(committed: u64, start: u64, end: u64) -> Option<u64> {
     end.max(start).checked_sub(committed).map(|lag| lag.min(end.saturating_sub(start)))
 }
 
-/// Queries each partition's log start offset and log end offset, and the append time of the first record that the group
-/// has not committed.
+/// Queries three values for each partition: its log start offset, its log end offset, and when the first record not yet
+/// committed by the group was appended.
 async fn list(node: &Node, leader: BrokerId, places: &[Place]) -> Result<v1::ListOffsetsResponse, tonic::Status> {
     let query = |place: &Place, named: v1::NamedOffset, reader_offset: Option<u64>| v1::ListOffsetsQuery {
         topic: Some((&TopicSelector::Id(place.partition.topic_id)).into()),

@@ -97,7 +97,7 @@ impl Subscription {
     }
 }
 
-/// A joined member with its stream.
+/// A member that has joined its group, and the state of its stream.
 pub(crate) struct Membership {
     groups: Arc<Groups>,
     subscription: Subscription,
@@ -210,7 +210,7 @@ impl Membership {
         self.groups.with_sessions(|sessions| sessions.schedule_rebalance([group_id].into()));
     }
 
-    /// Changes the group. The member's session cannot expire meanwhile.
+    /// Proposes a change to the group. The member's session cannot expire while the change is pending.
     async fn change(&self, change: GroupChange) -> Result<GroupOutcome, CoordinateError> {
         self.record_heartbeat(true);
         let outcome = self.groups.change(&self.subscription.group_id, change).await;
@@ -218,7 +218,7 @@ impl Membership {
         outcome
     }
 
-    /// Converts the error of a failed change, which ends the member's stream.
+    /// Converts the error of a failed group change to the status that ends the member's stream.
     fn refusal(&self, error: &CoordinateError) -> Status {
         reply_error::status(&match error {
             CoordinateError::Refused(GroupError::UnknownGroup { .. } | GroupError::UnknownMember { .. }) => {
@@ -343,8 +343,8 @@ impl Groups {
     }
 }
 
-/// Waits until the pending heartbeat may be answered, and returns its sequence number. That requires a quorum to
-/// confirm this broker's leadership after the heartbeat arrived. Never resolves if no heartbeat is pending.
+/// Waits until the pending heartbeat may be answered, and returns its sequence number. A quorum must first confirm that
+/// this broker still led after the heartbeat arrived. Never resolves if no heartbeat is pending.
 async fn answered(confirmed: &mut watch::Receiver<Option<Instant>>, unanswered: Option<(u64, Instant)>) -> u64 {
     let Some((sequence, came)) = unanswered else { return std::future::pending().await };
     match confirmed.wait_for(|confirmed| confirmed.is_some_and(|confirmed| confirmed >= came)).await.map(drop) {
@@ -364,7 +364,7 @@ pub(crate) fn not_leader(groups: &Groups) -> v1::Error {
     v1::Error::new(error.code(), error.to_string())
 }
 
-/// Converts the error of a failed change.
+/// Converts the error of a failed group change to an API error.
 pub(crate) fn coordinate_error(error: &CoordinateError) -> v1::Error {
     match error {
         CoordinateError::Log(ProduceError::Stopped) => v1::Error::new(

@@ -33,7 +33,7 @@ pub(crate) fn partitions(topics: &[v1::TopicPartitions]) -> Result<BTreeSet<LogI
     Ok(partitions)
 }
 
-/// Encodes partitions by topic ID.
+/// Encodes partitions, grouped by topic ID.
 pub(crate) fn topic_partitions(partitions: impl IntoIterator<Item = LogIdentity>) -> Vec<v1::TopicPartitions> {
     let mut by_topic: BTreeMap<TopicId, Vec<u32>> = BTreeMap::new();
     for partition in partitions {

@@ -12,8 +12,8 @@ use tidelog_raft::metadata::{MetadataState, Rack};
 
 use super::assignor::{AssignmentInput, Reader, Shared};
 
-/// Maximum number of partitions that one replicated command moves. The command stays within its size limit even with
-/// the longest member IDs.
+/// Maximum number of partitions moved by one replicated command. With this many, the command stays within its size
+/// limit even with the longest member IDs.
 const TRANSFERS_MAX: usize = 1024;
 
 /// Maximum number of topics whose partition counts are recorded in one command.
@@ -30,11 +30,11 @@ const PATTERNS_MAX: usize = 64;
 pub(crate) struct Plan {
     /// The partitions that can change their owner now, because no member is reading them.
     pub(crate) transfers: Vec<Transfer>,
-    /// The partition count of each topic that has partitions to move, in this step of the rebalance or a later one.
+    /// The partition count of every topic whose partitions must move, whether in this step or in a later one.
     pub(crate) partition_counts: BTreeMap<TopicId, u32>,
     /// Partitions that each member owns and keeps.
     pub(crate) reading: BTreeMap<MemberId, BTreeSet<LogIdentity>>,
-    /// Members with a revoked partition that they have not released yet.
+    /// The members that have yet to release a revoked partition.
     pub(crate) asked: BTreeSet<MemberId>,
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn pattern(pattern: &str) -> Result<Regex, regex::Error> {
     RegexBuilder::new(&format!("^(?:{pattern})$")).size_limit(PATTERN_BYTES_MAX).build()
 }
 
-/// Compiled patterns by their text.
+/// A cache of compiled patterns, keyed by their source text.
 #[derive(Debug, Default)]
 pub(crate) struct Patterns(BTreeMap<String, Option<Regex>>);
 

@@ -19,10 +19,10 @@ pub(crate) struct SentAssignment {
     pub(crate) partitions: BTreeSet<LogIdentity>,
 }
 
-/// The newest assignment of a stream; `None` before the first one.
+/// Watches the newest assignment for a member's stream; the value is `None` before the first one.
 pub(crate) type AssignmentReceiver = watch::Receiver<Option<SentAssignment>>;
 
-/// The sessions of the members of all groups that this coordinator serves, by group and member ID.
+/// The sessions of all members that this coordinator serves, keyed by group and member ID.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     groups: BTreeMap<GroupId, BTreeMap<MemberId, Session>>,
@@ -44,10 +44,10 @@ struct Session {
     /// The number of the member's newest stream. Older streams are ignored.
     stream: u64,
     assignment: watch::Sender<Option<SentAssignment>>,
-    /// The member's last report: the number of its latest received assignment, and the partitions that it was reading.
+    /// What the member last reported: the number of the newest assignment it had received, and the partitions it read.
     reads: Option<(u64, BTreeSet<LogIdentity>)>,
-    /// Start of the rebalance timeout: when a partition was revoked, or when the member last released one. `None`: the
-    /// member has no partition to release.
+    /// When the rebalance timeout started. It starts when a partition is revoked, and restarts whenever the member
+    /// releases one. `None` if the member has no partition to release.
     asked: Option<Instant>,
     /// Whether the member failed to release revoked partitions within its rebalance timeout. The coordinator then ends
     /// the member's stream. The member may still be reading, so its partitions move only when its session expires.
@@ -89,7 +89,7 @@ impl Sessions {
         (session.stream, receiver)
     }
 
-    /// Updates a member's timeouts after a changed subscription.
+    /// Updates a member's timeouts after its subscription has changed.
     pub(crate) fn update(&mut self, group_id: &GroupId, member_id: &MemberId, member: &Member) {
         if let Some(session) = self.session(group_id, member_id) {
             let Session { session_timeout, rebalance_timeout, .. } = Session::new(member, session.last_heard);
@@ -115,7 +115,7 @@ impl Sessions {
         })
     }
 
-    /// Records a member's report: the partitions that it is reading, and the number of its latest received assignment.
+    /// Records what a member reports: which partitions it is reading, and the newest assignment that it has received.
     pub(crate) fn record_reading(
         &mut self,
         group_id: &GroupId,
@@ -150,7 +150,7 @@ impl Sessions {
         owners.filter(is_free).map(|(partition, _)| partition).collect()
     }
 
-    /// Sends changed assignments to the members of a group. Members in `asked` must release a revoked partition.
+    /// Sends each member of a group its assignment, if it has changed. Members in `asked` must release a partition.
     pub(crate) fn send_assignments(
         &mut self,
         group_id: &GroupId,

@@ -36,7 +36,7 @@ pub(super) struct Target {
     pub(super) position: Position,
     /// Whether to read from this broker even if another one leads.
     pub(super) from_follower: bool,
-    /// Selects which batches are sent. With `None`, an `open` sets no filter, and a `seek` keeps the current one.
+    /// Selects which batches are sent. `None` means no filter for an `open`, and an unchanged filter for a `seek`.
     pub(super) filter: Option<Arc<Filter>>,
 }
 

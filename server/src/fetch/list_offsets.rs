@@ -20,7 +20,7 @@ use crate::reply_error;
 /// Maximum number of queries in one call.
 const QUERIES_MAX: usize = 10_000;
 
-/// Number of queries of one call that run concurrently. A query may wait for the disk to read an index.
+/// How many of a call's queries run concurrently. A query may have to wait while an index is read from disk.
 const QUERIES_AT_ONCE: usize = 8;
 
 /// Serves one call. Only the partitions' leaders answer.
@@ -54,7 +54,7 @@ pub async fn list_offsets(
 /// it. A confirmation costs a round trip to the other replicas, so all queries of a partition share one.
 type Confirmed = BTreeMap<LogIdentity, OnceCell<Result<Offset, Box<v1::Error>>>>;
 
-/// A valid query of a partition with a replica on this broker.
+/// A validated query. This broker has a replica of its partition.
 struct Asked {
     partition: Arc<HostedPartition>,
     position: Position,

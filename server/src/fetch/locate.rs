@@ -53,7 +53,7 @@ pub(crate) async fn locate(
     .await
 }
 
-/// Returns a high watermark above all records acknowledged so far. Fails on followers.
+/// Returns a high watermark that covers every record acknowledged so far. Fails on followers.
 pub(crate) async fn latest(path: &DataPlane, partition: &HostedPartition) -> Result<Offset, Box<v1::Error>> {
     partition.log().read_barrier().await.map_err(|error| log_error(path, partition, &error))
 }
@@ -125,7 +125,7 @@ async fn check_offset(path: &DataPlane, partition: &HostedPartition, offset: Off
     Err(Box::new(reply_error::out_of_range(&path.table.load(), leadership, offset, log_start_offset, known)))
 }
 
-/// Converts the error of a failed read for the response. `limit` is the end of the readable offsets.
+/// Converts a read error to an API error. `limit` is the offset at which the readable records end.
 pub(crate) fn read_error(
     path: &DataPlane,
     partition: &HostedPartition,
@@ -136,7 +136,7 @@ pub(crate) fn read_error(
     Box::new(reply_error::read_error(&path.table.load(), leadership, limit, error))
 }
 
-/// Converts the error of a request that only the leader can answer.
+/// Converts the error of a leader-only operation to an API error.
 pub(crate) fn log_error(path: &DataPlane, partition: &HostedPartition, error: &ProduceError) -> Box<v1::Error> {
     let leadership = *partition.log().leadership().borrow();
     Box::new(reply_error::produce_error(&path.table.load(), leadership, None, error))

@@ -41,7 +41,7 @@ struct RecordsSession {
     end: Option<Offset>,
     /// The number of records still requested; `None`: unlimited.
     records_left: Option<u64>,
-    /// Two size limits: for a response with several records, and for a response with a single record.
+    /// Two limits on the size of a response: the first applies if it has several records, the second if it has one.
     response_bytes_max: (usize, usize),
     /// Batches read from the log and not decoded yet. The first one may begin below `position`.
     batches: VecDeque<RecordBatch>,
@@ -49,7 +49,7 @@ struct RecordsSession {
     records: Option<Rest>,
     /// A record that did not fit into the previous response.
     held: Option<v1::Record>,
-    /// An error that is held back until the records that precede it have been sent.
+    /// An error to report once all earlier records have been sent.
     failed: Option<Box<v1::Error>>,
     _counted: OpenStream,
 }
@@ -138,7 +138,8 @@ impl RecordsSession {
                     Err(error) => return Some((Ok(failure(error)), None)),
                 }
                 if self.batches.is_empty() && self.position > before {
-                    // Compaction has removed all records in this range: report the new position.
+                    // Compaction has removed every record in this range, so send an empty response with the new
+                    // position.
                     let empty = Ok(self.fetched(Vec::new()));
                     return Some((empty, Some(self)));
                 }

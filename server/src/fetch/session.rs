@@ -39,7 +39,7 @@ use crate::reply_error;
 /// A response is sent once it has this size, or once nothing else can be read without waiting.
 const RESPONSE_BYTES: usize = 256 * 1024;
 
-/// Maximum number of items in a response, for when they are too small to add up to `RESPONSE_BYTES`.
+/// Maximum number of items in a response. It matters when the items are too small to add up to `RESPONSE_BYTES`.
 const ITEMS_MAX: usize = 1024;
 
 /// The state of one stream.
@@ -48,8 +48,8 @@ pub(super) struct FetchSession<R> {
     requests: R,
     state: FetchState,
     open: HashMap<u32, OpenPartition>,
-    /// The operations in progress. The stream has at most one read. Each partition has at most one operation of each
-    /// kind: a position lookup, a wait for a higher high watermark, and a wait for removal or a leader change.
+    /// The operations in progress. The whole stream has at most one read. Each partition has at most one of each of
+    /// these: looking up a position, waiting for the high watermark to rise, waiting for removal or a leader change.
     events: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
     outgoing: Outgoing,
     ending: watch::Receiver<bool>,
@@ -64,7 +64,7 @@ struct OpenPartition {
     /// Where the last read ended; `None` before the first read and during a read.
     place: Option<ReadPlace>,
     removal: AbortHandle,
-    /// Cancels the wait for a higher high watermark; `None` if the session is not waiting for one.
+    /// Cancels waiting for the high watermark to rise; `None` if the session is not waiting.
     rise: Option<AbortHandle>,
 }
 

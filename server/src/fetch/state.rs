@@ -1,4 +1,4 @@
-//! Decides what a `Fetch` stream does next, without I/O. Tracks how many bytes the client still accepts (its credit),
+//! Decides what a `Fetch` stream does next, without I/O. Tracks the client's credit (how many more bytes it accepts),
 //! the read position in each partition, and which partition is read next.
 //!
 //! The session reports events and executes the returned [`Decisions`]. Each event carries the [`Token`] of the position
@@ -69,7 +69,7 @@ struct Reading {
     end: Option<Offset>,
     /// The last known high watermark.
     high_watermark: Offset,
-    /// Whether the session is watching for a higher high watermark.
+    /// Whether the session is waiting for the high watermark to rise.
     is_watched: bool,
 }
 
@@ -190,7 +190,7 @@ impl FetchState {
         self.partitions.get(&fetch_id).is_some_and(is_locating)
     }
 
-    /// Starts to read at a resolved position, or closes the partition with the error.
+    /// Handles the result of a position lookup: starts to read there, or closes the partition if the lookup failed.
     pub(super) fn located(
         &mut self,
         fetch_id: u32,
@@ -224,7 +224,7 @@ impl FetchState {
         Ok(())
     }
 
-    /// Records a higher high watermark.
+    /// Records that a partition's high watermark has risen.
     pub(super) fn committed(&mut self, fetch_id: u32, token: Token, high_watermark: Offset, out: &mut Decisions) {
         if let Some(reading) = self.reading(fetch_id, token) {
             reading.is_watched = false;
@@ -247,7 +247,7 @@ impl FetchState {
         }
     }
 
-    /// Returns the next read, if there is credit and a partition with records.
+    /// Returns the next read to execute, if the client has credit left and some partition has unsent records.
     pub(super) fn next_read(&mut self) -> Option<Read> {
         let max_bytes = u64::try_from(self.balance).ok().filter(|balance| *balance > 0)?.min(READ_BYTES_MAX);
         if self.is_reading {

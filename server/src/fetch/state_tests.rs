@@ -97,8 +97,8 @@ impl Model {
         }
     }
 
-    /// Receives an item as a client would, and asserts that it is within the granted credit, in order, and of the
-    /// current generation.
+    /// Receives an item as a client would. Asserts that it fits the granted credit, arrives in order, and belongs to
+    /// the current generation.
     fn receive(&mut self, item: v1::FetchItem) {
         let seen = self.seen.entry(item.fetch_id).or_default();
         match item.item.expect("an item") {

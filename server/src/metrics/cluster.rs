@@ -1,4 +1,5 @@
-//! Metrics of partitions, consumer groups and storage: counted by the log and Raft crates, or computed at each scrape.
+//! Metrics of partitions, consumer groups and storage. Some are counted by the log and Raft crates, the others are
+//! computed at each scrape.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -103,7 +104,7 @@ fn gauges(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, values: V
 struct Replicas {
     by_role: Vec<(Label, u64)>,
     under_replicated: u64,
-    /// The largest replication lag of each broker's replicas, in Raft entries.
+    /// For each broker, how many Raft entries its slowest replica is behind.
     entries_behind: Vec<(Label, u64)>,
     /// The size of the logs of each topic.
     log_bytes: Vec<(Label, u64)>,

@@ -50,7 +50,7 @@ impl HostedPartition {
         self.settings.store(settings);
     }
 
-    /// Returns the limits of decompression.
+    /// Returns the limits that apply when a batch is decompressed.
     pub(crate) fn decode_limits(&self) -> DecodeLimits {
         let decompressed_bytes_max = self.settings.load().decompressed_batch_bytes_max;
         DecodeLimits { decompressed_bytes_max, ..DecodeLimits::DEFAULT }

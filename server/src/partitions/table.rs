@@ -1,4 +1,4 @@
-//! The table of all partitions: those on this broker, and the leaders of the others.
+//! The table of all partitions. For each, it holds either the local replica or the last known leader.
 
 use std::collections::{HashMap, HashSet};
 use std::ptr;
@@ -28,7 +28,7 @@ pub struct ClusterSnapshot {
     addresses: HashMap<BrokerId, Arc<str>>,
 }
 
-/// A topic of a snapshot.
+/// A topic in a [`ClusterSnapshot`].
 #[derive(Debug)]
 pub struct Topic {
     /// The topic's ID.
@@ -46,7 +46,7 @@ pub struct Topic {
 pub enum Placement {
     /// This broker has a replica.
     Here(Arc<HostedPartition>),
-    /// Only other brokers have replicas; this is the last known leader.
+    /// Only other brokers have replicas. Holds the last known leader.
     Elsewhere(Leadership),
 }
 

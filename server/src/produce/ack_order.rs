@@ -1,4 +1,4 @@
-//! Sends acknowledgements in the order of their batches.
+//! Keeps acknowledgements in the same order as their batches.
 
 use std::collections::VecDeque;
 
@@ -70,7 +70,7 @@ mod tests {
                 order.settle(ticket, place);
                 order.settle(ticket, usize::MAX);
                 left.extend(std::iter::from_fn(|| order.pop()));
-                // Exactly the results that precede the first unfinished operation must have been returned.
+                // All results before the first unfinished operation must have been returned, and no others.
                 let first_unknown = unsettled.iter().map(|(place, _)| *place).min().unwrap_or(count);
                 prop_assert_eq!(left.len(), first_unknown);
             }

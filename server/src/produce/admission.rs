@@ -32,7 +32,7 @@ pub(crate) enum Encoder {
 }
 
 impl Encoder {
-    /// Recognizes the Rust client by the gRPC library in its `user-agent`.
+    /// Identifies the encoder from the `user-agent` header. The Rust client is recognized by its gRPC library.
     pub(super) fn of(headers: &MetadataMap) -> Self {
         let agent = headers.get("user-agent").and_then(|agent| agent.to_str().ok());
         if agent.is_some_and(|agent| agent.contains("tonic/")) { Self::Own } else { Self::Other }
@@ -55,7 +55,7 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
-    /// Converts the reason to the error of a reply.
+    /// Converts the refusal to an API error.
     pub(crate) fn to_error(
         &self,
         path: &DataPlane,

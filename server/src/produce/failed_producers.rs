@@ -29,7 +29,7 @@ pub(super) struct FailedProducers {
     failed: HashMap<Key, Failed>,
 }
 
-/// The topic as named by the client, the partition and the producer.
+/// Identifies an entry: the topic (as the client named it), the partition and the producer.
 type Key = (TopicSelector, PartitionId, ProducerId);
 
 /// The range of a producer's failed batches, from the first to the most recent.
@@ -159,8 +159,8 @@ mod tests {
         assert!(!is_behind(&mut failed, stamp(1, 0, 11)));
     }
 
-    /// Batches fail on this broker, and the producer stores them on another leader. When this broker leads again, it
-    /// must accept the producer although the first failed batch is never resent here.
+    /// Batches fail on this broker, and the producer resends them to another leader. When this broker leads again, it
+    /// must accept the producer, although it never sees the first failed batch again.
     #[test]
     fn producer_that_continued_elsewhere_is_accepted_once_it_resends() {
         let mut failed = FailedProducers::default();

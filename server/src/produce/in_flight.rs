@@ -1,4 +1,4 @@
-//! Limits of unacknowledged produced bytes, per connection and per broker.
+//! Limits how many produced bytes may be unacknowledged, per connection and per broker.
 //!
 //! Bytes are reserved once a message has arrived, not when its length is declared. Otherwise, a few clients could use
 //! up the budget by declaring large messages and sending nothing.

@@ -17,10 +17,10 @@ use crate::trace::AwaitedBatch;
 /// The queue of one partition.
 #[derive(Debug)]
 pub(super) struct PartitionQueue {
-    /// The topic ID or name, as in the client's first batch.
+    /// The topic's ID or name, whichever the client used in its first batch.
     topic: TopicSelector,
     partition: Arc<HostedPartition>,
-    /// Batches that are not passed to the log yet, in order.
+    /// The batches that have not been passed to the log yet, in order.
     waiting: VecDeque<(PendingBatch, Content)>,
     /// Whether an append to the log is in progress. Only one runs at a time, as concurrent appends could reorder the
     /// batches.
@@ -43,7 +43,7 @@ pub(super) struct PendingBatch {
     _bytes: BytesInFlight,
 }
 
-/// The properties of a batch that are needed until it is acknowledged.
+/// What the session must remember about a batch until it acknowledges it.
 #[derive(Debug)]
 pub(super) struct BatchInfo {
     pub(super) correlation_id: u64,
@@ -72,7 +72,7 @@ impl PartitionQueue {
         Self { topic, partition, waiting: VecDeque::new(), is_appending: false, acks: AckOrder::default() }
     }
 
-    /// Returns the queue's replica, which may since have been removed from this broker.
+    /// Returns the replica that this queue appends to. It may have been removed from this broker in the meantime.
     pub(super) fn partition(&self) -> &Arc<HostedPartition> {
         &self.partition
     }

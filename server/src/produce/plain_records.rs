@@ -30,13 +30,13 @@ use crate::transport::listener::Caller;
 use crate::transport::request_limits::sizes::BATCH_BYTES_CEILING;
 pub(crate) use forwarding::Forwarder;
 
-/// Maximum number of partitions for which one call forwards records concurrently.
+/// How many partitions' records one call may forward concurrently.
 const FORWARDED_AT_ONCE_MAX: usize = 16;
 
 /// Maximum number of records in a call, chosen so that a response with an error for each record fits into one message.
 const RECORDS_MAX: usize = 10_000;
 
-/// Indexes into the request's records, by partition.
+/// For each partition, the indexes of its records in the request.
 type Shares = BTreeMap<u32, Vec<usize>>;
 
 /// Serves one `ProduceRecords` call. The request's size counts against the in-flight limits until the call returns.

@@ -54,7 +54,7 @@ pub(super) struct ProduceSession<R> {
     _counted: OpenStream,
 }
 
-/// A completed operation of a batch.
+/// An operation on a batch that has just completed.
 enum Step {
     /// The log has accepted or rejected the batch.
     Appended(PendingBatch, Result<Pending, Refusal>),
@@ -131,7 +131,7 @@ where
         }
     }
 
-    /// Validates the request as a whole, then starts to wait for room for its batches in the in-flight budget.
+    /// Validates the request as a whole, then starts waiting until its batches fit into the in-flight budget.
     fn begin_admission(&mut self, request: v1::ProduceRequest) -> Result<(), Status> {
         Acks::from_field(request.acks).map_err(|error| reply_error::refused_field(error, ""))?;
         let costs = request.batches.iter().map(|batch| batch_cost(batch.record_batch.len()));

@@ -1,5 +1,5 @@
-//! Limits the delivery state of each partition, and the memory of all queues on a broker. At a limit, queues read no
-//! new records, but keep delivering the records that they have already read.
+//! Limits the size of each partition's delivery state, and the memory that all queues on a broker use. When a limit is
+//! reached, queues read no new records, but keep delivering the records that they have already read.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,8 +28,8 @@ pub(crate) struct Budget {
     partitions: Mutex<BTreeMap<LogIdentity, Weak<AtomicUsize>>>,
 }
 
-/// One queue's share of replicated state and memory in one partition, in bytes. Dropping the share returns it to the
-/// broker's budget.
+/// How many bytes of replicated state and of memory one queue uses in one partition. Dropping the share returns those
+/// bytes to the broker's budget.
 #[derive(Debug)]
 pub(super) struct Share {
     state: Account,

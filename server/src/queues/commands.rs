@@ -45,11 +45,10 @@ pub(crate) struct Report {
     pub(crate) described: v1::DescribeQueueResponse,
     pub(crate) counters: Counters,
     pub(crate) findings: Vec<Finding>,
-    /// Whether the queue's configs allow at least two deliveries a minute. If not, a lack of deliveries raises no
-    /// alert.
+    /// Whether the queue's configs allow at least two deliveries a minute. Only then does a stall raise an alert.
     pub(super) should_deliver: bool,
-    /// The offset of the oldest unsettled record in each partition of `described`, with a reader for its log. The
-    /// function `report` consumes this list to look up the ages of these records.
+    /// For each partition in `described`: a reader of its log, and the offset of its oldest unsettled record. The
+    /// function `report` consumes this list to look up how old these records are.
     pub(super) oldest: Vec<(RecordReader, Offset)>,
 }
 

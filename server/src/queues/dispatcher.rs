@@ -44,8 +44,8 @@ pub(crate) use operations::{Changed, CleanUp, DeadRecord};
 use tracked::{Decision, Step, Tracked};
 pub(crate) use tracked::{Holder, Notice, Now, Ticket};
 
-/// How long a member's lock on a record exists only in the leader's memory before it is committed. If the member
-/// settles the record sooner, the lock is never written to the log.
+/// How long the leader keeps a record lock only in memory before committing it. If the member settles the record
+/// sooner, the lock is never written to the log.
 const LOCK_VOLATILE_FOR: Duration = Duration::from_millis(50);
 
 /// How long a new leader pauses deliveries, so that members can first report the records that they still hold from the
@@ -91,10 +91,10 @@ pub(crate) struct Dispatcher {
     timers: BTreeSet<(Instant, Offset)>,
     /// When the earliest record in `committed.delayed` becomes due.
     next_delayed_ms: Option<i64>,
-    /// The ticket of the update that last woke delayed records. No more are woken until it is committed.
+    /// The ticket of the last update that woke delayed records. No more records are woken until it is committed.
     woken: Ticket,
-    /// Whether some delayed records are due but not available yet, because the dispatcher takes only a limited number
-    /// into memory.
+    /// Whether some delayed records are due but not available yet. The dispatcher loads only a limited number into
+    /// memory.
     has_overdue: bool,
     paused_until: Option<Instant>,
     notices: Vec<Notice>,
@@ -110,12 +110,12 @@ pub(crate) struct Dispatcher {
     steps: VecDeque<Step>,
     /// The ticket (sequence number) of the last update that was committed.
     done: Ticket,
-    /// The change that is being committed, if any: how many entries of `steps` it contains, and when it was proposed.
+    /// The change that is being committed, if any: how many entries of `steps` it covers, and when it was proposed.
     in_flight: Option<(usize, Instant)>,
     /// The highest frontier that a `Step::Pass` has requested. Below the frontier, a record counts as settled unless
     /// the replicated state lists it.
     passed: Offset,
-    /// The target offset of a requested seek. The seek is proposed once everything in `steps` is committed.
+    /// The offset to seek to, if a seek was requested. It is proposed once everything in `steps` is committed.
     seek: Option<Offset>,
     /// The old outcomes, results and message IDs that the next commit removes from the replicated state.
     forget: Forget,
@@ -126,7 +126,7 @@ pub(crate) struct Dispatcher {
     /// A newly chosen producer ID and target partition for dead letters. Cleared once the choice is committed.
     new_writer: Option<DeadLetterWriter>,
     log_start: Offset,
-    /// Retention wants to delete the records below this offset. The unsettled ones must be dead-lettered first.
+    /// Retention is waiting to delete the records below this offset. The unsettled ones must be dead-lettered first.
     evict_below: Offset,
 }
 
@@ -183,7 +183,7 @@ impl Dispatcher {
         dispatcher
     }
 
-    /// Changes the configs of the queue and the retention of its topic. Applies to later decisions.
+    /// Updates the queue's configs and its topic's retention time. Only later decisions use the new values.
     pub(crate) fn configure(&mut self, policy: Arc<QueuePolicy>, retention: Option<Duration>) {
         if policy != self.policy {
             // Discard the cached records, because their expiry and other `Terms` were computed from the old configs.
@@ -284,8 +284,8 @@ impl Dispatcher {
             }
             RecordPhase::Waiting { due_ms } => record.timer = Some(now.at(due_ms)),
             RecordPhase::Dead { number, .. } => drop(self.dead.insert(number, offset)),
-            // This dead letter was kept in case it had a key to block. The record has now been read and has no key, so
-            // settle it.
+            // This dead letter was kept in case it had to block its key. Reading the record has shown that it has no
+            // key, so settle it.
             RecordPhase::Blocking if record.state.order.key().is_none() && offset < self.position => {
                 return self.end_dead(offset);
             }
@@ -312,7 +312,7 @@ impl Dispatcher {
         Some(record)
     }
 
-    /// Queues a change of a record's state, to be committed. The record must be in `records`, and must have no other
+    /// Queues a change to a record's state for the next commit. The record must be in `records`, and must have no other
     /// uncommitted decision.
     fn decide(&mut self, offset: Offset, decision: Decision) {
         let Some(record) = self.leave(offset) else { return };
@@ -346,7 +346,7 @@ impl Dispatcher {
         self.decide(offset, Decision::Keep(UnsettledRecord { phase, ..state }, Some(Box::new(failure))));
     }
 
-    /// Returns the phase of a new dead letter, and assigns it the next dead-letter sequence number.
+    /// Assigns the next dead-letter sequence number, and returns a `Dead` phase with that number.
     fn dead_phase(&mut self, cause: FailureCause) -> RecordPhase {
         self.next_dead_number += 1;
         RecordPhase::Dead { number: self.next_dead_number - 1, cause }

@@ -12,14 +12,14 @@ use tidelog_raft::queues::{Failure, QueueChange};
 /// The maximum number of failures that are read for a record.
 const FAILURES_MAX: usize = 8;
 
-/// The maximum number of decoded entries in memory.
+/// The maximum number of decoded log entries in the cache.
 const DECODED_MAX: usize = 32;
 
 /// Reads the failed deliveries of records from the log. Caches decoded log entries, because one entry can hold the
 /// failures of many records.
 pub(super) struct History<'a> {
     log: &'a LogReader,
-    /// The append time and the failures of each entry.
+    /// The cache. For each log entry: when it was appended, and the failures that it stores.
     decoded: BTreeMap<RaftIndex, (i64, Vec<Failure>)>,
 }
 

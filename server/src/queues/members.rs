@@ -17,14 +17,14 @@ use crate::reply_error::{overloaded, status};
 const HELD_BYTES_DEFAULT: usize = 8 * 1024 * 1024;
 const HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The broker ends a member's stream if this many bytes of responses pile up because the member does not read them.
+/// If a member stops reading and this many bytes of responses pile up, the broker ends its stream.
 const UNREAD_BYTES_MAX: usize = 2 * HELD_BYTES_MAX;
 
 /// Maximum total size of the records in one response; a larger record is sent alone. Most gRPC clients accept at most 4
 /// MiB per message.
 const RECORDS_BYTES_MAX: usize = 3 * 1024 * 1024;
 
-/// Upper bound on the encoded bytes that a delivery needs besides its record, for fields such as the lock ID.
+/// The most bytes that a delivery adds to its encoded record, for fields such as the lock ID.
 const DELIVERY_BYTES: usize = 48;
 
 /// Bytes reserved for each refused settlement and its error.
@@ -48,13 +48,13 @@ pub(super) struct Members {
     turns: VecDeque<StreamId>,
     /// The members that have asked for more records, but already hold their maximum number of bytes.
     laden: Vec<StreamId>,
-    /// The members that have no open request for records. Each is sent `has_available` once when records are waiting.
+    /// The members that are not asking for records. When records become available, each is sent `has_available` once.
     uninformed: BTreeSet<StreamId>,
     /// The members that sent `drain_records`. Their unused credit is cancelled as soon as no record is available.
     draining: BTreeSet<StreamId>,
     /// The members that have a response waiting for the next `flush`.
     touched: BTreeSet<StreamId>,
-    /// The disconnected members, each with the deadline by which it must reconnect to keep its records.
+    /// The disconnected members, each with a deadline. A member that reconnects by then keeps its records.
     lost: BTreeSet<(Instant, StreamId)>,
 }
 
@@ -177,8 +177,8 @@ impl Members {
         self.turns.extend(self.laden.drain(..));
     }
 
-    /// Calls `deliver` with the next member that can take a record. The second argument is the number of members that
-    /// wait for records. Returns `false` if no member can take one.
+    /// Calls `deliver` with the next member that can take a record, and with the number of members waiting for records.
+    /// Returns `false` if no member can take one.
     pub(super) fn take_turn(&mut self, deliver: impl FnOnce(&mut Member, usize)) -> bool {
         let mut deliver = Some(deliver);
         while deliver.is_some()
@@ -229,7 +229,7 @@ impl Members {
         });
     }
 
-    /// Informs all members that leaders have changed.
+    /// Informs all members that partition leaders have changed.
     pub(super) fn announce_leadership(&mut self) {
         self.by_stream.values_mut().for_each(|member| member.outgoing.leadership_changed = true);
         self.touched.extend(self.by_stream.keys());
@@ -248,12 +248,13 @@ impl Members {
         self.by_stream.get(&stream).is_some_and(|member| member.answers.is_some())
     }
 
-    /// Reserves memory for refusals that cannot be sent yet. If no memory is left, ends the stream and returns `None`.
+    /// Reserves memory for `count` refused settlements, to be reported later. If no memory is left, ends the stream and
+    /// returns `None`.
     pub(super) fn reserve_refusals(&mut self, stream: StreamId, count: usize) -> Option<OwnedSemaphorePermit> {
         self.by_stream.get_mut(&stream)?.reserve(count * REFUSAL_BYTES)
     }
 
-    /// Sends all messages.
+    /// Sends every member its pending response.
     pub(super) fn flush(&mut self) {
         while let Some(stream) = self.touched.pop_first() {
             self.by_stream.entry(stream).and_modify(Member::send);
@@ -295,7 +296,7 @@ impl Member {
         let bytes = std::mem::take(&mut self.outgoing_bytes) + message.encoded_len() + size_of_val(&message);
         let refusals: usize = message.settled.iter().map(|result| result.refused.len()).sum();
         if let (Some(permit), Some(answers)) = (self.reserve(bytes + refusals * REFUSAL_BYTES), &self.answers) {
-            // Sending fails if the stream has ended, which its session reports.
+            // Sending fails only if the stream has ended. The stream's session reports that separately.
             drop(answers.send(Ok((v1::ConsumeResponse { records, ..message }, permit))));
         }
     }

@@ -14,8 +14,8 @@ use super::budget::Share;
 use super::dispatcher::{Dispatcher, Now, Ticket};
 use super::reader::RecordReader;
 
-/// A lock ID up to this many leader epochs ahead is assumed to come from a newer leader. An ID further ahead is treated
-/// as invalid.
+/// If a lock ID is at most this many leader epochs ahead, it is assumed to come from a newer leader. An ID further
+/// ahead is invalid.
 const LATER_EPOCHS_MAX: u64 = 1024;
 
 /// Returns the current time.
@@ -45,11 +45,11 @@ pub(super) struct LedPartition {
     pub(super) alive: watch::Sender<()>,
 }
 
-/// Which operations are in progress for a partition, and which problems alerts should report.
+/// The operations in progress for a partition, and any problems that should raise an alert.
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     pub(super) is_reading: bool,
-    /// Whether the task waits for new records.
+    /// Whether the task is waiting for new records.
     pub(super) is_watching: bool,
     pub(super) is_copying: bool,
     /// Why the last attempt to write dead letters failed.
@@ -121,7 +121,7 @@ impl LedPartition {
 }
 
 impl Waiters {
-    /// Wakes the calls that watch a record.
+    /// Wakes the calls that are waiting for a decision about this record.
     pub(super) fn decided(&mut self, offset: Offset) {
         for watcher in self.by_record.remove(&offset).into_iter().flatten() {
             watcher.send(()).ok();

@@ -48,7 +48,7 @@ struct OpenBatch {
     batch: RecordBatch,
     /// The batch's remaining records; `None` if the batch is malformed.
     records: Option<Records>,
-    /// The first offset that was not returned or skipped.
+    /// The first offset that has not been returned or skipped yet.
     next: Offset,
     end: Offset,
     append_ms: Option<i64>,
@@ -132,8 +132,8 @@ impl RecordReader {
         OpenBatch { records: batch.records(self.hosted.decode_limits()).ok(), batch, next, end, append_ms: None }
     }
 
-    /// Returns the next record of a batch at or above `from`, if it matches the filter. If the rest of the batch cannot
-    /// be decoded, it is returned as one defective record at the batch's last offset.
+    /// Returns the batch's next record at or above `from`, if it matches the filter. If the rest of the batch cannot be
+    /// decoded, returns that rest as one defective record at the batch's last offset.
     fn next(&self, open: &mut OpenBatch, from: Offset, filter: Option<&Filter>) -> Option<QueuedRecord> {
         if open.next >= open.end {
             return None;

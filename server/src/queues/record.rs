@@ -9,8 +9,8 @@ use tidelog_proto::queue::{DELIVER_AT, DLQ_SOURCE, EXPIRES_AT, MESSAGE_ID, ONLY_
 use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::{FailureCause, RecordOrder};
 
-/// The smallest valid timestamp in a header, in March 1973. A smaller number is probably a mistake, such as seconds or
-/// a duration. The limit is not enforced if the broker's own clock is before that date.
+/// The smallest timestamp that a header may contain (March 1973). A smaller number is probably a mistake, such as
+/// seconds or a duration. The limit is not enforced if the broker's own clock is before that date.
 const TIME_MS_MIN: i64 = 100_000_000_000;
 
 /// A record that was read for a queue.

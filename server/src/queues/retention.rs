@@ -25,7 +25,7 @@ use crate::replicas::Node;
 /// How long retention waits for the queues of a partition. After that, it deletes nothing until its next run.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 
-/// The oldest parts of the log that the state of a queue refers to.
+/// The oldest record, failure and result that a queue still needs from the log.
 #[derive(Clone, Copy, Debug)]
 struct Needs {
     unsettled: Offset,
@@ -37,7 +37,7 @@ struct Needs {
 struct Run {
     log: LogReader,
     config: LogConfig,
-    /// The log start offset that retention would set without queues.
+    /// The log start offset that retention would set if there were no queues.
     wanted: Offset,
     now_ms: i64,
     is_disk_low: bool,
@@ -50,7 +50,8 @@ pub(crate) async fn hold(node: &Node, group: &Group, config: &LogConfig, now_ms:
     let queues: Vec<Arc<Queue>> =
         metadata.queues().filter(|queue| queue.topic_id == identity.topic_id).cloned().collect();
     remove_deleted(group, &queues, metadata.last_queue()).await;
-    // A full disk accepts no dead letters. A hold would therefore never end, and would block every topic on the broker.
+    // Dead letters cannot be written to a full disk. Holding records would then never end, and would block every topic
+    // on the broker.
     if queues.is_empty() || node.path.disk_shortage().is_some() {
         return Hold::default();
     }
@@ -58,7 +59,7 @@ pub(crate) async fn hold(node: &Node, group: &Group, config: &LogConfig, now_ms:
     held.ok().flatten().unwrap_or(Hold { offset: Some(Offset::ZERO), index: Some(RaftIndex::ZERO) })
 }
 
-/// Returns `None` if the task of a queue does not answer, for example during a change of the leader.
+/// Asks each queue what it needs. Returns `None` if a queue's task does not answer, as during a leader change.
 async fn ask_queues(
     node: &Node,
     group: &Group,
@@ -72,7 +73,7 @@ async fn ask_queues(
         let needs = group.look_at_queues(|queues| queues.get(queue.number).map(|state| Needs::of(state)));
         needs.unwrap_or_else(|| Needs::of(&QueueState::new(queue.start(partition))))
     };
-    // Entries applied after the state is read may contain failures and results, so hold those entries too.
+    // Log entries applied after this read of the state may contain failures and results, so keep those entries too.
     let unseen = log.committed_end();
     let asked: Vec<_> = queues.iter().map(|queue| (Arc::clone(queue), needs(queue))).collect();
     let judge_all = move || {
@@ -91,8 +92,8 @@ async fn ask_queues(
         let task = node.queues.running.borrow().get(&queue.name).cloned()?;
         task.send(Command::CleanUp { partition, demands, is_holding_long }).await.ok()?;
         if start > group.reader().log_start_offset() && start <= unsettled {
-            // An operator may have reset an older record since the state was read. Stop further resets, wait for the
-            // commit of the earlier ones, and read the state again.
+            // An operator may have reset an older record since the state was read. Block further resets, wait until the
+            // pending ones are committed, and read the state again.
             let (reply, committed) = oneshot::channel();
             let stop_resets = move |led: &mut LedPartition| {
                 led.retained_from = start;
@@ -136,7 +137,8 @@ impl Needs {
 }
 
 impl Run {
-    /// Returns what the queue holds, what it must release, and whether half of its hold time has passed. May block.
+    /// Returns what the queue still needs, what it must release, and whether it has blocked retention for half of
+    /// `retention_hold_ms`. May block the thread.
     fn judge(&self, policy: &QueuePolicy, needs: Needs) -> (Hold, CleanUp, bool) {
         let held_for = policy.retention_hold;
         let results_from = needs.result.map(|(_, index)| self.first_entry_within(index, policy.result_retention));

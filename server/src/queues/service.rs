@@ -25,7 +25,7 @@ use crate::replicas::Node;
 use crate::reply_error::{self, invalid_request, status};
 use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
 
-/// Maximum number of items in a message with settlements.
+/// Maximum number of items in one `Settlements` message.
 const SETTLEMENTS_MAX: usize = 10_000;
 
 /// Maximum number of records that a member may report or settle in one message.
@@ -53,13 +53,13 @@ impl QueuesService {
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Returns the node, after it has joined its cluster.
+    /// Waits until the node has joined its cluster, then returns it.
     async fn node(&self) -> &Arc<Node> {
         self.node.joined().await;
         &self.node
     }
 
-    /// Runs a call that may wait, unless the broker shuts down first.
+    /// Runs a call that may take long, and abandons it if the broker shuts down.
     async fn respond<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<Response<T>, Status> {
         let mut ending = self.node.path.ending();
         tokio::select! {

@@ -54,14 +54,14 @@ impl Node {
     /// # Errors
     /// The cluster rejects the broker.
     pub async fn join(self: &Arc<Self>) -> Result<(), StartError> {
-        // Start these tasks before registering. The registration may be unable to commit until this broker has voted in
-        // the metadata group and added other brokers to it.
+        // Start these tasks before registering. The registration may not commit until this broker has voted in the
+        // metadata group and added other brokers to that group.
         self.spawn(metadata_voters::follow(Arc::clone(self)));
         self.spawn(look_for_others(Arc::clone(self)));
         self.register().await?;
         self.registered.send_replace(true);
-        // This task ends by itself instead of being cancelled, as a replica must not be dropped while it is opened or
-        // closed.
+        // This task ends by itself instead of being cancelled, because a replica must not be dropped halfway through
+        // opening or closing.
         self.tasks.lock().push(tokio::spawn(reconcile::run(Arc::clone(self))));
         // The queue supervisor is not cancelled at shutdown either: it must first wait for the queue tasks that it has
         // started.

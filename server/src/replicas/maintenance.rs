@@ -18,7 +18,7 @@ use crate::data_plane::now_ms;
 use crate::queues::retention;
 use crate::replicas::rebuild::replace;
 
-/// Interval of checkpoints.
+/// The interval between two checkpoints.
 const TICK: Duration = Duration::from_secs(1);
 
 /// How long a disk may stall before this broker transfers its leadership away. Even some healthy disks stall for a
@@ -74,8 +74,8 @@ pub(crate) async fn watch_disk(node: Arc<Node>) {
     }
 }
 
-/// Returns the longest current write stall among the Raft groups that this broker leads, including the metadata group;
-/// `None` if no write is stalled. Stopped groups do not count.
+/// Returns how long the most delayed write has been stalled; `None` if none is. Considers the running Raft groups that
+/// this broker leads, including the metadata group.
 pub(crate) fn stalled_for(node: &Node) -> Option<Duration> {
     let open = node.partitions();
     let led = open.values().filter(|open| open.group.leadership().borrow().is_serving);

@@ -19,7 +19,7 @@ const STEP: Duration = Duration::from_millis(100);
 /// Timeout of one round of membership changes, so that a Raft group without a quorum cannot block the others forever.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often the membership of the Raft groups is checked while neither the metadata nor the leader changes.
+/// How often group membership is checked when no metadata or leader change triggers a check.
 const LOOK: Duration = Duration::from_secs(2);
 
 /// Maximum number of partitions whose replicas a broker moves concurrently. Each move copies a whole log.
@@ -55,8 +55,8 @@ async fn step(node: &Node) -> Duration {
     if move_partitions(node).await | is_changing { STEP } else { LOOK }
 }
 
-/// Adds missing replicas to topics once there are enough brokers. The metadata leader does this if the topic's target
-/// replication factor is in the metadata. Otherwise the job falls to the broker that has the topic in `growing_topics`.
+/// Adds missing replicas to topics once there are enough brokers. If the metadata records a topic's target replication
+/// factor, the metadata leader adds them. Otherwise the broker that lists the topic in `growing_topics` does.
 async fn add_wanted_replicas(node: &Node) {
     let is_there = |broker: BrokerId| node.is_up(broker);
     let state = node.metadata.state().borrow().clone();

@@ -1,4 +1,4 @@
-//! Tracks topics that need more replicas when the metadata does not record their target replication factor.
+//! Tracks topics that need more replicas, but whose target replication factor is not recorded in the metadata.
 //!
 //! There are two cases. A topic was created at cluster version 1, whose metadata has no field for the target. Or
 //! partitions were added to a topic, and started with fewer replicas than its older partitions have.

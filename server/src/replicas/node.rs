@@ -46,11 +46,11 @@ pub struct Node {
     pub(crate) started_ms: i64,
     /// The open replicas. Changed only by the reconciling task, and drained at shutdown.
     partitions: Mutex<BTreeMap<LogIdentity, Arc<OpenPartition>>>,
-    /// The latest metadata version for which the reconciling task has finished opening and closing replicas.
+    /// The reconciling task has finished opening and closing replicas up to this metadata version.
     pub(crate) reconciled: watch::Sender<RaftIndex>,
     /// Whether a partition failed to open for lack of file descriptors. Changed only by the reconciling task.
     pub(crate) lacks_descriptors: AtomicBool,
-    /// Wakes the reconciling task without a change of the metadata.
+    /// Wakes the reconciling task even though the metadata has not changed.
     pub(crate) reconcile_again: Notify,
     /// Becomes `true` once the broker has registered with the cluster, which it does after every start.
     pub(crate) registered: watch::Sender<bool>,
@@ -171,8 +171,7 @@ impl Node {
             };
             let mut leaders = self.peers().leaders();
             for identity in elsewhere {
-                // Look up the leader without keeping a borrow of the watch channel, which would block the channel's
-                // sender during the wait.
+                // Do not keep the watch channel borrowed while waiting, because that would block its sender.
                 while self.peers().leader(identity).is_none() && leaders.changed().await.is_ok() {}
             }
         };
@@ -211,8 +210,8 @@ impl Node {
             if self.metadata.voters().len() >= voters_min {
                 self.metadata.transfer_leadership().await.ok();
             }
-            // Wait for the requests still in flight. This broker can answer them only after the new leaders report the
-            // commits, and it stops receiving those reports once it shuts down.
+            // Wait for the requests still in flight. This broker can answer them only once the new leaders report them
+            // as committed, and it receives no such reports after it shuts down.
             futures_util::future::join_all(open.iter().map(|group| group.drained())).await;
             self.metadata.drained().await;
             transferred

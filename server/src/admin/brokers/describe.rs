@@ -19,7 +19,7 @@ use crate::replicas::health::PartitionHealth;
 use crate::replicas::open_partition::OpenPartition;
 use crate::reply_error;
 
-/// Maximum number of partitions with problems in a response.
+/// The maximum number of under-replicated or leaderless partitions that a response lists.
 const TROUBLED_MAX: usize = 1000;
 
 pub(crate) async fn describe_cluster(
@@ -89,8 +89,8 @@ pub(crate) async fn describe_broker(
     })
 }
 
-/// Returns up to [`TROUBLED_MAX`] partitions that are under-replicated or have no leader, and the number of such
-/// partitions that did not fit into the list.
+/// Lists up to [`TROUBLED_MAX`] partitions that are under-replicated or have no leader. Also returns how many more
+/// there are.
 fn troubled(node: &Node) -> (Vec<v1::TroubledPartition>, u32) {
     let state = node.metadata.state().borrow().clone();
     let (mut troubled, mut left_out) = (Vec::new(), 0);

@@ -28,8 +28,8 @@ pub(crate) async fn remove_broker(
     }
     match change::propose(node, &MetadataCommand::RemoveBroker { broker_id }).await {
         Ok(()) if broker_id == node.config.node_id => {
-            // The request asks this broker to remove itself. A removed broker may never receive the membership change
-            // of the metadata group, so it could not report when the removal is complete.
+            // The request asks this broker to remove itself. It could not report completion, because a removed broker
+            // may never learn that it has left the metadata group.
             let message = "a broker cannot confirm its own removal; send the request to another broker";
             response(Some(v1::Error::new(ErrorCode::NotController, message)))
         }

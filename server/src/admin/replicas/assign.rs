@@ -9,7 +9,7 @@ use crate::admin::change;
 use crate::admin::checks::{check_count, check_distinct, find_topic, known_id};
 use crate::replicas::Node;
 
-/// Assigns the replicas of each partition independently.
+/// Assigns the replicas of each listed partition. A failure for one partition does not affect the others.
 pub(crate) async fn assign_replicas(
     node: &Node,
     request: v1::AssignReplicasRequest,

@@ -13,7 +13,7 @@ use crate::admin::checks::{check_count, check_distinct};
 use crate::admin::{change, describe};
 use crate::replicas::Node;
 
-/// Creates each topic independently.
+/// Creates the requested topics. A failure for one topic does not affect the others.
 pub(crate) async fn create_topics(
     node: &Node,
     request: v1::CreateTopicsRequest,

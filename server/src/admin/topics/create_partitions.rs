@@ -11,7 +11,7 @@ use crate::admin::change;
 use crate::admin::checks::{check_count, check_distinct, find_topic, known_id};
 use crate::replicas::Node;
 
-/// Adds partitions to each topic independently.
+/// Adds partitions to the requested topics. A failure for one topic does not affect the others.
 pub(crate) async fn create_partitions(
     node: &Node,
     request: v1::CreatePartitionsRequest,
@@ -52,8 +52,8 @@ async fn create(
         MetadataCommand::CreatePartitions { topic_id: topic.id, first_partition: PartitionId::new(has), assignments };
     change::apply(node, &command, validate_only).await?;
     if !validate_only && topic.replicas_wanted.is_none() && topic.replicas_each() > topic.replication_factor {
-        // The new partitions start with `replication_factor` replicas, fewer than the older partitions have. Schedule
-        // adding the missing replicas.
+        // The new partitions start with `replication_factor` replicas, fewer than the older partitions have. Register
+        // the topic, so that the missing replicas are added later.
         node.growing_topics.lock().add(topic.id, topic.replicas_each());
     }
     Ok(())

@@ -8,7 +8,7 @@ use crate::admin::change;
 use crate::admin::checks::{check_count, find_topic};
 use crate::replicas::Node;
 
-/// Deletes each topic independently.
+/// Deletes the requested topics. A failure for one topic does not affect the others.
 pub(crate) async fn delete_topics(
     node: &Node,
     request: v1::DeleteTopicsRequest,

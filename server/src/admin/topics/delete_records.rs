@@ -8,7 +8,7 @@ use crate::admin::checks::{check_count, check_distinct, invalid, known_id};
 use crate::fetch::locate::{find, in_time, latest, log_error};
 use crate::replicas::Node;
 
-/// Deletes records of each partition independently.
+/// Deletes records from the requested partitions. A failure for one partition does not affect the others.
 pub(crate) async fn delete_records(
     node: &Node,
     request: v1::DeleteRecordsRequest,

@@ -27,7 +27,7 @@ const FORWARDED: &str = "tidelog-forwarded";
 #[derive(Debug)]
 pub(crate) struct Forwarder {
     connector: Connector,
-    /// Address and connection by broker. A broken connection reopens by itself.
+    /// The address of each broker, and the connection to it. A broken connection reopens by itself.
     channels: Mutex<BTreeMap<u32, (String, Channel)>>,
 }
 

@@ -1,5 +1,5 @@
-//! Batches the dispatcher's pending updates (steps) into changes of the replicated state, and applies each change to
-//! the dispatcher once it is committed.
+//! Batches the dispatcher's pending updates (steps) into changes to the replicated state. Once a change is committed,
+//! applies it to the dispatcher.
 
 use std::collections::BTreeMap;
 
@@ -181,8 +181,8 @@ impl Dispatcher {
         let mut forget = std::mem::take(&mut self.forget);
         forget.endings_below = forget.endings_below.max(excess(&self.committed.endings, ENDINGS_MAX));
         forget.results_below = forget.results_below.max(excess(&self.committed.results, RESULTS_MAX));
-        // Remove expired message IDs only if this change includes all pending decisions. One of them may drop a
-        // duplicate. If that decision were lost after the ID was removed, the next leader would deliver the duplicate.
+        // Remove expired message IDs only if this change includes all pending decisions, because one of them may drop a
+        // duplicate. If the ID were removed and that decision lost, the next leader would deliver the duplicate.
         if has_all_steps {
             forget.ids_below = self.message_ids.remove_forgotten();
         }

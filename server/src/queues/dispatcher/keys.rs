@@ -1,4 +1,4 @@
-//! State for delivery in key order: which keys have a record in progress, and how many records wait behind it.
+//! State for per-key ordering: which keys have a record in progress, and how many records wait for each key.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ struct Key {
     /// The number of records with this key that are in progress. Normally one; a blocked record also counts while it is
     /// being cancelled or dead-lettered.
     active: u64,
-    /// The number of records that wait for this key, including those whose blocked state is not committed yet.
+    /// The number of records that wait for this key, including those not yet committed as blocked.
     blocked: u64,
     /// Where the search for the key's next blocked record starts. The key has no blocked record below this offset.
     blocked_from: Offset,

@@ -32,7 +32,7 @@ pub(crate) enum Outcome {
 /// The dispatcher's answer when a member reports the outcome of a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Settled {
-    /// The outcome is durable once the current [`Dispatcher::ticket`] is committed.
+    /// The outcome will be durable once the current [`Dispatcher::ticket`] is committed.
     Pending {
         /// The time since the delivery, if the record was still locked.
         held_ms: Option<u64>,
@@ -51,7 +51,7 @@ impl Dispatcher {
         if self.next_deliverable(now).is_some() && !self.is_paused(now) { self.available.len() } else { 0 }
     }
 
-    /// Locks the next record for a member. Returns it with its new state.
+    /// Locks the next record for a member. Returns the record and its new state.
     pub(crate) fn acquire(&mut self, holder: &Arc<Holder>, now: Now) -> Option<(Box<QueuedRecord>, UnsettledRecord)> {
         let offset = self.next_deliverable(now).filter(|_| !self.is_paused(now))?;
         let (content, record) = (self.loaded.take(offset)?, self.records.get_mut(&offset)?);
@@ -123,7 +123,7 @@ impl Dispatcher {
         let held_ms = match (record.state.phase, &outcome) {
             (RecordPhase::Locked { since_ms, .. }, _) => Some(now.ms_since(since_ms)),
             (RecordPhase::Dead { .. } | RecordPhase::Blocking, Outcome::Accept { .. }) => return Settled::Refused,
-            // The lock has ended, but the record was not delivered again. So the member's work still counts.
+            // The lock has ended, but the record has not been redelivered, so the member's outcome still counts.
             (RecordPhase::Available | RecordPhase::Waiting { .. }, Outcome::Accept { .. } | Outcome::Reject { .. }) => {
                 None
             }
@@ -154,7 +154,7 @@ impl Dispatcher {
             .for_each(|offset| self.release(offset));
     }
 
-    /// Counts a failed attempt for each record of a member that did not reconnect in time.
+    /// Handles a member that did not reconnect in time: counts a failed attempt for each record that it holds.
     pub(crate) fn fail_all(&mut self, holder: &Holder, now: Now) {
         for offset in self.held_by(holder) {
             self.fail(offset, FailureCause::MemberLost, (Some(Arc::clone(&holder.member_id)), None), None, now);
@@ -227,7 +227,8 @@ impl Dispatcher {
         self.policy.is_paused || self.paused_until.is_some() || self.seek.is_some() || is_overdue
     }
 
-    /// Restores a lock that a member reports, if an earlier leader may have issued `lock_id` without committing it.
+    /// Restores a lock that a member claims to hold, provided that an earlier leader may have issued `lock_id` without
+    /// committing it.
     fn adopt(&mut self, offset: Offset, lock_id: u64, now: Now) {
         if !self.earlier_locks.contains(&lock_id) || offset >= self.takeover.delivered_end {
             return;

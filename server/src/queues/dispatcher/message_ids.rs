@@ -15,7 +15,7 @@ pub(super) struct MessageIds {
     /// The message IDs of recent records, ordered by offset.
     recent: VecDeque<MessageId>,
     by_hash: BTreeMap<u128, Offset>,
-    /// How many IDs at the front of `recent` have expired and no longer detect duplicates. Their removal waits for the
+    /// How many IDs at the front of `recent` have expired and no longer detect duplicates. They are removed only by the
     /// commit that drops their duplicates.
     forgotten: usize,
 }
@@ -62,15 +62,15 @@ impl MessageIds {
         self.forgotten > 0
     }
 
-    /// Removes the expired message IDs. Returns the offset after the last record whose ID was removed, or 0 if none
-    /// was.
+    /// Removes the expired message IDs. Returns the offset that follows the newest removed ID, or 0 if none was
+    /// removed.
     pub(super) fn remove_forgotten(&mut self) -> Offset {
         let last = self.recent.drain(..std::mem::take(&mut self.forgotten)).next_back();
         self.recent.shrink_to(2 * self.recent.len().next_power_of_two());
         last.map_or(Offset::ZERO, |id| id.offset.next())
     }
 
-    /// Lists the IDs of a range of records.
+    /// Lists the message IDs of the records in `range`.
     pub(super) fn within(&self, range: Range<Offset>) -> Vec<MessageId> {
         let first = self.recent.partition_point(|id| id.offset < range.start);
         self.recent.range(first..).take_while(|id| id.offset < range.end).copied().collect()

@@ -7,7 +7,7 @@ use tidelog_raft::queues::{DeadLetterWriter, Ending, FailureCause, Forget, Recor
 use super::{Decision, Dispatcher, Now};
 use crate::queues::record::{Terms, millis};
 
-/// Eviction for retention pauses when uncommitted updates plus unwritten dead letters reach this number.
+/// Eviction pauses while this many updates and dead letters, taken together, are waiting to be written.
 const EVICTING_MAX: usize = 1024;
 
 /// How many records operators may add beyond `unsettled_max`, so that they can still repair a full queue.
@@ -16,7 +16,7 @@ const OPERATOR_ROOM: usize = 2_000;
 /// The result of an action on a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Changed {
-    /// The change is durable once the current [`Dispatcher::ticket`] is committed.
+    /// The change will be durable once the current [`Dispatcher::ticket`] is committed.
     Yes,
     No,
     /// The record has a pending decision, or its dead letter is being written. Repeat the action afterwards.
@@ -45,7 +45,7 @@ pub(crate) struct CleanUp {
     /// Whether the queue counts as abandoned. If so, unread records below `evict_below` are skipped and counted as
     /// missed, instead of being dead-lettered.
     pub(crate) is_abandoned: bool,
-    /// Task results that are stored in log entries before this index have expired.
+    /// A task result has expired if its log entry lies before this index.
     pub(crate) results_before: RaftIndex,
     pub(crate) high_watermark: Offset,
     /// Whether the queue's delivery state has reached its size limit.
@@ -150,7 +150,8 @@ impl Dispatcher {
         self.decide(offset, Decision::Keep(state, None));
     }
 
-    /// Moves the queue to an offset, once all earlier decisions are committed. Returns `false` during another seek.
+    /// Requests a seek, which runs once all earlier decisions are committed. Returns `false` if a seek to another
+    /// offset is pending.
     pub(crate) fn seek(&mut self, offset: Offset) -> bool {
         *self.seek.get_or_insert(offset) == offset
     }
@@ -160,7 +161,7 @@ impl Dispatcher {
         self.records.keys().copied().collect::<Vec<_>>().into_iter().for_each(|offset| self.notify(offset, false));
     }
 
-    /// Lists the records that wait for the dead-letter topic, ordered by dead-letter number.
+    /// Lists the records that must still be copied to the dead-letter topic, ordered by dead-letter number.
     pub(crate) fn dead(&self) -> impl Iterator<Item = DeadRecord> {
         self.dead.values().filter_map(|offset| {
             let UnsettledRecord { phase, attempts, last_failure, .. } = self.records.get(offset)?.state;
@@ -220,7 +221,7 @@ impl Dispatcher {
             self.miss_below(demands.evict_below);
         }
         // Expire message IDs by the clock only if the queue has read the whole log, or needs the space. Otherwise an
-        // unread record may still be a duplicate of an old ID.
+        // old ID may still be needed to detect a duplicate among the unread records.
         if self.position >= demands.high_watermark || demands.is_full {
             self.message_ids.forget_before(now.ms.saturating_sub(millis(self.policy.dedup_window)));
         }

@@ -12,8 +12,7 @@ use tidelog_raft::queues::{Delay, Ending, OffsetMap, RecordPhase};
 use super::{Dispatcher, Now, Tracked};
 use crate::queues::record::Terms;
 
-/// Upper bounds on the size of the state for one record and for one message ID, each as (encoded bytes, bytes in
-/// memory).
+/// Upper bounds on how much state one record and one message ID need, each as (encoded bytes, bytes in memory).
 const RECORD_BYTES: (usize, usize) = (64, 384);
 const MESSAGE_ID_BYTES: (usize, usize) = (40, 128);
 
@@ -26,8 +25,8 @@ impl Dispatcher {
         (encoded, maps + records * RECORD_BYTES.1 + ids * MESSAGE_ID_BYTES.1 + self.loaded.bytes())
     }
 
-    /// Returns the status of a record, and the log entry with its last failure. `terms` is `None` if the log no longer
-    /// has the record.
+    /// Returns a record's status, and the index of the log entry that stores its last failure. `terms` is `None` if the
+    /// log no longer has the record.
     pub(crate) fn status(
         &self,
         offset: Offset,
@@ -80,7 +79,7 @@ impl Dispatcher {
         (status, last_failure)
     }
 
-    /// Returns the log entry with the result of a record.
+    /// Returns the index of the log entry that stores a record's result.
     pub(crate) fn result_entry(&self, offset: Offset) -> Option<RaftIndex> {
         self.committed.results.get(offset).map(RaftIndex::new)
     }
@@ -190,7 +189,7 @@ impl Dispatcher {
         v1::QueuePartition { dead_letters: totals.dead.saturating_sub(counts.dead), ..counts }
     }
 
-    /// Counts the offsets from the read position up to `end` for which the queue has no delivery state yet.
+    /// Counts the offsets between the read position and `end`, except those that already have delivery state.
     pub(super) fn unread(&self, end: Offset) -> u64 {
         let listed = [&self.committed.endings, &self.committed.blocked]
             .into_iter()

@@ -34,13 +34,12 @@ impl Now {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket(pub(super) u64);
 
-/// Identifies a queue member that holds locks on records, and counts the size of these records.
+/// Identifies a queue member that holds record locks, and tracks the total size of the locked records.
 #[derive(Debug)]
 pub(crate) struct Holder {
     pub(crate) member_id: Arc<str>,
     pub(crate) client_id: String,
-    /// The total size of the records that the member holds. Atomic because the dispatchers of all partitions of the
-    /// queue update it.
+    /// The total size of the records that the member holds. Atomic because each partition's dispatcher updates it.
     bytes: AtomicUsize,
 }
 
@@ -114,7 +113,7 @@ impl Tracked {
     }
 }
 
-/// One update of the queue's replicated state that waits to be committed.
+/// An update to the queue's replicated state that has not been committed yet.
 #[derive(Debug)]
 pub(super) enum Step {
     Record {

@@ -27,7 +27,7 @@ use crate::queues::commands::Command;
 use crate::replicas::Node;
 use crate::reply_error::{overloaded, status};
 
-/// How long a call waits for a queue that is missing in this broker's metadata, which may lag behind.
+/// How long a call waits for an unknown queue to appear, because this broker's metadata may lag behind.
 const METADATA_LAG_MAX: Duration = Duration::from_secs(1);
 
 /// How long dead letters are kept by default, in milliseconds.
@@ -45,7 +45,7 @@ pub(super) async fn task(node: &Node, name: &str) -> Result<(Arc<Queue>, mpsc::S
     Ok((queue, task.ok_or_else(|| status(&overloaded("the queue has not started on this broker yet")))?))
 }
 
-/// Returns a queue. Waits briefly for an unknown one, which another broker may have just created.
+/// Returns the named queue. If it is unknown, waits briefly, because another broker may have just created it.
 async fn existing(node: &Node, name: &str) -> Result<Arc<Queue>, v1::Error> {
     let (parsed, mut state) = (queue_name(name)?, node.metadata.state());
     drop(timeout(METADATA_LAG_MAX, state.wait_for(|state| state.queue(&parsed).is_some())).await);
@@ -89,14 +89,14 @@ pub(super) async fn put_queue(node: &Node, request: v1::PutQueueRequest) -> Resu
     Ok(v1::PutQueueResponse { queue: Some(listing(&node.metadata.state().borrow(), &queue)), created, skipped })
 }
 
-/// Creates the queue whose unsettled records are the dead letters of another queue.
+/// Creates the dead-letter queue of the queue `of`. Its unsettled records are the dead letters of `of`.
 async fn put_dead_letter_queue(
     node: &Node,
     of: &GroupId,
     topic_id: TopicId,
     starts: Vec<Offset>,
 ) -> Result<(), v1::Error> {
-    // Several queues may share a dead-letter topic.
+    // Filter by queue name, because several queues may share a dead-letter topic.
     let filter = format!(r#"header["{DLQ_QUEUE}"] == "{of}""#);
     let configs = [("attempts_max", "none"), ("filter", &filter), ("retention_hold_ms", "0")];
     let configs = configs.map(|(key, value)| canonical_queue_config(key, Some(value.to_owned()))).into();
@@ -124,7 +124,7 @@ async fn propose(node: &Node, command: MetadataCommand) -> Result<(), v1::Error>
     node.metadata.propose(&command).await.map(drop).map_err(|error| propose_error(&error))
 }
 
-/// Lists all queues by name.
+/// Lists all queues, sorted by name.
 pub(super) fn list_queues(node: &Node) -> v1::ListQueuesResponse {
     let state = node.metadata.state().borrow().clone();
     v1::ListQueuesResponse { queues: state.queues().map(|queue| listing(&state, queue)).collect() }
@@ -164,8 +164,8 @@ pub(super) fn unknown(name: &str) -> v1::Error {
     v1::Error::new(ErrorCode::GroupIdNotFound, message)
 }
 
-/// Checks whether a record in the topic `from` can end up in the topic `to` by being dead-lettered from queue to queue.
-/// Used to reject cycles.
+/// Checks whether a chain of queues can dead-letter a record from the topic `from` into the topic `to`. Used to reject
+/// cycles.
 fn leads_to(state: &MetadataState, from: TopicId, to: TopicId) -> bool {
     let (mut seen, mut left) = (BTreeSet::from([from]), vec![from]);
     while let Some(topic_id) = left.pop() {
@@ -210,7 +210,7 @@ async fn dead_letter_topic(node: &Node, name: &str, source: &Topic) -> Result<To
     }
 }
 
-/// Returns the start offset of a new queue in each partition, and the total number of offsets that it skips.
+/// Returns where a new queue starts in each partition, and how many offsets it skips in total.
 async fn starts(node: &Node, topic: &Topic, request: &v1::PutQueueRequest) -> Result<(Vec<Offset>, u64), v1::Error> {
     let (count, given) = (topic.partitions.len(), request.start_offsets.len());
     if given != 0 && given != count {

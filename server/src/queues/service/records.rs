@@ -30,7 +30,7 @@ const PAGE_RECORDS: usize = 100;
 /// The longest wait of `AwaitRecord`.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// A handle through which an API call reaches a queue's state in one partition that this broker leads.
+/// Gives an API call access to one queue in one partition that this broker leads.
 struct Access<'a> {
     node: &'a Node,
     task: mpsc::Sender<Command>,
@@ -178,7 +178,7 @@ pub(super) async fn wait(node: &Node, request: v1::AwaitRecordRequest) -> Result
     }
 }
 
-/// Adds to a record's status the cause of its last failure, and the most recent failure reason.
+/// Completes a record's status with the cause of its last failure and the most recent reason given.
 fn explain(
     mut status: v1::RecordStatus,
     offset: Offset,

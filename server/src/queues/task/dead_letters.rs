@@ -132,8 +132,8 @@ async fn write_letters(
     let mut letters = letters.into_iter();
     let Some(mut first) = letters.next() else { return Ok(0) };
     let mut end = first.number;
-    // Write the first dead letter alone. A topic accepts any sequence number from an unknown producer. It could thus
-    // reject the first, accept the second, and later mistake the first for a duplicate.
+    // Write the first dead letter alone. A topic accepts any sequence number from an unknown producer. If two were sent
+    // together, it could reject the first, accept the second, and mistake a retry of the first for a duplicate.
     let mut written = write(node, topic_id, writer.partition, vec![first.batch(writer.producer)?], &mut end).await;
     if written.as_ref().is_err_and(|error| error.known_code() == Some(ErrorCode::InvalidTimestamp)) {
         first.record.timestamp_ms = now_ms();
@@ -155,7 +155,7 @@ async fn write_letters(
     Ok(end)
 }
 
-/// Writes batches to a partition, whether this broker or another one leads it. Increments `stored` for each stored
+/// Writes batches to a partition, whose leader may be this broker or another. Increments `stored` for each stored
 /// batch, and stops at the first failure.
 async fn write(
     node: &Node,

@@ -23,7 +23,7 @@ use crate::replicas::open_partition::OpenPartition;
 const TRANSFER_PAUSE: Duration = Duration::from_secs(4);
 
 impl QueueTask {
-    /// Applies the current configs, and watches the leadership of all replicas on this broker.
+    /// Applies the current configs, and watches every local replica of the topic for leader changes.
     pub(super) fn refresh(&mut self) {
         let metadata = self.metadata.borrow_and_update().clone();
         let queue = metadata.queue(&self.queue.name).filter(|queue| queue.number == self.queue.number);
@@ -72,7 +72,8 @@ impl QueueTask {
         self.events.push(watch.boxed());
     }
 
-    /// Starts or stops serving a partition, depending on its leadership. Returns the leadership, if there is a replica.
+    /// Starts or stops serving a partition, depending on its leader. Returns the leadership; `None` without a local
+    /// replica.
     pub(super) fn update(&mut self, number: PartitionId) -> Option<Leadership> {
         let Some(open) = self.node.partitions().get(&self.identity(number)).cloned() else {
             self.give_up(number);
@@ -147,7 +148,7 @@ impl QueueTask {
         self.await_transfer(number);
     }
 
-    /// Stops serving a partition. Members send unanswered settlements to the new leader.
+    /// Stops serving a partition. Members resend their unanswered settlements to the new leader.
     pub(super) fn give_up(&mut self, number: PartitionId) {
         self.send_notices(number);
         let Some(led) = self.led.remove(&number) else { return };

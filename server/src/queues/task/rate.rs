@@ -21,7 +21,7 @@ impl RateLimit {
         Self { rate: None, tokens: 1.0, filled: now }
     }
 
-    /// Adds the tokens for the time since the last call.
+    /// Adds the tokens that have accrued since the last call.
     pub(super) fn fill(&mut self, rate: Option<f64>, now: Instant) {
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.filled, now));
         self.tokens =

@@ -20,8 +20,8 @@ use crate::reply_error::overloaded;
 /// Maximum length, in bytes, of the reason that a member gives for a failure. Longer reasons are truncated.
 const REASON_BYTES_MAX: usize = 256;
 
-/// Maximum number of requests waiting for commits in a partition. At this limit, settlements are rejected instead of
-/// being deferred until after a commit.
+/// Maximum number of requests that may wait for commits in a partition. Beyond it, a settlement that would have to be
+/// deferred is rejected.
 const WAITERS_MAX: usize = 4096;
 
 impl QueueTask {
@@ -64,7 +64,7 @@ impl QueueTask {
         }
     }
 
-    /// Continues the requests whose decisions are committed.
+    /// Resumes the waiting requests whose decisions are now committed.
     pub(super) fn resume_waiters(&mut self, number: PartitionId, now: Now) {
         while let Some(led) = self.led.get_mut(&number)
             && let Some((_, waiter)) =
@@ -183,7 +183,7 @@ impl Unanswered {
     }
 }
 
-/// Lists the offsets and lock IDs of consecutive deliveries.
+/// Expands a run of `count` consecutive deliveries into (offset, lock ID) pairs.
 fn deliveries(offset: u64, count: u32, lock_id: u64) -> impl Iterator<Item = (u64, u64)> {
     (0..u64::from(count.max(1))).map(move |place| (offset.saturating_add(place), lock_id.saturating_add(place)))
 }

@@ -1,4 +1,4 @@
-//! Changes of the leader, and failed commits.
+//! Tests leader changes and failed commits.
 
 use std::time::Duration;
 

@@ -252,7 +252,7 @@ impl History {
         }
     }
 
-    /// Returns an offset of the log, with a preference for recent ones.
+    /// Picks a random offset in the log, preferring recent ones.
     fn offset(&mut self) -> u64 {
         let end = self.queues[0].leader.log_end;
         let from = end.saturating_sub(pick(&mut self.rng, &[6, end]));

@@ -159,7 +159,7 @@ impl Leader {
         }
     }
 
-    /// Commits one change. Returns it with the records whose decisions it has made durable.
+    /// Commits one change. Returns the change, and the offsets of the records that it decided.
     pub(super) fn commit(&mut self) -> Option<(QueueChange, Vec<u64>)> {
         self.propose();
         let (change, mut decided) = (self.in_flight.take()?, Vec::new());
@@ -177,7 +177,7 @@ impl Leader {
         Some((change, decided))
     }
 
-    /// Reads and commits until there is no more work. Returns the records with new durable decisions.
+    /// Reads and commits until there is no more work. Returns the offsets of the records that the commits decided.
     pub(super) fn run(&mut self) -> Vec<u64> {
         let mut decided = Vec::new();
         loop {

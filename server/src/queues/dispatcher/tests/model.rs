@@ -77,14 +77,14 @@ struct Entry {
     backoff_ms: Option<RangeInclusive<i64>>,
     is_reset: bool,
     is_cancelled: bool,
-    /// Whether a new leader adopted a lock on the record before reading it, and so without knowing its key.
+    /// Whether a new leader adopted a lock on the record before it had read the record and learned its key.
     was_adopted_unread: bool,
     /// Whether the record is a dead letter that must hold back later records with the same key.
     is_blocking: bool,
     /// Whether a seek has moved the queue past the record.
     is_passed: bool,
     lock: Option<Lock>,
-    /// The time until which a member can report its lock to a new leader.
+    /// Until this time, a member can still report its lock to a new leader.
     reserved_until: Option<Instant>,
     last_lock: u64,
     /// Deliveries with a lock ID up to this one already have an outcome.

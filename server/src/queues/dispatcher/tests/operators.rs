@@ -1,4 +1,4 @@
-//! The actions of operators, retention and compaction.
+//! Tests operator actions, retention and compaction.
 
 use tidelog_proto::api::v1::RecordAction::{Cancel, DeadLetter, Redrive, Reset, Settle};
 use tidelog_proto::api::v1::RecordState;
@@ -8,7 +8,7 @@ use tidelog_raft::queues::FailureCause;
 use super::leader::{ACCEPT, Delivery, Leader, REJECT, RETRY, START_MS, at, policy};
 use crate::queues::dispatcher::{Changed, CleanUp, Outcome, Settled};
 
-/// Returns a leader with an acquired, a failed, a blocked, an available, a delayed and an unread record.
+/// Returns a leader with one record in each state: acquired, failed, blocked, available, delayed and unread.
 fn in_every_state() -> (Leader, Delivery) {
     let mut leader = Leader::new("order=key", &["", "k", "k", ""]);
     leader.produce("", &[(DELIVER_AT, START_MS + 9000)]);

@@ -1,4 +1,4 @@
-//! Order by key, priority and deduplication.
+//! Tests per-key ordering, priorities and deduplication.
 
 use tidelog_proto::api::v1::RecordAction::{DeadLetter, Redrive, Reset, Settle};
 use tidelog_proto::api::v1::RecordState;

@@ -197,7 +197,7 @@ impl Model {
         self.pending.iter().any(|(_, offset, effect)| *offset == entry.offset && !matches!(effect, Effect::CancelHeld))
     }
 
-    /// Checks whether the queue may pass a record without keeping any state for it.
+    /// Checks whether the queue may skip a record without keeping any state for it.
     fn may_be_skipped(&self, entry: &Entry) -> bool {
         entry.record.is_excluded || entry.offset < self.abandoned_below || !self.leader.log.contains_key(&entry.offset)
     }
