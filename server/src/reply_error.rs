@@ -1,4 +1,4 @@
-//! Converts internal errors to the errors of replies.
+//! Converts internal errors to the errors that clients receive in replies.
 
 use bytes::Bytes;
 use tidelog_log::ReadError;
@@ -31,8 +31,8 @@ const DISK_FULL_RETRY_MS: u32 = 1_000;
 /// How long clients should wait before they retry a request that was rejected for lack of memory, in milliseconds.
 const OVERLOADED_RETRY_MS: u32 = 100;
 
-/// Converts the error of a failed append or deletion of records. `epoch` is the producer epoch of the rejected batch,
-/// if any.
+/// Converts the error from a failed attempt to append or delete records. `epoch` is the producer epoch of the rejected
+/// batch, if any.
 pub(crate) fn produce_error(
     topology: &ClusterSnapshot,
     leadership: Leadership,
@@ -132,8 +132,8 @@ pub(crate) fn leader_hint(topology: &ClusterSnapshot, leadership: Leadership) ->
     Some(v1::LeaderHint { broker_id: leader.get(), address, leader_epoch: Some(leadership.epoch.get()) })
 }
 
-/// Describes an exceeded limit for an error reply. `is_config` means that `name` is also the key of the config that
-/// sets the limit.
+/// Describes an exceeded limit for an error reply. Set `is_config` if the limit comes from a config whose key is
+/// `name`.
 pub(crate) fn limit(name: &str, allowed: u64, actual: Option<u64>, is_config: bool) -> v1::ExceededLimit {
     let config_key = is_config.then(|| name.to_owned());
     v1::ExceededLimit { name: name.to_owned(), allowed, actual, config_key }

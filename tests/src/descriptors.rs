@@ -33,7 +33,7 @@ fn no_op(index: u64) -> Frame {
     Frame::internal(IDENTITY.seed(), FrameType::NoOp, stamp, Offset::new(0), &[]).expect("it is small")
 }
 
-/// Counts the descriptors of this process for files in a directory.
+/// Counts the file descriptors that this process has open for files in `dir`.
 fn open_files(dir: &Path) -> usize {
     let target = |entry: std::io::Result<fs::DirEntry>| fs::read_link(entry.expect("the file exists").path());
     let lies_in_dir = |target: &PathBuf| target.starts_with(dir);

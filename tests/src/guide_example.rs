@@ -1,4 +1,4 @@
-//! The `TestCluster` example of `docs/CLIENT.md`, which the client crate cannot compile.
+//! The `TestCluster` example from `docs/CLIENT.md`. It is here because the client crate cannot compile it.
 
 #[tokio::test(flavor = "multi_thread")]
 async fn orders_survive_a_broker() -> Result<(), Box<dyn std::error::Error>> {

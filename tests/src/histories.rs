@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// Time without faults at the start and at the end. Operations have to succeed then.
+/// Length of the fault-free periods at the start and the end of a run. Operations must succeed during them.
 const CALM: Duration = Duration::from_secs(7);
 
 /// How long a fault continues after its effect is observed.

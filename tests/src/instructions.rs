@@ -23,7 +23,7 @@ use tidelog_proto::ids::{LeaderEpoch, Offset, RaftIndex, RaftTerm};
 
 use crate::log_fixture::IDENTITY;
 
-/// The measured operations, counted per record of 1 KiB.
+/// The operations to measure. Their instructions are counted per 1 KiB record.
 const PATHS: [&str; 6] = ["build", "build-lz4", "read-records", "validate", "append", "read-log"];
 
 /// Environment variable that tells the process under valgrind which hot path to run.
@@ -44,7 +44,7 @@ fn build(compression: Compression, values: &[String]) -> RecordBatch {
     builder.finish().unwrap()
 }
 
-/// Returns consecutive frames from the start of a log.
+/// Builds the first frames of a log, each with a copy of `batch`.
 fn frames(batch: &RecordBatch) -> Vec<Frame> {
     let frame = |number: usize| {
         let offset = Offset::new((number * RECORDS) as u64);

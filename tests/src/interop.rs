@@ -67,7 +67,7 @@ fn our_encoder_writes_the_same_bytes_as_kafka_python() {
     assert_eq!(written, 8);
 }
 
-/// Builds a batch with the same records.
+/// Builds a new batch from the records of `batch`, using our own encoder.
 fn rewrite(batch: &RecordBatch) -> RecordBatch {
     let header = batch.header();
     let mut builder = BatchBuilder::new(header.compression());
@@ -111,7 +111,7 @@ fn build(compression: Compression, producer: Option<ProducerStamp>, samples: &[S
 }
 
 fn any_bytes() -> impl Strategy<Value = Option<Vec<u8>>> {
-    // Few distinct bytes, so that the data is compressible.
+    // Use only a few distinct byte values, so that the data is compressible.
     prop::option::of(prop::collection::vec(0_u8..4, 0..300))
 }
 

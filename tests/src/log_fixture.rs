@@ -19,14 +19,14 @@ use tidelog_log::environment::simulated::SimulatedEnvironment;
 use tidelog_log::{Log, LogConfig, LogIdentity, OpenError, SegmentName};
 use tidelog_proto::ids::{Offset, PartitionId, RaftIndex, TopicId};
 
-/// The partition of all logs.
+/// The partition that every test log belongs to.
 pub(crate) const IDENTITY: LogIdentity =
     LogIdentity { topic_id: TopicId::new(*b"a topic's own id"), partition: PartitionId::new(3) };
 
 /// The directory of a log.
 pub(crate) const DIR: &str = "/log";
 
-/// The default start of a log.
+/// The offset and Raft index at which a test log starts by default.
 pub(crate) const ORIGIN: SegmentName = SegmentName { base_offset: Offset::new(0), base_index: RaftIndex::new(0) };
 
 /// Opens the log on a simulated machine. If no log exists, creates one at the offset and Raft index of `start`.

@@ -52,7 +52,7 @@ pub(crate) fn random_config(rng: &mut Rng) -> LogConfig {
     }
 }
 
-/// Chooses the start of a log: 0, or a later position like after a snapshot.
+/// Chooses where a log starts: at 0, or at a later position, as it would after a snapshot.
 fn random_start(rng: &mut Rng) -> SegmentName {
     if rng.percent(70) {
         return ORIGIN;

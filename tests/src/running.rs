@@ -1,4 +1,4 @@
-//! A broker over real sockets and a real disk, and the common steps of tests.
+//! Runs a broker with real sockets and a real disk. Also has the steps that many tests share.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -61,7 +61,7 @@ async fn start_at(dir: &TempDir, listen: &str, configs: &[(&str, &str)]) -> Brok
     }
     loop {
         match Broker::start(&settings).await {
-            // While the broker is down, an outgoing connection may use its port for a moment.
+            // While the broker is down, an unrelated outgoing connection may briefly take the broker's port.
             Err(BrokerError::Bind(bind)) if bind.error.kind() == ErrorKind::AddrInUse => {
                 sleep(Duration::from_millis(20)).await;
             }

@@ -1,5 +1,5 @@
-//! Transfers leadership in two cases. A preferred leader that is back online gets its partitions back. And this broker
-//! gives up leadership while its wall clock is wrong, because a leader uses its clock to set and check timestamps.
+//! Transfers leadership in two cases: to a preferred leader that is back online, and away from this broker while its
+//! wall clock is wrong. The clock matters because a leader uses it to set and check timestamps.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,10 +27,10 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Interval between two comparisons of this broker's clock with the others.
+/// How often this broker compares its clock with the clocks of other brokers.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Transfers leadership away while this broker's clock is wrong. Returns whether the clock is wrong.
+/// Gives up this broker's leaderships if its clock is wrong. Returns whether the clock is wrong.
 async fn check_clock(node: &Node, was_wrong: bool) -> bool {
     let deviation_ms = clock_skew::deviation_ms(node);
     match deviation_ms {

@@ -10,7 +10,7 @@ use tidelog_raft::{ReplicaId, ReplicatedLog as _};
 use super::Node;
 use super::open_partition::OpenPartition;
 
-/// Rebuilds the damaged replicas among those open on this broker.
+/// Checks the open replicas on this broker, and rebuilds the damaged ones.
 pub(crate) async fn replace_lost(node: &Node) {
     let lost: Vec<(LogIdentity, ReplicaId)> = {
         let open = node.partitions();
@@ -40,8 +40,8 @@ pub(crate) async fn replace_own(node: &Node, identity: LogIdentity, replica: Rep
         return;
     }
     // Rebuilding is safe once another replica leads, because a leader has all committed records. With only two
-    // replicas, the peer cannot be elected while this one is closed. But every commit needed both, so the peer has all
-    // committed records, and it is enough that its broker is online.
+    // replicas, the peer cannot be elected while this replica is closed. But every commit needed both replicas, so the
+    // peer has all committed records. In that case it is enough that the peer's broker is online.
     let is_other_there = open.is_none() && others.len() == 1 && node.peers().is_up(others[0]);
     if node.peers().leader(identity).is_some() || is_other_there {
         replace(node, identity, replica).await;

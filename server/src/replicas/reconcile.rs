@@ -61,7 +61,8 @@ pub(crate) async fn run(node: Arc<Node>) {
                 changed = state.changed() => if changed.is_err() { return } else { break },
                 () = &mut retry => break,
                 () = node.reconcile_again.notified() => break,
-                // Update the table when a leader changes, so that clients are redirected to the current leader.
+                // Update the partition table when a leader changes, so that clients are redirected to the current
+                // leader.
                 changed = leaders.changed() => if changed.is_err() { return },
             }
             node.path.table.replace(topology_of(&node, &now));
@@ -110,8 +111,8 @@ fn wanted_here(node: &Node, state: &MetadataState) -> Option<Wanted> {
                 let (replica, settings) = (partition.replica_on(me)?, Arc::clone(&settings));
                 let topic = topic.name.clone();
                 if partition.left.iter().any(|left| left.broker() == me) {
-                    // The previous replica's files must be deleted, and the deletion confirmed, before a new one is
-                    // created.
+                    // Do not create the new replica until this broker has deleted the previous replica's files and
+                    // confirmed the deletion.
                     return None;
                 }
                 let founding = if partition.initial_voters.contains(&replica) {
@@ -174,14 +175,14 @@ async fn delete_removed(node: &Node, state: &MetadataState) -> (Vec<MetadataComm
     let left: Vec<(LogIdentity, ReplicaId, bool)> = left.collect();
     let (mut removed, mut has_failed) = (Vec::new(), false);
     for (identity, replica, is_held) in left {
-        // If the partition is open, it was assigned to this broker again, and the removed replica's files are already
-        // deleted.
+        // An open partition has been assigned to this broker again. In that case the removed replica's files are
+        // already deleted.
         let is_open = node.partitions().contains_key(&identity);
         let outcome = match is_held {
             _ if is_open => Ok(()),
             // The replica is being rebuilt after damage. Keep its old files, which may still help to recover records.
             true => node.host.quarantine(identity).await.map(|dir| {
-                tracing::warn!(partition = %identity, dir = %dir.display(), "replica restarts empty, old files kept");
+                tracing::warn!(partition = %identity, dir = %dir.display(), "rebuilding replica; old files kept");
             }),
             false => node.host.remove_group(identity).await,
         };
@@ -196,7 +197,7 @@ async fn delete_removed(node: &Node, state: &MetadataState) -> (Vec<MetadataComm
     (removed, has_failed)
 }
 
-/// Opens assigned replicas that are not open; returns `true` if one failed to open.
+/// Opens the assigned replicas that are not open yet. Returns `true` if any of them failed to open.
 async fn open_missing(node: &Arc<Node>, wanted: &Wanted) -> bool {
     let missing: Vec<(LogIdentity, WantedReplica)> = {
         let open = node.partitions();
@@ -305,7 +306,7 @@ pub(super) async fn all_ended(ending: impl Iterator<Item = impl Future<Output = 
     ended.into_iter().collect()
 }
 
-/// Builds the snapshot of all topics. Produce and fetch calls look up partitions in it.
+/// Builds the snapshot of all topics, which produce and fetch calls use to look up partitions.
 fn topology_of(node: &Node, state: &MetadataState) -> ClusterSnapshot {
     let (open, mut topology) = (node.partitions(), ClusterSnapshot::default());
     for (broker_id, broker) in state.brokers() {

@@ -1,5 +1,5 @@
-//! Verifies sealed segments in the background, at a limited rate, to find disk corruption before a reader does. Damage
-//! is reported to the affected replica, which repairs it.
+//! Verifies sealed segments in the background, at a limited rate, to find disk corruption before a reader does. The
+//! scrubber reports damage to the affected replica, which repairs it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Node;
 
-/// How many bytes the scrubber verifies between two pauses for its rate limit.
+/// How many bytes the scrubber verifies before it pauses to stay within its rate limit.
 const STEP_BYTES: u64 = 1024 * 1024;
 
 /// The first scrub starts within this time after the broker starts. With a longer delay, a broker that restarts often

@@ -1,4 +1,4 @@
-//! A log with one replica for tests of sessions: it is stored on disk, and tests control when it commits.
+//! A single-replica log for session tests. It is stored on disk, and the test controls when it commits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -40,7 +40,7 @@ struct State {
     /// Whether commits wait for [`LocalLog::commit`].
     is_held: bool,
     waiting: Vec<(oneshot::Sender<Outcome>, AppendedBatch)>,
-    /// Errors that reject the next batches.
+    /// The errors with which the log will reject the next batches.
     refusals: Vec<ProduceError>,
 }
 
@@ -93,7 +93,7 @@ impl LocalLog {
         self.state.lock().waiting.len()
     }
 
-    /// Rejects the next batch.
+    /// Makes the log reject the next batch with `error`.
     pub(crate) fn refuse_next(&self, error: ProduceError) {
         self.state.lock().refusals.push(error);
     }

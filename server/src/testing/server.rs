@@ -23,7 +23,7 @@ use crate::partitions::table::{ClusterSnapshot, Placement, Topic};
 use crate::testing::logs::{LocalLog, OTHER_BROKER, THIS_BROKER, TOPIC_ID, hosted_on};
 use crate::transport::grpc::{routes, serve};
 
-/// Timeout of everything that tests wait for.
+/// How long a test waits for any one result.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A cluster that is always unavailable.
@@ -76,7 +76,7 @@ impl TestServer {
         Self { path, logs, hosted, client, channel, address, stop, server }
     }
 
-    /// Stops once all connections have ended.
+    /// Stops the server, and waits until all its connections have ended.
     pub(crate) async fn stop(self) {
         drop((self.client, self.channel, self.stop));
         tokio::time::timeout(PATIENCE, self.server).await.unwrap().unwrap().unwrap();

@@ -102,7 +102,7 @@ async fn records_are_partitioned_by_key_and_results_keep_their_order() {
     assert_eq!(appended_of(&results[1]).offset, appended_of(&results[0]).offset + 1);
 }
 
-/// Makes the server `from` forward records to the server `to` for partitions that `from` does not lead.
+/// Makes the server `from` forward records to the server `to` whenever `from` does not lead their partition.
 fn forward(from: &TestServer, to: &TestServer) {
     let mut topology = topology(&from.hosted, false);
     topology.put_broker(OTHER_BROKER, to.address.to_string());

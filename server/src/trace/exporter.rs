@@ -26,13 +26,13 @@ const SPANS_WAITING_MAX: usize = 4096;
 /// Maximum number of spans in one export request.
 const SPANS_PER_REQUEST_MAX: usize = 512;
 
-/// Timeout of connecting, and of one request.
+/// How long to wait for a connection to the collector, and for the response to each request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long shutdown waits for the last spans to be exported.
 const STOP_WITHIN: Duration = Duration::from_secs(2);
 
-/// The queue of spans to export, shared by its clones.
+/// The queue of spans to export. Clones share the same queue.
 #[derive(Clone, Debug)]
 pub(crate) struct SpanQueue {
     spans: mpsc::Sender<Span>,
@@ -51,8 +51,8 @@ impl SpanQueue {
 /// The task that exports spans.
 #[derive(Debug)]
 pub(crate) struct Exporter {
-    /// The cluster ID that exported spans carry. Set once the broker has joined its cluster; no spans exist before
-    /// that.
+    /// The cluster ID to attach to exported spans. It is set once the broker has joined its cluster; no spans exist
+    /// before that.
     cluster_id: Arc<OnceLock<String>>,
     /// Dropping the sender makes the task export all queued spans and end.
     stop: oneshot::Sender<()>,
@@ -109,7 +109,7 @@ struct Collector {
 }
 
 impl Collector {
-    /// Exports queued spans. After `stopped`, exports the remaining ones and returns.
+    /// Exports queued spans. Once `stopped` resolves, exports the remaining spans and returns.
     async fn run(mut self, mut waiting: mpsc::Receiver<Span>, mut stopped: oneshot::Receiver<()>) {
         let (mut spans, mut is_unreachable) = (Vec::new(), false);
         loop {
@@ -123,7 +123,7 @@ impl Collector {
             if count == 0 {
                 return;
             }
-            // Failed spans are not resent, as they would delay later ones.
+            // If the export fails, do not resend its spans: that would delay later ones.
             let rejected = match self.export(std::mem::take(&mut spans)).await {
                 Ok(rejected) => {
                     if std::mem::replace(&mut is_unreachable, false) {

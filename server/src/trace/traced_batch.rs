@@ -49,12 +49,13 @@ pub(crate) struct TracedBatch {
     is_ended: AtomicBool,
 }
 
-/// A traced batch whose producer waits for the result. Dropping the batch without a result ends the span as cancelled.
+/// A traced batch whose producer is waiting for the result. If it is dropped before the result is recorded, its span is
+/// marked as cancelled.
 #[derive(Debug)]
 pub(crate) struct AwaitedBatch(Arc<TracedBatch>);
 
 impl AwaitedBatch {
-    /// Returns a handle for other components that trace stages of the batch.
+    /// Returns a handle that lets other components trace their stages of the batch.
     pub(crate) fn share(&self) -> Arc<TracedBatch> {
         Arc::clone(&self.0)
     }

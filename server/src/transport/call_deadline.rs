@@ -23,7 +23,8 @@ const DIGITS_MAX: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CallDeadline(pub(crate) Instant);
 
-/// Fails a call if its response has not started by the client's deadline, or within `limit`.
+/// Fails a call if its response has not started in time: by the client's deadline or within `limit`, whichever is
+/// earlier.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DeadlineLayer {
     pub(crate) limit: Duration,

@@ -1,5 +1,5 @@
 //! Detects a client's protocol by its first bytes. The gRPC port serves only HTTP/2. To help users find their mistake,
-//! it refers HTTP/1 clients to the HTTP port, and logs Kafka and TLS clients.
+//! it points HTTP/1 clients to the HTTP port, and writes a log line when a Kafka or TLS client connects.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ pub(crate) const HEAD_BYTES: usize = 8;
 /// How long an HTTP/1 client may take to send its request and read the response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Clients with the wrong protocol may reconnect endlessly, so they are logged at most this often.
+/// Minimum time between log lines about clients that use the wrong protocol. Such clients may reconnect endlessly.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The highest API key that is recognized as a Kafka request. It leaves room for APIs that Kafka may add.
@@ -41,7 +41,7 @@ const KAFKA_REQUEST_BYTES_MAX: i32 = 100 * 1024 * 1024;
 /// The protocol of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
-    /// gRPC, or unknown bytes, which the HTTP/2 server rejects.
+    /// gRPC. Unrecognized bytes also count as HTTP/2, and the HTTP/2 server then rejects them.
     Http2,
     Http1,
     Kafka,

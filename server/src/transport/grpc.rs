@@ -30,8 +30,8 @@ const FRAME_BYTES: u32 = 512 * 1024;
 /// Maximum size of request headers, as HTTP/2 counts it. A typical call has a few hundred bytes.
 const HEADER_BYTES_MAX: u32 = 16 * 1024;
 
-/// Maximum number of streams that a client may reset before they are processed. Exceeding it closes the connection,
-/// which defends against the HTTP/2 rapid reset attack.
+/// Maximum number of streams that a client may reset before the broker has processed them. Beyond that, the broker
+/// closes the connection, to defend against the HTTP/2 rapid reset attack.
 const PENDING_RESETS_MAX: usize = 32;
 
 /// Maximum number of streams that the broker resets because of client errors. Exceeding it closes the connection.
@@ -40,7 +40,7 @@ const LOCAL_RESETS_MAX: usize = 1024;
 /// Maximum size of health and reflection requests, which hold the name of a service or file.
 const TOOL_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
-/// Added to the request timeout before a call is cut off, so that the call's own timeout error arrives first.
+/// Extra time after the request timeout before a call is cut off. It lets the call return its own timeout error first.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(5);
 
 /// Combines the services that every broker has: `Broker`, reflection and health. The caller may add others. The

@@ -18,7 +18,7 @@ const SERVICES: [&str; 4] = ["", broker_server::SERVICE_NAME, admin_server::SERV
 /// Whether the broker serves clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readiness {
-    /// The broker recovers its partitions or waits for its cluster.
+    /// The broker is recovering its partitions or waiting for its cluster.
     Starting,
     /// The broker serves clients.
     Ready,
@@ -85,7 +85,7 @@ impl Health for HealthService {
     }
 }
 
-/// Waits for a status that differs from the last one sent; `None` during shutdown.
+/// Waits until the status differs from the last one sent, and returns it. Returns `None` during shutdown.
 async fn next_status(
     readiness: &mut watch::Receiver<Readiness>,
     is_known: bool,

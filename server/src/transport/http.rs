@@ -23,7 +23,7 @@ use crate::broker::platform::{ByteStream, Port};
 use crate::data_plane::DataPlane;
 use crate::transport::health::Readiness;
 
-/// Timeout of reading the request headers.
+/// How long a client may take to send its request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum duration of a connection.
@@ -38,7 +38,7 @@ const HEADERS_MAX: usize = 64;
 /// Maximum size of a form.
 const FORM_BYTES_MAX: usize = 256 * 1024;
 
-/// Pause after a failed accept, for example for lack of file descriptors.
+/// How long to pause after `accept` fails, for example because no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The paths that this module serves. Requests for any other path go to the web console.
@@ -85,7 +85,7 @@ pub trait Pages: fmt::Debug + Send + Sync + 'static {
     fn answer(&self, request: PageRequest) -> BoxFuture<'static, Page>;
 }
 
-/// The web console, once it is set.
+/// A shared slot for the web console. It is empty until the console is installed.
 pub(crate) type SharedPages = Arc<OnceLock<Arc<dyn Pages>>>;
 
 /// The data that the port serves.
@@ -115,7 +115,7 @@ pub(crate) async fn serve(port: Box<dyn Port>, observed: Observed, stop: impl Fu
             () = &mut stop => break,
         };
         while connections.join_next().now_or_never().flatten().is_some() {}
-        // Above the limit, the stream is dropped, which closes the connection.
+        // If there are too many connections, drop the stream, which closes the new connection.
         if let Ok(place) = Arc::clone(&places).try_acquire_owned() {
             let observed = observed.clone();
             connections.spawn(async move {
@@ -176,7 +176,7 @@ async fn answer(request: Request<Incoming>, observed: &Observed) -> Response<Ful
     }
 }
 
-/// Reads the request for a page; `None` if its form is too large or incomplete.
+/// Reads a request for a console page. Returns `None` if the submitted form is too large or incomplete.
 async fn page_request(request: Request<Incoming>, is_form: bool) -> Option<PageRequest> {
     let (head, body) = request.into_parts();
     let header = |name| head.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();

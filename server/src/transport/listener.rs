@@ -23,17 +23,17 @@ use crate::produce::in_flight::InFlightBudget;
 use crate::transport::greeting::{HEAD_BYTES, Protocol, Strangers, point_to_http_port};
 use crate::transport::request_limits::receive_budget::ReceiveBudget;
 
-/// The first bytes of every HTTP/2 client.
+/// The bytes that every HTTP/2 client sends first.
 const HTTP2_PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Pause after a failed accept, for example for lack of file descriptors.
+/// How long to pause after `accept` fails, for example because no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// An accepted connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
     stream: Box<dyn ByteStream>,
-    /// The bytes read to detect the protocol, which the HTTP/2 server must read again.
+    /// The bytes that were already read to detect the protocol. They are replayed to the HTTP/2 server.
     head: Bytes,
     caller: Caller,
     path: Arc<DataPlane>,
@@ -49,12 +49,12 @@ struct Places {
     by_ip: Mutex<HashMap<IpAddr, usize>>,
 }
 
-/// The client address and memory limits of the connection that a request arrived on. Stored in the request's
-/// extensions.
+/// Describes the connection that a request arrived on: its client address and its memory limits. Stored in the
+/// request's extensions.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub(crate) address: SocketAddr,
-    /// Limits the batches that the client may send before earlier ones are acknowledged.
+    /// Limits the unacknowledged batches that the client may have in flight.
     pub(crate) budget: InFlightBudget,
     /// Limits the memory of messages that are received and not processed yet.
     pub(crate) receive_budget: ReceiveBudget,
@@ -69,7 +69,7 @@ struct Place {
 }
 
 impl Places {
-    /// Counts a new connection from `ip`. If that would exceed a limit, fails with the name of the limit's config.
+    /// Counts a new connection from `ip`. If that would exceed a limit, fails with the name of the config that sets it.
     fn take(self: &Arc<Self>, ip: IpAddr) -> Result<Place, &'static str> {
         let of_all = Arc::clone(&self.all).try_acquire_owned().map_err(|_| "connections_max")?;
         let mut by_ip = self.by_ip.lock();

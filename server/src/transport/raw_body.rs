@@ -31,7 +31,7 @@ pub(crate) fn response<T>(body: Body, nothing: T) -> Response<T> {
     response
 }
 
-/// The call whose requests carry batches.
+/// The path of the `Produce` call, whose requests carry batches.
 const PRODUCE_PATH: &str = "/tidelog.v1.Broker/Produce";
 
 /// Moves the body of a `Produce` request to its extensions.

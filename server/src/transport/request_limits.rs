@@ -1,4 +1,4 @@
-//! Limits of requests: bytes, elements, and memory while they are received.
+//! Limits each request's size, its number of elements, and the memory that it uses while it is being received.
 
 pub(crate) mod body;
 pub(crate) mod element_count;

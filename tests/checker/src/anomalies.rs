@@ -23,11 +23,11 @@ macro_rules! rules {
 rules! {
     /// A record that was never sent.
     Phantom = "phantom",
-    /// An offset that holds two records.
+    /// An offset at which two different records were observed.
     InconsistentOffset = "inconsistent-offset",
-    /// A record at two offsets.
+    /// A record that was observed at two different offsets.
     Duplicate = "duplicate",
-    /// A record whose send failed, but which was read.
+    /// A record that a consumer read although its send had failed.
     AbortedRead = "aborted-read",
     /// An acknowledged record that no consumer received, although consumers received later records.
     LostWrite = "lost-write",
@@ -47,7 +47,7 @@ rules! {
     NonmonotonicSend = "nonmonotonic-send",
     /// Records of one request that are stored out of order.
     InnerNonmonotonicSend = "inner-nonmonotonic-send",
-    /// A record that has a lower offset than another, although it was sent after the other was acknowledged.
+    /// A record that was sent after another was acknowledged, but got a lower offset.
     OffsetRealtime = "offset-realtime",
     /// An offset that was acknowledged twice.
     OffsetReuse = "offset-reuse",
@@ -61,7 +61,7 @@ rules! {
     ZombieRead = "zombie-read",
     /// A commit by a member whose epoch is outdated for that partition.
     ZombieCommit = "zombie-commit",
-    /// A fetched offset that is not the last committed one.
+    /// A client fetched a group's committed offset, and did not receive the latest one.
     LostCommit = "lost-commit",
     /// A record that no member received, although it is before the committed offset.
     GroupSkip = "group-skip",
@@ -77,7 +77,7 @@ rules! {
     WrongResult = "wrong-result",
     /// A record that was delivered again while its lock was valid, although no fault occurred.
     DoubleLock = "double-lock",
-    /// Two deliveries of a partition with the same lock ID.
+    /// Two deliveries from the same partition that have the same lock ID.
     LockReuse = "lock-reuse",
     /// A delivery after the last allowed attempt.
     ExcessAttempt = "excess-attempt",
@@ -85,7 +85,7 @@ rules! {
     LostAttempt = "lost-attempt",
     /// A member released a record (returned it without a failure), but the queue counted a failed attempt.
     CountedRelease = "counted-release",
-    /// A record that was delivered while an earlier record blocked its key.
+    /// A record that was delivered while an earlier record with the same key should have blocked it.
     KeyOrder = "key-order",
     /// A dead record that is not in the dead-letter topic.
     LostDeadLetter = "lost-dead-letter",
@@ -93,7 +93,7 @@ rules! {
     DuplicateDeadLetter = "duplicate-dead-letter",
     /// A dead letter whose key, value, timestamp or headers differ from those of the original record.
     AlteredDeadLetter = "altered-dead-letter",
-    /// A dead letter whose stated cause, such as a reject, has no evidence in the history.
+    /// A dead letter whose stated cause, such as a reject, is not backed by any event in the history.
     UnfoundedDeadLetter = "unfounded-dead-letter",
     /// A record that was delivered before the end of its delay.
     EarlyDelivery = "early-delivery",
@@ -109,17 +109,17 @@ rules! {
     ExcessDelivery = "excess-delivery",
     /// An idle queue that reports different record counts depending on which broker leads the partition.
     DivergentState = "divergent-state",
-    /// Counts of a queue that contradict the states of its records.
+    /// A queue whose reported counts contradict the states of its records.
     WrongCount = "wrong-count",
     /// A queue whose state is larger than necessary to track its records.
     OversizedState = "oversized-state",
-    /// A record whose fields changed between the producer and a queue member or a consumer.
+    /// A record that reached a queue member or a consumer with other fields than the producer sent.
     AlteredRecord = "altered-record",
-    /// An offset without a record in the topic of a queue.
+    /// A gap in the offsets of a queue's topic.
     OffsetGap = "offset-gap",
 }
 
-/// Number and examples of violations by rule.
+/// For each violated rule, the number of violations and some examples.
 #[derive(Debug, Default)]
 pub(crate) struct Anomalies(pub(crate) BTreeMap<Rule, (usize, Vec<String>)>);
 

@@ -23,7 +23,7 @@ pub(crate) fn check(history: &History, logs: &Logs<'_>, anomalies: &mut Anomalie
     check_brokers(history, logs, anomalies);
 }
 
-/// Finds offsets with two records, and records with two offsets.
+/// Finds offsets that hold two different records, and records that are stored at two offsets.
 fn check_places(partition: &str, log: &Log, anomalies: &mut Anomalies) {
     for pair in log.places.windows(2) {
         let [(offset, one), (other_offset, other)] = [pair[0], pair[1]];
@@ -85,7 +85,7 @@ fn check_brokers(history: &History, logs: &Logs<'_>, anomalies: &mut Anomalies) 
         for partition in partitions.keys() {
             let Some(log) = logs.get(partition.as_str()) else { continue };
             let read = read.remove(&(process, partition)).unwrap_or_default();
-            // `check_acked` reports the records that no broker returned.
+            // Skip records that no broker returned: `check_acked` reports those.
             for (value, offset) in &log.acked {
                 if log.may_be_deleted(*offset) || !log.read.contains(value) || read.contains(value) {
                     continue;

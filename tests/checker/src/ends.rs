@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use crate::anomalies::{Anomalies, Rule};
 use crate::history::{Action, History, Moment, Outcome};
 
-/// The lowest offsets that a partition may report.
+/// The lowest log start offset and log end offset that a partition may report.
 #[derive(Clone, Copy, Debug, Default)]
 struct Least {
     start: u64,

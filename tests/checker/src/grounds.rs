@@ -8,10 +8,10 @@ use crate::logs::Logs;
 /// The minimum number of records that have to be acknowledged and read in each partition.
 const RECORDS_MIN: usize = 10;
 
-/// Percentage of operations that have to succeed while there is no fault.
+/// The percentage of operations that must succeed while no fault is active.
 const CALM_SUCCESS_MIN: usize = 95;
 
-/// How long operations may still fail after a fault, in nanoseconds.
+/// How long operations may still fail after a fault has healed, in nanoseconds.
 const SETTLING: u64 = 5_000_000_000;
 
 /// Lists the reasons why a history is inconclusive. `has_failover` is true if the members of a queue saw a leader
@@ -39,7 +39,8 @@ pub(crate) fn doubts(history: &History, logs: &Logs<'_>, has_failover: bool) -> 
     doubts
 }
 
-/// Returns a doubt for each fault that had no observed effect, and another if clients noticed no fault at all.
+/// Lists reasons to doubt the run: one for each fault that had no observed effect, and one if clients noticed no fault
+/// at all.
 fn faults(history: &History, has_failover: bool) -> Vec<String> {
     let mut acted: BTreeMap<&str, bool> = BTreeMap::new();
     for operation in &history.operations {

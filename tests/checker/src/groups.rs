@@ -157,7 +157,8 @@ impl Commits {
         self.written.iter().filter(|written| written.ended.is_some()).map(|written| written.offset).max()
     }
 
-    /// Checks that clients receive the last committed offset, or one from a concurrent commit.
+    /// Checks each committed offset that a client read back. It must come from the latest commit, or from a concurrent
+    /// one.
     fn check(&self, group: &str, partition: &str, anomalies: &mut Anomalies) {
         let mut by_end: Vec<Written> = self.written.iter().copied().filter(|written| written.ended.is_some()).collect();
         by_end.sort_unstable_by_key(|written| written.ended);
@@ -171,8 +172,8 @@ impl Commits {
                 _ if done == 0 && heard.is_start => true,
                 None => done == 0,
                 Some(offset) => {
-                    // Consider the commits that ended before the request and wrote a different offset. Take the one
-                    // that started last: any commit of `offset` that had ended by then is overwritten.
+                    // Among the commits that ended before the request and wrote a different offset, find the one that
+                    // started last. It overwrote every commit of `offset` that had ended before it started.
                     let replaced = done.checked_sub(1).and_then(|last| {
                         latest[last].iter().flatten().find(|(_, other)| *other != offset).map(|(begun, _)| *begun)
                     });

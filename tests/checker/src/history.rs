@@ -10,7 +10,7 @@ use crate::queues::events::QueueEvent;
 /// The value of a record, which is unique within its partition.
 pub(crate) type Value = u64;
 
-/// One line of a history. One writer appends all lines in order, with one clock.
+/// One line of a history. A single writer appends all lines in order, so all times come from the same clock.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Event {
     /// Nanoseconds since the start of the history.
@@ -19,7 +19,7 @@ pub(crate) struct Event {
     /// continues as a new process.
     pub(crate) process: u64,
     pub(crate) kind: Kind,
-    /// The broker that the process addressed, if it chose one.
+    /// The broker to which the process sent the request, if the process chose a specific one.
     #[serde(default)]
     pub(crate) broker: Option<u32>,
     #[serde(flatten)]
@@ -31,11 +31,11 @@ pub(crate) struct Event {
 pub(crate) enum Kind {
     /// An operation starts.
     Invoke,
-    /// An operation succeeded, or an event without duration happened.
+    /// The operation succeeded. Also used for instantaneous events.
     Ok,
-    /// An operation certainly had no effect.
+    /// The operation failed, and certainly had no effect.
     Fail,
-    /// An operation may have had an effect.
+    /// The outcome is unknown: the operation may have taken effect.
     Info,
 }
 
@@ -47,7 +47,8 @@ pub(crate) enum Action {
     Send { partition: String, records: Vec<(Value, Option<u64>)> },
     /// The records that a poll returned, by partition. Each is a pair of value and offset, in order of arrival.
     Poll { records: BTreeMap<String, Vec<(Value, u64)>> },
-    /// The process reads these partitions from now on: from an offset, or from its current position.
+    /// From now on, the process reads these partitions. Each starts at the given offset, or at the process's current
+    /// position if the offset is `None`.
     Assign { partitions: BTreeMap<String, Option<u64>> },
     /// The process owns these partitions as a group member from now on. It reads newly assigned partitions from the
     /// committed offset.
@@ -79,7 +80,7 @@ pub(crate) enum FaultState {
 }
 
 impl Action {
-    /// Returns whether this event has no duration.
+    /// Returns whether this event is instantaneous, rather than an operation with a start and an end.
     fn is_note(&self) -> bool {
         if let Self::Queue(event) = self {
             return event.is_note();
@@ -196,7 +197,7 @@ impl History {
         let mut begun = self.operations.iter().enumerate().peekable();
         let mut ended = self.by_end.iter().map(|place| (*place, &self.operations[*place])).peekable();
         std::iter::from_fn(move || {
-            // An event without duration starts and ends in one line; its start comes first.
+            // An instantaneous event starts and ends on the same history line. Yield its start first.
             let begins = begun.peek().map(|(_, operation)| operation.begun);
             let ends = ended.peek().map(|(_, operation)| operation.ended);
             match (begins, ends) {

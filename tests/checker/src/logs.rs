@@ -10,7 +10,7 @@ pub(crate) type Logs<'a> = BTreeMap<&'a str, Log>;
 /// A partition as all clients observed it.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
-    /// The index of the operation that tried to write each value.
+    /// Maps each value to the index of the operation that tried to write it.
     pub(crate) sent: HashMap<Value, usize>,
     /// Acknowledged values with their offsets; `None` if the acknowledgement had no offset.
     pub(crate) acked: BTreeMap<Value, Option<u64>>,
@@ -81,7 +81,7 @@ pub(crate) fn gather(history: &History) -> Logs<'_> {
                     }
                 }
             }
-            // Received records have to be valid even if the rest of the poll failed.
+            // Check the records that a poll received even if the poll later failed.
             Action::Poll { records } => {
                 for (partition, records) in records {
                     let log = logs.entry(partition).or_default();

@@ -6,7 +6,8 @@ use crate::anomalies::{Anomalies, Rule};
 use crate::history::{Action, History, Outcome, Value};
 use crate::logs::{Log, Logs};
 
-/// The rank (position among the observed offsets) of the last record that each process read, by process and partition.
+/// Maps a process and a partition to the last record that the process read there. The record is identified by its rank:
+/// its position among the observed offsets.
 type Cursors<'a> = HashMap<(u64, &'a str), usize>;
 
 pub(crate) fn check(history: &History, logs: &Logs<'_>, anomalies: &mut Anomalies) {

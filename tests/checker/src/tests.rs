@@ -31,7 +31,7 @@ impl Story {
         self.send(process, Kind::Invoke, &unknown).send(process, Kind::Ok, &known)
     }
 
-    /// Sends one record whose outcome is `kind`.
+    /// Sends one record. The send ends with the outcome `kind`.
     fn sent_and(self, process: u64, value: Value, kind: Kind) -> Self {
         self.send(process, Kind::Invoke, &[(value, None)]).send(process, kind, &[(value, None)])
     }

@@ -80,8 +80,8 @@ fn check_same(header: [u8; BATCH_HEADER_BYTES], codec: u8, compressed: &[u8], pl
     check_batch(compressed.into_bytes(), choices);
 }
 
-/// Checks why our decoder refused bytes that another decoder accepts. Two reasons are valid: the size, and an LZ4 block
-/// rule that other decoders do not enforce.
+/// Checks why our decoder refused bytes that another decoder accepts. Only two reasons are valid: the output is too
+/// large, or an LZ4 block breaks a rule that other decoders do not enforce.
 fn check_refusal(error: DecompressError, plain: &[u8], codec: u8) {
     let is_large = matches!(error, DecompressError::OutputLimit { .. }) && !plain.is_empty();
     assert!(is_large || (codec == LZ4 && matches!(error, DecompressError::Lz4(_))), "{error}");

@@ -1,4 +1,4 @@
-//! Damages the files next to the segments: indexes, the checkpoint, and the manifest of a compaction.
+//! Damages a log's files other than its segments: the indexes, the checkpoint, and the compaction manifest.
 //!
 //! The segments are intact, so a damaged index must not change any read. A damaged checkpoint or manifest is refused,
 //! and no segment is modified. If forged bytes have valid checksums, opening may use them, but has to terminate and
@@ -64,7 +64,7 @@ fn damage(sample: &SampleLog, machine: &SimulatedEnvironment, input: &mut Input<
     let (path, original) = sample.others.get(input.below(sample.others.len() + 1)).unwrap_or(&none);
     let how = input.byte();
     if how == 0 {
-        // The file may not exist.
+        // Ignore errors: the file may not exist.
         let _ = machine.remove_file(path);
         return;
     }

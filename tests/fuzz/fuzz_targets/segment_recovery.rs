@@ -1,4 +1,4 @@
-//! Damages a segment file of a log after a clean shutdown or a crash.
+//! Shuts a log down cleanly or crashes it, and then damages one of its segment files.
 //!
 //! If the last segment is damaged after a crash, recovery must keep the intact frames before the damage. It must
 //! instead refuse to open the log if a durable or committed entry would be lost. Reads of any other damaged segment
@@ -132,7 +132,7 @@ fn frames_anywhere(image: &[u8]) -> Vec<(usize, Frame)> {
 struct Expected {
     /// Number of frames that remain after opening; `None` if opening has to fail.
     opened: Option<usize>,
-    /// The byte position and the first lost entry that the error must report if opening fails. `None` if opening has to
+    /// If opening fails, the error must report this byte position and this first lost entry. `None` if opening has to
     /// succeed, or does not read the segment.
     refused: Option<(u64, RaftIndex)>,
     /// What reads may return after opening.
@@ -159,7 +159,7 @@ fn sound_frames(segment: &SegmentFile, image: &[u8]) -> usize {
     segment.frames.iter().take_while(|placed| stands(segment, image, placed)).count()
 }
 
-/// Returns whether a frame of the segment is unchanged in the image.
+/// Returns whether this frame of the segment is unchanged in `image`, the damaged file.
 fn stands(segment: &SegmentFile, image: &[u8], (position, frame): &(usize, Frame)) -> bool {
     let range = *position..position + frame.frame_bytes();
     image.get(range.clone()) == segment.image.get(range)

@@ -51,7 +51,7 @@ trait StateMachine: Clone + Debug + PartialEq {
 
     fn command(bytes: &Bytes) -> Option<Self::Command>;
     fn apply_at(&mut self, index: RaftIndex, command: &Self::Command) -> Self::Answer;
-    /// Returns a copy that is restored from a snapshot.
+    /// Takes a snapshot of this state, and returns a copy restored from it.
     fn restored(&self) -> Self;
 }
 

@@ -87,7 +87,7 @@ pub fn check_batch(bytes: Bytes, choices: [u8; 8]) {
     }
 }
 
-/// Checks that with tighter limits, a batch is either refused for its size or read as before.
+/// Reads a batch again with tighter decode limits. It must either be refused as too large, or give the same result.
 fn check_tight_limits(batch: &RecordBatch, choices: [u8; 8], wide: &(Vec<Record>, Option<BatchError>)) {
     let limits =
         DecodeLimits { decompressed_bytes_max: u32::from(choices[0]) * 16, ratio_max: u32::from(choices[1] % 32) };

@@ -12,9 +12,9 @@ pub const FRAME_HEADER_BYTES: usize = 40;
 pub const BATCH_HEADER_BYTES: usize = 61;
 /// Length of a segment's header.
 pub const SEGMENT_HEADER_BYTES: usize = 64;
-/// Length of the header of both index files.
+/// Length of the header in an offset index or a time index.
 pub const INDEX_HEADER_BYTES: usize = 128;
-/// Length of an entry of both index files.
+/// Length of an entry in an offset index or a time index.
 pub const INDEX_ENTRY_BYTES: usize = 16;
 
 /// The number of bytes at the start of a batch that its CRC does not cover.
@@ -35,7 +35,8 @@ pub fn seal_batch(batch: &mut [u8]) {
     batch[17..21].copy_from_slice(&crc.to_be_bytes());
 }
 
-/// Computes the checksum of a frame for its declared length; `None` if `frame` lacks some of the covered bytes.
+/// Computes a frame's checksum, using the length that its header declares. Returns `None` if `frame` is too short to
+/// hold all the bytes that the checksum covers.
 #[must_use]
 pub fn frame_crc(identity: LogIdentity, frame: &[u8]) -> Option<u32> {
     let body_bytes = u32::from_le_bytes(*frame.get(8..)?.first_chunk()?);
@@ -140,7 +141,7 @@ fn is_as_sealed(file: &[u8], bytes_min: usize, seal: fn(&mut [u8])) -> bool {
     file.len() >= bytes_min && sealed == file
 }
 
-/// Splits bytes into the covered part and the checksum, which is the last 4 bytes.
+/// Splits off the checksum in the last 4 bytes. Returns the bytes that it covers, and the checksum.
 fn covered_and_crc(bytes: Option<&mut [u8]>) -> Option<(&[u8], &mut [u8; 4])> {
     let (covered, crc) = bytes?.split_last_chunk_mut()?;
     Some((covered, crc))

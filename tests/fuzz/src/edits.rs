@@ -11,7 +11,7 @@ const FILE_BYTES_MAX: usize = 16 * 1024;
 /// Size of the atomic write unit of a disk.
 const SECTOR_BYTES: usize = 512;
 
-/// Makes one change to `file` that `input` determines. Some changes copy bytes from `donors`.
+/// Makes one change to `file`, chosen by `input`. Some changes copy bytes from `donors`.
 pub fn edit(input: &mut Input<'_>, file: &mut Vec<u8>, donors: &[&[u8]]) {
     match input.byte() % 9 {
         0 => {

@@ -1,6 +1,6 @@
 //! Derives decisions from the bytes of a fuzzer input.
 
-/// The unread bytes of an input. Reads past the end return zeros, so that every input is complete.
+/// The unread bytes of a fuzzer input. Reading past the end returns zeros, so no input is ever too short.
 #[derive(Clone, Debug)]
 pub struct Input<'a> {
     rest: &'a [u8],
@@ -40,7 +40,7 @@ impl<'a> Input<'a> {
         usize::from(self.u16()).checked_rem(bound).unwrap_or(0)
     }
 
-    /// Reads up to `len` bytes, fewer at the end.
+    /// Reads `len` bytes, or all remaining bytes if there are fewer.
     pub fn take(&mut self, len: usize) -> &'a [u8] {
         let (taken, rest) = self.rest.split_at(len.min(self.rest.len()));
         self.rest = rest;

@@ -34,7 +34,7 @@ pub const CHECKS: &[fn(Bytes)] = checks! {
         SeekQueueRequest SeekQueueResponse AwaitRecordRequest AwaitRecordResponse;
 };
 
-/// Checks that a decoded message is equal after it was encoded and decoded again.
+/// Checks that a decoded message stays the same when it is encoded and decoded again.
 fn check<M: Message + Default + PartialEq + Debug>(bytes: Bytes) {
     let Ok(message) = M::decode(bytes) else { return };
     let encoded = message.encode_to_vec();

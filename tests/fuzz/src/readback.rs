@@ -120,7 +120,7 @@ pub fn read_all(reader: &LogReader) -> Result<Found, ReadError> {
     Ok((entries, batches))
 }
 
-/// Checks that a log holds `content`, with reads of about `step_bytes`.
+/// Checks that a log holds `content`, reading about `step_bytes` at a time.
 ///
 /// # Panics
 /// If data is missing, wrong, repeated or out of order, unless `trust` allows that.

@@ -25,7 +25,7 @@ const PARTITION: PartitionId = PartitionId::new(0);
 /// Encoded commands, each paired with a snapshot of the state after the command was applied.
 type Commands = Vec<(Bytes, Bytes)>;
 
-/// Returns the commands of a cluster, from its first broker to the deletion of its topic.
+/// Returns metadata commands that cover a cluster's life, from registering its first broker to deleting its topic.
 ///
 /// # Errors
 /// Never: all names and lengths are valid.
@@ -83,7 +83,7 @@ pub fn metadata() -> Result<Commands, Box<dyn Error>> {
     Ok(encoded)
 }
 
-/// Returns the commands of a consumer group, from its first member to its deletion.
+/// Returns commands that cover a consumer group's life, from its first member joining to the group's deletion.
 ///
 /// # Errors
 /// Never: all names and lengths are valid.
@@ -118,7 +118,7 @@ pub fn coordinator() -> Result<Commands, Box<dyn Error>> {
     Ok(encoded)
 }
 
-/// Returns the changes of a queue, from its start to its deletion, without snapshots.
+/// Returns changes that cover a queue's life, from its start to its deletion. They come without snapshots.
 #[must_use]
 pub fn queue() -> Commands {
     let (offset, cause, empty) = (Offset::new(5), FailureCause::Retry, QueueChange::default);

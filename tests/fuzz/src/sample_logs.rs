@@ -25,7 +25,7 @@ pub const DIR: &str = "/log";
 /// The base time from which the record timestamps in the sample logs are derived.
 const TIME_MS: i64 = 1_700_000_000_000;
 
-/// What happened to a sample before it is damaged.
+/// What happened to a sample log before the fuzz target damages it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Past {
     /// The process crashed. Opening the log reads the whole last segment.
@@ -216,7 +216,7 @@ fn append(log: &mut Log, indexes: std::ops::Range<u64>) {
     }
 }
 
-/// Returns the entry of a sample at `index`. The entry may follow any entry with a lower index.
+/// Builds the sample entry with Raft index `index`. It is valid after any sample entry with a lower index.
 ///
 /// # Panics
 /// Never.

@@ -27,7 +27,7 @@ pub const PARTITIONS: u32 = 4;
 const DELIVERY_TIMEOUTS: [Duration; 3] =
     [Duration::from_millis(400), Duration::from_millis(400), Duration::from_secs(20)];
 
-/// Number of brokers from which consumers read directly through the gRPC API, without the client library.
+/// How many brokers have consumers that read directly through the gRPC API, without the client library.
 const BROKERS_READ: usize = 3;
 
 /// How long a consumer waits for a record.
@@ -77,7 +77,7 @@ pub(crate) fn commit(partition: u32, offset: u64) -> OffsetCommit {
     OffsetCommit { topic: TOPIC.to_owned(), partition, offset: Offset::new(offset), metadata: String::new() }
 }
 
-/// The records of one poll by partition, as value and offset.
+/// The records that one poll returned, by partition. Each is a pair of value and offset.
 pub(crate) struct Polled {
     records: BTreeMap<String, Vec<(u64, u64)>>,
     count: usize,
@@ -120,8 +120,8 @@ impl Polled {
 }
 
 impl Clients {
-    /// Creates the topic with these configs, once the cluster has as many voters as the topic has replicas. Then starts
-    /// the clients.
+    /// Waits until the cluster has `replicas` voters. Then creates the topic with these configs, and starts the
+    /// clients.
     ///
     /// # Panics
     /// Panics if the topic cannot be created.
@@ -133,7 +133,7 @@ impl Clients {
         self.resume()
     }
 
-    /// Creates the topic, once the cluster has as many voters as the topic has replicas.
+    /// Waits until the cluster has `replicas` voters, then creates the topic.
     pub(crate) async fn create_topic(&self, partitions: u32, replicas: u32, configs: &[(&str, &str)]) {
         let admin = self.client.admin();
         while admin.describe_cluster().await.map_or(0, |cluster| cluster.voters.len()) < replicas as usize {

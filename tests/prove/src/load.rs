@@ -24,7 +24,8 @@ const IN_FLIGHT_MAX: usize = 100_000;
 /// The producer's delivery timeout. It is longer than any fault, so no send fails.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Counts either the acknowledgements or the reads of one partition, and tracks the longest pause between them.
+/// Counts one kind of event in a partition, either acknowledgements or reads. Also tracks the longest pause between two
+/// events.
 #[derive(Clone, Copy, Debug, Default)]
 struct Events {
     count: u64,
@@ -66,7 +67,7 @@ fn sum(events: &[Events]) -> u64 {
 }
 
 impl Load {
-    /// Creates the topic. Then sends one record to each partition per `pause`.
+    /// Creates the topic. Then keeps sending one record to each partition, waiting for `pause` in between.
     ///
     /// # Panics
     /// Panics if the topic exists, or the cluster does not respond.
@@ -122,7 +123,7 @@ impl Load {
         (take(&mut observed.acks).unwrap_or_default(), take(&mut observed.reads).unwrap_or_default())
     }
 
-    /// Summarises the latencies since the last call.
+    /// Summarises the latencies measured since this method was last called.
     #[must_use]
     pub fn take_latencies(&self) -> String {
         let mut taken = std::mem::take(&mut lock(&self.observed).latencies);
@@ -143,7 +144,7 @@ impl Load {
                 let observed = lock(&self.observed);
                 (sum(&observed.acks), sum(&observed.reads))
             };
-            // All records are sent once the consumer's task is the only one left.
+            // If the consumer's task is the only one left, all records have been sent.
             let is_sent = self.tasks.len() == 1;
             assert!(!is_sent || read <= acked, "{read} records were read, {acked} were acknowledged");
             (is_sent && read == acked).then_some(acked)

@@ -13,7 +13,7 @@ use crate::clients::{Clients, POLL, Polled, SHARED, TOPIC, commit, name};
 /// The session timeout of group members. It is short enough for sessions to expire during a run.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// The range for the random number of polls that a member makes before it leaves the group.
+/// A member leaves the group after a random number of polls from this range.
 const TURNS: std::ops::Range<u32> = 20..300;
 
 /// The number of polls between two commits.
@@ -26,7 +26,7 @@ struct Member<'a> {
     consumer: Consumer,
     rebalances: Rebalances,
     epoch: u64,
-    /// The next offset of each owned partition; `None` before its first record.
+    /// The next offset to read in each owned partition; `None` until the member has read a record from it.
     own: BTreeMap<u32, Option<u64>>,
     /// Whether the member has committed since it last checked for pending rebalances. If so, the start offset of a
     /// newly assigned partition may predate that commit, and is left out of the history.

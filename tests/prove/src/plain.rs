@@ -20,7 +20,7 @@ use crate::clients::{Clients, POLL, Polled, TOPIC, name};
 /// Timeout of a connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Number of consecutive polls without new records after which a consumer opens another stream.
+/// A consumer opens a new stream after this many consecutive polls without new records.
 const IDLE_POLLS_MAX: u32 = 50;
 
 /// Opens a connection for calls without the client library. The address is `host:port`.

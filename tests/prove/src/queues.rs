@@ -32,7 +32,7 @@ pub use self::workload::{Workers, Workload};
 use crate::clients::{Clients, TOPIC, name};
 use crate::until;
 
-/// The running clients of some queues.
+/// The running clients that exercise the queues under test.
 #[derive(Debug)]
 pub struct QueueClients {
     clients: Clients,

@@ -15,7 +15,7 @@ pub struct Recorder {
     /// Returns the time since the start of the history.
     clock: Box<dyn Fn() -> Duration + Send + Sync>,
     file: Mutex<BufWriter<File>>,
-    /// The next unique number for processes and values.
+    /// The next unique number to hand out as a process ID or a record value.
     next: AtomicU64,
 }
 
@@ -39,7 +39,7 @@ impl Recorder {
         self.write(process, "invoke", action);
     }
 
-    /// Records an event without duration.
+    /// Records an instantaneous event.
     pub fn note(&self, process: u64, action: &Value) {
         self.write(process, "ok", action);
     }

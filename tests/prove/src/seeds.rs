@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-/// Exit status of `simulate` if no client noticed a fault.
+/// The exit status that `simulate` returns if no client noticed a fault.
 const NOTHING_PROVEN: i32 = 2;
 
 /// The result of several seeds.

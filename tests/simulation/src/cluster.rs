@@ -25,7 +25,7 @@ pub(crate) const FOUNDERS: u32 = 3;
 /// Size of a disk.
 const DISK_BYTES: u64 = 1 << 40;
 
-/// Maximum free bytes on a full disk.
+/// The most free space that is left on a disk after a fault has filled it.
 const LEFT_BYTES_MAX: u64 = 128 * 1024;
 
 /// How long to wait before restarting a broker that failed to start on a full disk.
@@ -62,7 +62,7 @@ pub(crate) fn address(id: u32) -> String {
 }
 
 impl Cluster {
-    /// Starts `count` brokers with empty disks. The fourth broker stays down until it is restarted.
+    /// Starts `count` brokers with empty disks. A fourth broker, if any, stays down until `restart` starts it.
     pub(crate) fn start(sim: &mut Sim<'_>, count: u32, is_traced: bool) -> Result<Self, AnyError> {
         let mut machines = Vec::new();
         for id in 1..=count {
@@ -82,8 +82,8 @@ impl Cluster {
         Ok(Self { machines, is_traced })
     }
 
-    /// Sets each machine's clock back to 1970, where the simulated system clock starts. A machine's clock timestamps
-    /// its log entries. Queues compare the times in record headers with both clocks.
+    /// Sets each machine's clock back to 1970, where the simulated system clock starts. The two must agree: log entries
+    /// get their timestamps from the machine's clock, and queues compare the times in record headers with both clocks.
     pub(crate) fn align_clocks(&self) {
         // Start slightly after 1970, so that backward clock jumps cannot make the time negative.
         self.machines.iter().for_each(|machine| machine.life.borrow().set_now_ms(4 * CLOCK_JUMP_MS_MAX));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidelog_log::environment::simulated::SimulatedEnvironment;
 use tokio::time::{Instant, sleep};
 
-/// The longest time, in milliseconds, that one step of the simulated write and sync threads takes on a healthy disk.
+/// Maximum duration of one step of the simulated write and sync threads on a healthy disk, in milliseconds.
 const STEP_MS_MAX: u64 = 2;
 
 /// Runs the pending write and sync work of a simulated disk, one step at a time, forever. Each step takes a random
@@ -25,7 +25,7 @@ pub(crate) async fn work(environment: SimulatedEnvironment, slowness: Rc<Cell<Du
     }
 }
 
-/// Advances the clocks of the machine with the simulated time.
+/// Keeps the machine's clocks in step with the simulated time.
 pub(crate) async fn keep_time(environment: SimulatedEnvironment) {
     const TICK: Duration = Duration::from_millis(5);
     let mut last = Instant::now();

@@ -83,7 +83,7 @@ impl Replacements {
         brokers.0.difference(&brokers.1).next().copied()
     }
 
-    /// Records that the cluster accepts a new data directory of a broker.
+    /// Records that the cluster now allows this broker to rejoin with a new data directory.
     pub(crate) fn note_done(&self, id: u32) {
         self.lock().1.insert(id);
     }
@@ -99,7 +99,7 @@ pub(crate) struct Faults {
     left: u32,
     /// The factor by which faults and the pauses between them are shortened.
     speedup: u32,
-    /// The broker that the next fault must depose as leader. With `None`, the next fault is random.
+    /// The leader that the next fault must depose. With `None`, the next fault is random.
     victim: Option<u32>,
     acting: Vec<(Duration, Fault)>,
     replacements: Replacements,
@@ -282,7 +282,7 @@ impl Faults {
         }
         self.next_at = now + Duration::from_millis(fastrand::u64(PAUSE_MS)) / self.speedup;
         let fault = self.victim.take().map_or_else(|| Fault::random(cluster), Fault::deposing);
-        // A broker has only one fault at a time, because the end of one fault would also end the other.
+        // Allow only one fault per broker at a time, because healing one fault would also heal the other.
         let is_free = |id: &u32| self.acting.iter().all(|(_, other)| !other.brokers().contains(id));
         let loses_a_copy = matches!(fault, Fault::Rot(_) | Fault::Replaced(_));
         let is_possible = fault.brokers().iter().all(is_free) && !(loses_a_copy && self.has_lost_a_copy);

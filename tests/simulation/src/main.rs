@@ -69,10 +69,10 @@ struct Arguments {
     log: bool,
 }
 
-/// Time without faults at the start and at the end. Operations have to succeed then.
+/// Length of the fault-free periods at the start and the end of a run. Operations must succeed during them.
 const CALM: Duration = Duration::from_secs(7);
 
-/// Time without faults at the end of a run with queues, before the producers stop.
+/// In a run with queues, how long the producers keep sending after the last fault.
 const SHORT_CALM: Duration = Duration::from_millis(300);
 
 /// Timeout of the whole run, in simulated time.

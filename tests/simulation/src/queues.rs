@@ -13,10 +13,11 @@ use crate::network;
 /// The time before each planned transfer and before the first fault, in milliseconds.
 const PAUSE_MS: std::ops::Range<u64> = 100..1200;
 
-/// Requests that each producer sends before the first disturbance, so that every partition has enough records to check.
+/// How many requests each producer sends before the first transfer or fault, so that every partition has enough records
+/// to check.
 const CALM_SENDS: u32 = 5;
 
-/// Runs the clients until the faults are over. Sets `victim` to a leader when the faults are to begin.
+/// Runs the clients until the faults are over. To start the faults, it sets `victim` to a broker that is a leader.
 ///
 /// `hop` is the longest time that a message takes.
 pub(crate) async fn run(

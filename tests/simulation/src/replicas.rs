@@ -1,4 +1,4 @@
-//! Checks at the end that the replicas of each partition have the same committed entries.
+//! Checks, at the end of a run, that the replicas of each partition have the same committed entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -47,7 +47,7 @@ fn committed(disk: &SimulatedEnvironment, dir: &Path, identity: LogIdentity) -> 
     } else {
         reader.read_entries(range.start, range.end, u64::MAX).unwrap_or_default()
     };
-    // Each entry holds the committed index at the time of its append.
+    // Each entry records what the commit index was when the entry was appended.
     let committed = entries.iter().filter_map(|frame| frame.stamp().committed_index()).max();
     entries.retain(|frame| committed.is_some_and(|committed| frame.stamp().index <= committed));
     entries

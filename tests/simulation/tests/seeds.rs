@@ -13,7 +13,7 @@ use tidelog_prove::{Simulated, simulate_seeds};
 /// Number of seeds by default.
 const SEEDS: u64 = 8;
 
-/// Number of seeds with queues. `simulate 0 --queues --seeds 1000` runs more.
+/// Number of seeds in the queue test. To try more, run `simulate 0 --queues --seeds 1000`.
 const QUEUE_SEEDS: &str = "3";
 
 /// Number of seeds that run twice and must produce the same output.

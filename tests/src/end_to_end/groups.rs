@@ -34,7 +34,7 @@ impl Seen {
         self.0.lock().unwrap().values().map(Vec::len).sum()
     }
 
-    /// Returns, for each member, the number of partitions whose last record this member received.
+    /// Counts, for each member, the partitions in which it received the most recent record.
     fn readers(&self) -> BTreeMap<u32, usize> {
         let mut readers = BTreeMap::new();
         for (_, reader) in self.0.lock().unwrap().values().filter_map(|partition| partition.last().copied()) {
@@ -254,7 +254,7 @@ async fn new_topics_and_partitions_are_read_from_their_first_record() {
     }
     consumer.close().await.unwrap();
 
-    // The group has no members when this topic is created, so its records precede the assignment.
+    // The group has no members when this topic is created, so the records are produced before the topic is assigned.
     create(&client, "orders-uk", 1).await;
     produce_to(&client, "orders-uk", 0, 0..3).await;
     let mut consumer = later().build().await.unwrap();

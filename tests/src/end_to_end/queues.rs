@@ -1,4 +1,4 @@
-//! Queues, from the client to real brokers.
+//! End-to-end tests of queues, with the client library and real brokers.
 
 mod bad_input;
 mod dead_letters;

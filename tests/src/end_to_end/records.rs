@@ -1,4 +1,4 @@
-//! Records come back once, in order and unchanged.
+//! Checks that consumers receive each record once, in order and unchanged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,7 +40,7 @@ async fn records_of_every_compression_come_back_in_order_and_once() {
     running.stop().await;
 }
 
-/// The records need many times the buffer, so `send_all` has to wait for room again and again.
+/// The records are many times larger than the buffer in total, so `send_all` has to wait for room repeatedly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_that_are_sent_together_are_stored_where_their_deliveries_say() {
     let (_running, client) = Running::with_topic("t", 3).await;
@@ -62,7 +62,7 @@ async fn records_that_are_sent_together_are_stored_where_their_deliveries_say() 
     assert_eq!(read.values().map(Vec::len).sum::<usize>(), texts.len());
 }
 
-/// If a rejected call kept the room of its unsent records, the buffer would be full after a few calls.
+/// A rejected call must free the buffer space of its unsent records. Otherwise a few such calls would fill the buffer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rejected_record_ends_the_call_and_frees_the_room_of_the_later_ones() {
     let (_running, client) = Running::with_topic("t", 1).await;

@@ -138,7 +138,7 @@ async fn a_trace_follows_a_record_from_the_producer_to_the_commit() {
     let ends = [queue.end_time_unix_nano, first_replicated.expect("there are two"), commit.end_time_unix_nano];
     assert!(ends.is_sorted() && commit.end_time_unix_nano <= whole.end_time_unix_nano, "{ends:?}");
 
-    // If the application collects spans, a record belongs to the span in which it is sent.
+    // If the application collects spans, a record joins the span that is active when the record is sent.
     let own = OwnSpans::default();
     // The provider is process-wide, so only this test may check client spans.
     global::set_tracer_provider(SdkTracerProvider::builder().with_simple_exporter(own.clone()).build());

@@ -1,4 +1,4 @@
-//! Generates `docs/grafana-dashboard.json` from the metrics, and checks that `docs/alerts.yml` uses existing ones.
+//! Generates `docs/grafana-dashboard.json` from the metrics, and checks that every metric in `docs/alerts.yml` exists.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{cell, check, dashboard};
 
-/// Timeout for all metrics to change. The lag of groups is updated every ten seconds.
+/// How long to wait until every metric has changed. Consumer group lag is updated only every ten seconds.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Metrics that this test does not change reliably. They have their own tests.
@@ -32,7 +32,7 @@ const BY_CHANCE: [&str; 11] = [
     "tidelog_tail_cache_bytes",
 ];
 
-/// Metrics that change after a broker has stopped.
+/// Metrics that the test changes by killing a broker.
 const WITHOUT_A_BROKER: [&str; 3] =
     ["tidelog_alerts_firing", "tidelog_partitions_under_replicated", "tidelog_replica_entries_behind"];
 
@@ -64,7 +64,7 @@ pub(super) struct Described {
 /// Metrics by name, each with the sum of its values.
 type Told = BTreeMap<String, (Described, f64)>;
 
-/// Fetches the metrics of a broker like Prometheus.
+/// Fetches a broker's metrics, as Prometheus would.
 async fn scrape(address: std::net::SocketAddr) -> String {
     let mut stream = TcpStream::connect(address).await.expect("the port is open");
     let request = format!("GET /metrics HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");

@@ -9,7 +9,7 @@ use super::row::Row;
 use super::seen::call;
 use super::wire::sends_message;
 
-/// Number of empty elements in a message. Each takes two bytes on the wire, and a hundred in memory.
+/// How many empty elements an attacking message holds. Each takes two bytes on the wire, and a hundred in memory.
 const EMPTY_ELEMENTS: usize = 100_000;
 
 /// A message size that exceeds the broker's limit by 1 MiB.

@@ -25,7 +25,7 @@ const CLIENT_MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub(super) const PLAIN: &str = "plain";
 /// A compacted topic.
 pub(super) const COMPACTED: &str = "compacted";
-/// A topic whose batches have at most [`SMALL_BATCH_BYTES`].
+/// A topic that limits batches to [`SMALL_BATCH_BYTES`].
 pub(super) const SMALL: &str = "small";
 /// The `batch_bytes_max` of [`SMALL`].
 pub(super) const SMALL_BATCH_BYTES: usize = 1024;
@@ -42,7 +42,7 @@ pub(super) struct Host {
 
 /// Resources that the process uses.
 pub(super) struct Resources {
-    /// Sockets of connections to or from the broker.
+    /// The number of open sockets that are connected to or from the broker.
     pub(super) connections: usize,
     pub(super) resident_bytes: u64,
 }

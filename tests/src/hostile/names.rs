@@ -60,7 +60,7 @@ pub(super) fn rows() -> Vec<Row> {
     rows
 }
 
-/// Sends a call about a topic, and returns the error of its result.
+/// Makes the named call for a topic, and returns the error in its result, if any.
 async fn send(host: &Host, call: &str, topic: v1::TopicRef, partition: u32) -> Result<Seen, Status> {
     let (mut broker, mut admin) = (host.broker(), host.admin());
     let (subject, topics) = (Some(topic.clone()), vec![topic.clone()]);

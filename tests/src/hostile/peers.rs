@@ -14,7 +14,7 @@ use super::host::{Host, PLAIN, by_name};
 use super::row::Row;
 use super::seen::{Seen, answered, body, call};
 
-/// An element count above the limit for one request. The elements are tiny, so the message stays within the size limit.
+/// More elements than one request may have. The elements are tiny, so the message stays within the size limit.
 const ELEMENTS: usize = 200_001;
 
 pub(super) fn rows() -> Vec<Row> {

@@ -7,7 +7,7 @@ use tonic::Status;
 use super::host::Host;
 use super::seen::Seen;
 
-/// Sends a request, and returns its result. A failed call may return its status.
+/// A closure that sends a request and returns its result. If the call fails, it may return the gRPC status as `Err`.
 pub(super) type Sent = Box<dyn for<'a> FnOnce(&'a Host) -> LocalBoxFuture<'a, Result<Seen, Status>>>;
 
 /// A test case: one request and its expected result.

@@ -28,12 +28,12 @@ pub(super) struct Refused {
     pub(super) limit: Option<String>,
 }
 
-/// Expects an error in the body.
+/// Returns the expected result for an error in the response body.
 pub(super) fn body(code: ErrorCode) -> Seen {
     Seen::Body(Refused { code, limit: None })
 }
 
-/// Expects that the call fails with an error.
+/// Returns the expected result for a call that fails with an error.
 pub(super) fn call(code: ErrorCode) -> Seen {
     Seen::Call(Refused { code, limit: None })
 }
@@ -58,7 +58,7 @@ macro_rules! first_error {
 pub(super) use first_error;
 
 impl Seen {
-    /// Expects that the error names a limit.
+    /// Adds the expectation that the error reports the limit `name`.
     pub(super) fn of_limit(mut self, name: &str) -> Self {
         match &mut self {
             Self::Body(refused) | Self::Call(refused) => refused.limit = Some(name.to_owned()),

@@ -12,7 +12,7 @@ use tidelog_proto::ids::{LeaderEpoch, Sequence};
 pub(super) struct Vector {
     pub(super) file: String,
     pub(super) bytes: Bytes,
-    /// The entry of the manifest, with long fields expanded.
+    /// The batch's entry in the manifest, with abbreviated fields expanded.
     pub(super) expected: Value,
 }
 

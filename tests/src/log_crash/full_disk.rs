@@ -93,7 +93,7 @@ fn used_bytes(tracked: &TrackedLog) -> u64 {
     AMPLE_BYTES.saturating_sub(free)
 }
 
-/// Returns the largest number of pages that the steps use.
+/// Runs all steps, and returns their peak disk usage in pages.
 fn pages_needed(segment_bytes: u64) -> u64 {
     let mut tracked = prepare_run(segment_bytes);
     tracked.open(Ending::PowerCut).unwrap_or_else(|failure| panic!("{failure}"));

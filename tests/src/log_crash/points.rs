@@ -1,5 +1,5 @@
-//! Crashes the machine at every disk operation of a run. By default each operation gets one crash: before, during or
-//! after it. `just crash-points` tests all three points, and simulates more power cuts.
+//! Crashes the machine at every disk operation of a run. By default each operation gets one crash, either before,
+//! during or after it. `just crash-points` tests all three, and simulates more power cuts.
 
 use tidelog_log::environment::simulated::CrashPoint;
 
@@ -9,8 +9,8 @@ use crate::log_fixture::tracked_log::Ending;
 
 const POINTS: [CrashPoint; 3] = [CrashPoint::Before, CrashPoint::Torn, CrashPoint::After];
 
-/// If this environment variable is set, the test crashes before, during and after every operation, instead of at one of
-/// these points.
+/// If this environment variable is set, the test crashes before, during and after every operation. Otherwise it picks
+/// one of the three per operation.
 const EVERY_POINT: &str = "TIDELOG_CRASH_POINTS";
 
 #[test]

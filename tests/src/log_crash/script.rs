@@ -33,7 +33,7 @@ pub(super) fn steps() -> Vec<Step> {
 /// The segment sizes to test: one much smaller than a 4 KiB page, and one that spans several pages.
 pub(super) const SEGMENT_BYTES: [u64; 2] = [800, 12_000];
 
-/// Prepares a run without creating the log.
+/// Sets up the simulated machine and the model for a run. Does not create the log yet.
 pub(super) fn prepare_run(segment_bytes: u64) -> TrackedLog {
     let config = LogConfig {
         segment_bytes,
@@ -47,7 +47,7 @@ pub(super) fn prepare_run(segment_bytes: u64) -> TrackedLog {
     TrackedLog::new(segment_bytes, config, ORIGIN)
 }
 
-/// Takes all steps, up to the first failure.
+/// Runs all steps, and stops at the first failure.
 pub(super) fn run_script(tracked: &mut TrackedLog) -> Result<(), Failure> {
     tracked.open(Ending::PowerCut)?;
     tracked.take_all(&steps())

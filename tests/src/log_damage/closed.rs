@@ -8,7 +8,7 @@ use super::sample::{Sample, SampleFile};
 use super::verdict::{Place, Verdict, judge, judge_exact};
 use crate::log_fixture::seeds::for_each_seed;
 
-/// Lists each byte of each file.
+/// Lists every byte position in every file of the sample.
 fn places(sample: &Sample) -> Vec<(&SampleFile, u64)> {
     let bytes = |file: &SampleFile| 0..file.bytes.len() as u64;
     sample.files.iter().flat_map(|file| bytes(file).map(move |position_bytes| (file, position_bytes))).collect()

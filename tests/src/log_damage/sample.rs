@@ -54,14 +54,14 @@ impl Sample {
         Self { machine, model: tracked.model.clone(), files }
     }
 
-    /// Returns a copy of the machine on which the file at `path` holds `contents`.
+    /// Returns a copy of the machine, with the file at `path` replaced by `contents`.
     pub(super) fn with(&self, path: &Path, contents: &[u8]) -> SimulatedEnvironment {
         let machine = self.machine.duplicate();
         machine.set_contents(path, contents);
         machine
     }
 
-    /// Returns a copy of the machine on which the files at `paths` are deleted.
+    /// Returns a copy of the machine, with the files at `paths` deleted.
     pub(super) fn without<'a>(&self, paths: impl IntoIterator<Item = &'a PathBuf>) -> SimulatedEnvironment {
         let machine = self.machine.duplicate();
         paths.into_iter().for_each(|path| machine.remove_file(path).expect("it is there"));
@@ -132,7 +132,8 @@ impl Sample {
         self.segments().into_iter().find(|segment| path_of(*segment, "log") == path)
     }
 
-    /// Returns the start position of each part of the segment (its header or a frame) that overlaps the byte range.
+    /// Finds the parts of a segment (its header and its frames) that overlap a byte range. Returns their start
+    /// positions.
     pub(super) fn places_in(&self, segment: SegmentName, range: &Range<u64>) -> Vec<Place> {
         let path = path_of(segment, "log");
         let header = 0..SEGMENT_HEADER_BYTES as u64;

@@ -199,7 +199,7 @@ fn every_damaged_byte_of_a_sealed_segment_of_an_unclosed_log_is_refused_at_its_p
     }
 }
 
-/// Replaces bytes at a position; `None` if that changes nothing.
+/// Returns a copy of `bytes` with `content` written at the given position; `None` if that changes nothing.
 fn put(bytes: &[u8], position_bytes: u64, content: &[u8]) -> Option<Vec<u8>> {
     let start = usize::try_from(position_bytes).expect("a position in memory");
     let mut damaged = bytes.to_vec();
@@ -207,7 +207,7 @@ fn put(bytes: &[u8], position_bytes: u64, content: &[u8]) -> Option<Vec<u8>> {
     (damaged != bytes).then_some(damaged)
 }
 
-/// Returns the range from the first to the last different byte.
+/// Returns the range from the first to the last byte in which `before` and `after` differ.
 fn changed_range(before: &[u8], after: &[u8]) -> Range<u64> {
     let differs = |at: &usize| before[*at] != after[*at];
     let first = (0..before.len()).find(differs).expect("something has changed");

@@ -10,7 +10,7 @@ use tidelog_proto::ids::Offset;
 
 use crate::log_fixture::model::LogModel;
 
-/// The position that an error has to report for some damage.
+/// Where an error must say that the damage is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) path: PathBuf,

@@ -1,4 +1,4 @@
-//! Generates random consecutive entries, like a leader.
+//! Generates random consecutive entries, as a leader would append them.
 
 use tidelog_log::environment::simulated::Rng;
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, RecordBatch, RecordHeader, stamp_log_append_time};
@@ -36,7 +36,7 @@ impl EntryMaker {
         Self { rng, step_ms_max: 50 }
     }
 
-    /// Returns `count` entries after the end of `model`, with the commit index that a leader would write.
+    /// Generates `count` entries that continue the log in `model`. Each has a commit index that a leader could write.
     pub(crate) fn frames(&mut self, model: &LogModel, count: usize, now_ms: i64) -> Vec<Frame> {
         let last = model.entries.last().map(|entry| entry.frame.stamp());
         let mut place = Place {
@@ -114,7 +114,7 @@ impl EntryMaker {
         assigned(builder, place)
     }
 
-    /// Returns fewer than `len_max` bytes with few distinct values, so that they are compressible.
+    /// Returns fewer than `len_max` random bytes. They use only a few distinct values, so they are compressible.
     fn bytes(&mut self, len_max: usize) -> Vec<u8> {
         let mut bytes = vec![0; self.rng.index(len_max)];
         self.rng.fill(&mut bytes);

@@ -165,7 +165,7 @@ impl LogModel {
         }
     }
 
-    /// Advances the start, and removes segments before it.
+    /// Advances the log start offset and the Raft start index, and removes the segments that lie before both.
     pub(crate) fn move_start(&mut self, log_start_offset: Offset, raft_start: RaftIndex) {
         self.log_start_offset = self.log_start_offset.max(log_start_offset);
         self.raft_start = self.raft_start.max(raft_start);
@@ -196,8 +196,8 @@ impl LogModel {
         up_to(self.batches_between(from, limit), max_bytes, batch_frame_bytes)
     }
 
-    /// Returns the valid values of `next_offset` after a read. `read` is the number of batches that it returned.
-    /// Several values are valid only if compaction left a gap after those batches.
+    /// Returns the values that `next_offset` may have after a read that returned `read` batches. More than one value is
+    /// valid only if compaction left a gap after those batches.
     pub(crate) fn next_offsets(&self, from: Offset, limit: Offset, read: usize) -> RangeInclusive<Offset> {
         let limit = limit.min(self.end_offset()).max(from);
         let all: Vec<RecordBatch> = self.batches_between(from, limit).collect();

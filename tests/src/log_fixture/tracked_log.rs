@@ -1,5 +1,5 @@
-//! A log on a simulated machine, with its model. Each change applies to both. The log's results have to match the
-//! model. So do its contents after a shutdown, a crash or a power cut.
+//! A log on a simulated machine, paired with a model of its expected contents. Each change applies to both. The log's
+//! results must match the model, and so must its contents after a shutdown, a crash or a power cut.
 
 mod changes;
 mod compacting;
@@ -39,7 +39,7 @@ pub(crate) enum Ending {
     Closed,
     /// The process crashed: all written data is there.
     Killed,
-    /// Power cut: all durable data is there, and a prefix of the rest.
+    /// Power cut: all durable data survives, and so does some prefix of the unsynced data.
     PowerCut,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct TrackedLog {
 }
 
 impl TrackedLog {
-    /// Prepares a log without creating it.
+    /// Sets up the simulated machine and the model. Does not create the log yet.
     pub(crate) fn new(seed: u64, config: LogConfig, start: SegmentName) -> Self {
         let mut rng = Rng::new(seed);
         let maker = EntryMaker::new(rng.fork());

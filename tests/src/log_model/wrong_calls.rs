@@ -109,7 +109,7 @@ fn is_about(error: &ChainError, wrong: Wrong) -> bool {
     }
 }
 
-/// Makes an entry invalid in one way; `None` if that is impossible.
+/// Returns a copy of an entry with the defect `wrong`; `None` if that defect cannot be applied to this entry.
 fn made_wrong(frame: &Frame, wrong: Wrong, last: Option<FrameStamp>, rng: &mut Rng) -> Option<Frame> {
     let (mut stamp, mut offset, mut seed) = (frame.stamp(), frame.base_offset(), IDENTITY.seed());
     match wrong {

@@ -79,7 +79,8 @@ fn joined(folder: &str, link: &str) -> String {
     path.join("/")
 }
 
-/// Returns whether quoted text is a path below a folder of the tree, without placeholders.
+/// Returns whether quoted text looks like a path in the source tree: it starts with a known folder, and has no
+/// placeholders.
 fn is_path(quoted: &str, paths: &[String]) -> bool {
     let plain = quoted.chars().all(|c| c.is_ascii_alphanumeric() || "/_-.".contains(c));
     let first_folder = quoted.split_once('/').map(|(folder, _)| format!("{folder}/"));

@@ -60,7 +60,7 @@ fn manifest_complaints(manifest: &Manifest) -> Vec<String> {
         if confined.is_some_and(|confined| !below.split(' ').any(|allowed| allowed == confined)) {
             complaints.push(format!("{folder}: may not depend on {dependency}"));
         }
-        // `proto` contains network code only for crates that enable its features, and `log` does not enable them.
+        // The network code in `proto` is behind optional features, and `log` does not enable them.
         let is_optional = value.get("optional").and_then(toml::Value::as_bool) == Some(true);
         if folder == "proto" && confined == Some("tonic") && !is_optional {
             complaints.push(format!("{folder}: {dependency} must be optional"));

@@ -1,4 +1,4 @@
-//! Checks that file names describe their contents. Vague names collect unrelated code.
+//! Checks that file names describe their contents. A file with a vague name tends to collect unrelated code.
 
 /// Vague words that are not allowed in any part of a name.
 const EMPTY_WORDS: [&str; 7] = ["util", "utils", "helper", "helpers", "common", "manager", "managers"];

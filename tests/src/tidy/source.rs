@@ -42,7 +42,7 @@ impl Source {
         Self { path: path.to_owned(), code, prose, is_test_file, in_test }
     }
 
-    /// Returns the lines of code outside tests, with their numbers from 1.
+    /// Returns the lines of code outside tests, with their 1-based line numbers.
     pub(super) fn lines_outside_tests(&self) -> impl Iterator<Item = (usize, &str)> {
         self.lines_outside_test_items().filter(|_| !self.is_test_file)
     }
@@ -53,7 +53,7 @@ impl Source {
         self.lines().zip(&self.in_test).filter(|(_, in_test)| !**in_test).map(|(line, _)| line)
     }
 
-    /// Returns all lines of code, with their numbers from 1.
+    /// Returns all lines of code, with their 1-based line numbers.
     pub(super) fn lines(&self) -> impl Iterator<Item = (usize, &str)> {
         (1..).zip(self.code.lines())
     }

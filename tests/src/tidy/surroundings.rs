@@ -14,7 +14,7 @@ const OUTSIDE_WORLD: &str = "fs thread net process Instant SystemTime RandomStat
 /// The files that may access the real system: the production environment, and the memory mapping that it returns.
 const BEHIND_THE_ENVIRONMENT: [&str; 2] = ["log/src/environment/real", "log/src/mapped_file.rs"];
 
-/// Finds names of [`OUTSIDE_WORLD`] outside tests.
+/// Finds uses of the names in [`OUTSIDE_WORLD`]. Test code is exempt.
 pub(super) fn complaints(sources: &[Source]) -> Vec<String> {
     let mut complaints = Vec::new();
     let is_below = |source: &Source, paths: &[&str]| paths.iter().any(|path| source.path.starts_with(path));

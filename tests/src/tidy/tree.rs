@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use super::source::Source;
 
-/// Directories without our files: build output, version control, editors.
+/// Directories to skip, because they hold build output, version control data or editor files.
 const FOREIGN_DIRECTORIES: [&str; 6] = ["target", ".git", ".venv", "__pycache__", ".idea", ".vscode"];
 
 /// A file counts as a text file if its path has one of these suffixes.

@@ -6,13 +6,13 @@ use super::source::Source;
 /// The paths that are exempt from this check: generated code, released examples, and this file.
 const LEFT_OUT: [&str; 3] = [GENERATED, "tests/compat/examples/", "tests/src/tidy/wording.rs"];
 
-/// Ruled-out words and pairs of words.
+/// Forbidden words and two-word phrases.
 const WORDS: &str = "who|whoever|whom|somebody|nobody|anybody|everybody|anew|mend|mended|goes on|is told";
 
-/// Ruled-out starts of a doc comment.
+/// Prefixes that a doc comment must not start with.
 const DOC_STARTS: [&str; 4] = ["/// Gives ", "/// Tells ", "//! Gives ", "//! Tells "];
 
-/// Lists the ruled-out words with their lines.
+/// Lists each use of a forbidden word, with its line number.
 pub(super) fn complaints(sources: &[Source]) -> Vec<String> {
     let written = sources.iter().filter(|source| !LEFT_OUT.iter().any(|path| source.path.starts_with(path)));
     written.flat_map(source_complaints).collect()

@@ -43,7 +43,7 @@ struct ScannedBody {
     rest_holds_bytes: usize,
 }
 
-/// A frame that is held back, and its pending reservation in the receive budget.
+/// A frame that is held back while it waits for room in the receive budget.
 struct Held {
     frame: Frame<Bytes>,
     permit: BoxFuture<'static, Option<OwnedSemaphorePermit>>,
@@ -157,7 +157,7 @@ mod tests {
         [&[0][..], &u32::try_from(length).unwrap().to_be_bytes()].concat()
     }
 
-    /// Returns a `Produce` request of this connection with this body.
+    /// Builds a `Produce` request with `body`, as if it had arrived on `connection`.
     fn produce(connection: &Caller, body: Vec<u8>) -> Request<Body> {
         let body = Body::new(Full::new(Bytes::from(body)).map_err(|never| match never {}));
         let mut request = Request::new(body);

@@ -24,9 +24,9 @@ pub(crate) struct MessageScan {
     request: ShapeId,
     limits: MessageLimits,
     at: At,
-    /// Remaining bytes of the message.
+    /// How many bytes of the current gRPC message are still to be scanned.
     message_left: usize,
-    /// The enclosing messages, the innermost last, each with its remaining bytes.
+    /// The protobuf messages that enclose the current position, innermost last. Each has its type and remaining bytes.
     open: Vec<(ShapeId, usize)>,
     elements: usize,
     /// The length of the most recently started message. [`MessageScan::take_begun`] takes and clears it.
@@ -83,7 +83,7 @@ impl MessageScan {
         Self { shapes, request, limits, at, message_left: 0, open: Vec::new(), elements: 0, begun: None }
     }
 
-    /// Returns the length of a message that has started since the last call.
+    /// If a message has started since this method was last called, returns its length.
     pub(crate) fn take_begun(&mut self) -> Option<usize> {
         self.begun.take()
     }
@@ -193,7 +193,7 @@ impl MessageScan {
         Ok(())
     }
 
-    /// Subtracts scanned bytes from the enclosing messages.
+    /// Subtracts `count` scanned bytes from the remaining length of the enclosing messages.
     fn consume(&mut self, count: usize) {
         self.message_left -= count;
         if matches!(self.at, At::GivenUp) {
@@ -219,7 +219,7 @@ impl MessageScan {
     }
 }
 
-/// Returns what follows a field's number and wire type.
+/// Returns the scanner state that follows a field's tag. The tag holds the field number and the wire type.
 fn after_tag(tag: u64) -> At {
     let Ok(number) = u32::try_from(tag >> 3) else { return At::GivenUp };
     match tag & 7 {

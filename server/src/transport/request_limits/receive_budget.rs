@@ -25,7 +25,8 @@ impl ReceiveBudget {
         Self { bytes: Arc::new(Semaphore::new(CONNECTION_BYTES_MAX)) }
     }
 
-    /// Waits until a message of this length fits into the budget; `None` if it is too small to be counted.
+    /// Waits until a message of this length fits into the budget. Returns `None` at once for a message that is small
+    /// enough to bypass the budget.
     pub(crate) async fn acquire(self, message_bytes: usize) -> Option<OwnedSemaphorePermit> {
         if message_bytes <= UNCOUNTED_BYTES_MAX {
             return None;

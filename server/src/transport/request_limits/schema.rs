@@ -18,7 +18,7 @@ pub(crate) struct MessageShapes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ShapeId(usize);
 
-/// A message type's costly fields, by field number. They can take far more memory when decoded than on the wire.
+/// The fields of a message type that can take far more memory when decoded than on the wire, by field number.
 #[derive(Debug, Default)]
 struct Shape {
     fields: HashMap<u32, Field>,

@@ -6,8 +6,8 @@ pub const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The largest message that the gRPC libraries of most languages accept by default.
 pub const USUAL_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Upper bound on the bytes that a message needs besides its one batch, for the topic name, numeric fields and length
-/// prefixes.
+/// The most bytes that a message with one batch needs in addition to that batch. They hold the topic name, numeric
+/// fields and length prefixes.
 const AROUND_A_BATCH_BYTES: u32 = 1024;
 
 /// The largest batch that fits into a message. This limit applies even if the topic allows larger batches.

@@ -32,7 +32,8 @@ pub(super) fn check(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut 
     }
 }
 
-/// Returns whether a member answered `first` with a retry that the leader must have known of when it sent `second`.
+/// Returns whether a member asked to retry the delivery `first`, and the leader must have known this when it sent
+/// `second`.
 fn is_retried(queue: &Queue<'_>, record: &Record<'_>, first: &Delivery<'_>, second: &Delivery<'_>) -> bool {
     let confirmed = first.settlement.filter(|it| it.event.verb == Verb::Retry).and_then(|it| it.confirmed);
     // A confirmation alone does not prove that the retry took effect. The queue also confirms a retry if the record is

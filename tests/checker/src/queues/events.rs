@@ -36,7 +36,7 @@ pub(crate) enum QueueEvent {
 }
 
 impl QueueEvent {
-    /// Returns whether this event has no duration.
+    /// Returns whether this event is instantaneous, rather than an operation with a start and an end.
     pub(crate) const fn is_note(&self) -> bool {
         !matches!(self, Self::Settle(_) | Self::Transfer { .. })
     }
@@ -71,7 +71,7 @@ pub(crate) struct Policy {
 pub(crate) struct Content {
     pub(crate) key: Option<String>,
     pub(crate) value: Option<String>,
-    /// The producer's wall clock before it sent the record.
+    /// The producer's wall-clock time just before it sent the record.
     pub(crate) timestamp_ms: u64,
     pub(crate) headers: Vec<(String, Option<String>)>,
 }
@@ -89,7 +89,7 @@ impl Content {
         self.header("tidelog-expires-at")?.parse().ok()
     }
 
-    /// Returns whether the header for the delivery time or the expiry time holds something other than a number.
+    /// Returns whether the record has a delivery-time or expiry-time header whose value is not a number.
     pub(crate) fn is_malformed(&self) -> bool {
         let names = ["tidelog-deliver-at", "tidelog-expires-at"];
         names.into_iter().filter_map(|name| self.header(name)).any(|text| text.parse::<i64>().is_err())

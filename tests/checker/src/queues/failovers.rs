@@ -19,7 +19,7 @@ pub(crate) struct Failovers(BTreeMap<String, Cost>);
 #[derive(Debug, Default, Serialize)]
 struct Cost {
     count: usize,
-    /// The longest time without a delivery in one partition of one queue, while producers ran.
+    /// The longest time that any partition of any queue went without a delivery while producers were running.
     gap_ms_max: u64,
     /// The number of times that a record was delivered again, although a member still held its lock or had settled it
     /// in time.

@@ -12,8 +12,8 @@ type Loads = BTreeMap<u64, Vec<(u64, usize)>>;
 
 pub(super) fn check(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut Anomalies) {
     check_credit(queue, timeline, anomalies);
-    // A queue that has reached `unsettled_max` rightly stops delivering, so look for stalls only if the topic has too
-    // few records to exceed that limit.
+    // A queue is allowed to stop delivering when it reaches `unsettled_max`. So look for stalls only if the topic has
+    // too few records to exceed that limit.
     if queue.policy.unsettled_max >= queue.records.len() {
         check_stalls(queue, timeline, anomalies);
     }

@@ -23,7 +23,8 @@ pub(super) fn check(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut 
     }
 }
 
-/// Returns whether a record was delivered again although its member had neither returned it nor held it too long.
+/// Returns whether a record was delivered again too early: its member had not returned it, and had not held it for too
+/// long.
 pub(super) fn is_repeated(queue: &Queue<'_>, first: &Delivery<'_>, second: &Delivery<'_>) -> bool {
     let until_ms = queue.locked_until_ms(first);
     let has_ended = queue.members.get(&first.member).and_then(|it| it.ended).is_some_and(|at| at < second.received);
@@ -45,8 +46,8 @@ pub(super) fn keeps_locks(timeline: &Timeline<'_>, first: &Delivery<'_>, second:
         && (first.event.epoch == second.event.epoch || !timeline.is_calm(partition, from_ms, to_ms))
 }
 
-/// Finds records that were delivered again after the delivery that a member accepted or rejected. Lock IDs give the
-/// order of the deliveries.
+/// Finds records that were delivered again after a member had accepted or rejected an earlier delivery. Deliveries are
+/// ordered by their lock IDs.
 fn check_settled(queue: &Queue<'_>, record: &Record<'_>, timeline: &Timeline<'_>, anomalies: &mut Anomalies) {
     let Some(finished) = record.finished() else { return };
     // Once a record is settled, the queue confirms further answers too. So the answer that took effect may be any

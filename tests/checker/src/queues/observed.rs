@@ -19,8 +19,8 @@ pub(super) struct Queue<'a> {
     pub(super) members: BTreeMap<u64, Member>,
     /// The counts that the queue reported for its partitions, each paired with the leader that reported them.
     pub(super) descriptions: Vec<(Option<u32>, &'a Description)>,
-    /// For each partition and leader epoch, a point at which that leader had certainly not been replaced yet. It is the
-    /// send time of the newest record that the leader delivered.
+    /// For each partition and leader epoch, a point in the history at which that leader was certainly still in charge.
+    /// The point is when the producer sent the newest record that this leader delivered.
     led_until: HashMap<(&'a str, u64), Point>,
 }
 
@@ -140,7 +140,7 @@ impl<'a> Queue<'a> {
         !self.descriptions.is_empty()
     }
 
-    /// Returns whether a delivery arrived after `point`, from a leader that knew of every commit up to `point`.
+    /// Returns whether a delivery arrived after `point`, and came from a leader that knew every commit up to `point`.
     ///
     /// The arrival time alone does not prove this, because a deposed leader may still deliver. So the leader must also
     /// have delivered a record that was produced after `point`. A leader that was deposed before `point` could not have

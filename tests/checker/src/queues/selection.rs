@@ -9,7 +9,7 @@ use crate::anomalies::{Anomalies, Rule};
 use crate::history::History;
 use crate::logs::Logs;
 
-/// How far two hosts' readings of the shared clock can differ. They differ because simulated hosts take turns within
+/// How far the clock readings of two hosts can differ. The hosts share one clock, but simulated hosts take turns within
 /// each tick.
 const CLOCK_ERROR_MS: u64 = 20;
 
@@ -81,7 +81,8 @@ fn check_times(queue: &Queue<'_>, record: &Record<'_>, timeline: &Timeline<'_>, 
     }
 }
 
-/// Returns whether `record` should certainly have blocked `later`, the delivery of a later record with the same key.
+/// Returns whether `record` should certainly have blocked the delivery `later`. That delivery is of a later record with
+/// the same key.
 fn blocks(queue: &Queue<'_>, record: &Record<'_>, later: &Delivery<'_>) -> bool {
     let is_open = |verb| record.settlements(verb).all(|it| it.begun > later.received);
     record.deliveries.last().is_some_and(|last| last.event.lock > later.event.lock)

@@ -6,7 +6,7 @@ use super::events::Description;
 use super::observed::{Queue, Record};
 use crate::anomalies::{Anomalies, Rule};
 
-/// The maximum size of a partition's state without records.
+/// The maximum size of the state that a queue keeps for a partition when it tracks no records.
 const EMPTY_BYTES_MAX: u64 = 512;
 
 /// The maximum size of one item that a queue stores for a record: its state or its message ID.

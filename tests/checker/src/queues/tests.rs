@@ -194,7 +194,7 @@ fn a_lock_holds_until_it_expires_or_its_leader_fails() {
     held().killed().delivered(0, 101, 1).breaks_nothing();
     held().crashed().wait(100).delivered(0, 2, 2).breaks(&[Rule::DoubleLock]);
     held().crashed().wait(500).delivered(0, 2, 2).breaks_nothing();
-    // A member that crashes cannot repeat its accept at the new leader.
+    // A member that has crashed cannot resend its accept to the new leader.
     let unanswered = || held().transferred().settle("info", "accept", 0, 1);
     unanswered().crashed().wait(500).delivered(0, 101, 1).breaks_nothing();
     unanswered().wait(500).delivered(0, 101, 1).breaks(&[Rule::DoubleLock]);

@@ -3,7 +3,8 @@
 use super::events::QueueEvent;
 use crate::history::{Action, FaultState, History, Operation, Outcome};
 
-/// How long a fault may have effects after it has healed: a client needs 7 s to detect a silent connection.
+/// How long a fault may still have effects after it has healed. This covers the 7 s that a client needs to detect a
+/// silent connection.
 const RECOVERY_MS: u64 = 10_000;
 
 /// How long deliveries may still be delayed after a transfer has ended, while members look for the new leader.
@@ -68,7 +69,8 @@ impl<'a> Timeline<'a> {
         Self(all)
     }
 
-    /// Iterates over the faults and transfers that can affect a partition between two times, given in any order.
+    /// Iterates over the faults and transfers that can affect a partition between two times. Either time may be the
+    /// earlier one.
     pub(super) fn between(
         &self,
         partition: &str,

@@ -1,4 +1,5 @@
-//! Writes the checked-in corpus. Its inputs reach deep into each target, and are the same in every run.
+//! Writes the checked-in fuzzing corpus. Its inputs exercise deep code paths of each target, and are the same in every
+//! run.
 
 #![forbid(unsafe_code)]
 
@@ -40,7 +41,7 @@ struct Seeds {
 }
 
 impl Seeds {
-    /// Creates an empty folder.
+    /// Creates an empty corpus folder for `target`, replacing any existing one.
     fn new(corpus: &Path, target: &str) -> Result<Self, Box<dyn Error>> {
         let folder = corpus.join(target);
         if folder.is_dir() {

@@ -1,4 +1,5 @@
-//! The test methods of a campaign (a long run of randomized tests). Seeded methods resume after the last seed used.
+//! The test methods of a campaign (a long run of randomized tests). Methods that take seeds continue after the last
+//! seed that they used.
 
 use std::error::Error;
 use std::process::{Command, Output};
@@ -54,7 +55,7 @@ const FUZZ_TIME: Duration = Duration::from_secs(60);
 /// Faults that simulate the actions of operators.
 const MEMBERSHIP: &str = "replace,exchange,reassign,new-addresses,lost-majority";
 
-/// Exit status of `prove` if no fault can be injected on this machine.
+/// The exit status that `prove` returns if this machine cannot inject any fault.
 const NOTHING_TO_BREAK: i32 = 3;
 
 impl Layer {
@@ -152,7 +153,7 @@ fn said(output: &Output) -> String {
     [&output.stdout, &output.stderr].map(|said| String::from_utf8_lossy(said)).concat()
 }
 
-/// Prints the output of a failed command, and returns the command for the ledger.
+/// If a command failed, prints its output and returns the command line to record in the ledger.
 fn found(output: &Output, command: &str, said: &str) -> Option<String> {
     (!output.status.success()).then(|| {
         eprintln!("{command}: {}\n{said}", output.status);

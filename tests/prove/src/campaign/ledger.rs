@@ -95,7 +95,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Returns the total count of `what`, such as "seeds", for the test method `layer` over all campaigns.
+    /// Sums one counter of the test method `layer` over all campaigns. `what` names the counter, such as "seeds".
     pub(crate) fn total(&self, layer: &str, what: &str) -> u64 {
         self.0.iter().filter(|entry| entry.layer == layer).map(|entry| entry.count(what)).sum()
     }

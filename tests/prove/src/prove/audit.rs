@@ -65,7 +65,7 @@ pub(crate) async fn run(brokers: &[Broker], client: &Client) -> Result<bool, Box
 async fn slow_down(brokers: &[Broker], producer: &Producer) -> Result<Vec<Injection>, Box<dyn Error>> {
     let how = format!("delay_enter={}", DELAY.as_micros());
     let begun = futures_util::future::try_join_all(brokers.iter().map(|broker| Injection::begin(broker, SYNCS, &how)));
-    // Keep producing until the delay has hit a sync on every broker. An idle broker does not sync.
+    // Keep producing until every broker has had a delayed sync. An idle broker does not sync.
     let records = async {
         loop {
             producer.send(record_to(TOPIC)).await?.await?;

@@ -33,7 +33,8 @@ impl Disk {
         Ok(disk)
     }
 
-    /// Loses all unsynced data. Processes with open files have to end before [`Disk::restore_power`].
+    /// Simulates a power cut, which loses all unsynced data. Processes with open files on this disk must exit before
+    /// [`Disk::restore_power`] is called.
     pub(crate) fn cut_power(&self) -> io::Result<()> {
         run("python3", &["-c".as_ref(), SHUT_DOWN.as_ref(), self.path.as_ref()])
     }

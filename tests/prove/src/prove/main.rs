@@ -83,7 +83,7 @@ struct Arguments {
 /// File name of the history.
 const HISTORY: &str = "history.jsonl";
 
-/// Time without faults at the start and at the end. Operations have to succeed then.
+/// Length of the fault-free periods at the start and the end of a run. Operations must succeed during them.
 const CALM: Duration = Duration::from_secs(7);
 
 /// A run's timeout is `PATIENCE` + `PATIENCE_PER_FAULT` x the number of faults. Both values allow for a busy machine.
@@ -211,7 +211,7 @@ async fn run(arguments: &Arguments, dir: &Path, disks: Vec<Disk>, kinds: &[Fault
     Ok(verdict.status())
 }
 
-/// Runs producers, consumers and consumer groups through the faults, and then reads all partitions.
+/// Runs producers, consumers and consumer groups while faults are injected, and then reads all partitions.
 async fn run_groups(
     cluster: &mut Cluster,
     (mut clients, mut over): (Clients, watch::Sender<bool>),

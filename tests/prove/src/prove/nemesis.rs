@@ -22,7 +22,7 @@ const PAUSE_MS: std::ops::Range<u64> = 300..2000;
 /// Timeout of a call to a broker that may be faulty.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout for an operator's command to succeed, and for all replicas to be in sync again.
+/// How long to wait for an operator's command to succeed, or for all replicas to be in sync again.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Interval between two checks.
@@ -96,8 +96,8 @@ impl Fault {
         }
     }
 
-    /// Returns the system calls that this fault affects, and their failure or delay in the syntax of `strace`; `None`
-    /// if the fault does not use `strace`.
+    /// Returns the system calls that this fault affects, and the failure or delay to inject, in `strace` syntax.
+    /// Returns `None` if the fault does not use `strace`.
     pub(crate) const fn injection(self) -> Option<(&'static str, &'static str)> {
         match self {
             Self::SlowDisk => Some((SYNCS, "delay_enter=100000")),
@@ -133,7 +133,7 @@ pub(crate) struct Cluster {
     pub(crate) client: Client,
     /// The factor by which faults and the pauses between them are shortened.
     pub(crate) speedup: u32,
-    /// Added to the duration of faults that only an election timeout detects: pauses and cuts.
+    /// Extra duration for pauses and cuts, because the cluster detects them only through an election timeout.
     pub(crate) extra_silence: Duration,
     /// The id of the next new broker.
     pub(crate) next_id: u32,
@@ -220,7 +220,7 @@ impl Cluster {
         self.start(broker)
     }
 
-    /// Makes a broker join through the current addresses of the other brokers at its next start.
+    /// Sets a broker's join list to the current addresses of the other brokers. Takes effect at its next start.
     fn name_others(&mut self, broker: usize) {
         let others = self.brokers.iter().enumerate().filter(|(other, _)| *other != broker);
         let others: Vec<&str> = others.map(|(_, other)| other.address()).collect();

@@ -46,7 +46,7 @@ impl Broker {
         })
     }
 
-    /// Prepares the broker that replaces this one in the same rack.
+    /// Prepares a new broker to replace this one. It uses the same rack.
     pub(crate) fn successor(&self, id: u32) -> io::Result<Self> {
         let mut successor =
             Self::new(&self.program, &self.dir, self.data_dir.with_file_name(format!("data-{id}")), id)?;
@@ -98,14 +98,14 @@ impl Broker {
         }
     }
 
-    /// Kills the process, and waits for its end.
+    /// Kills the process, and waits for it to exit.
     pub(crate) fn kill(&mut self) -> io::Result<()> {
         let Some(mut child) = self.child.take() else { return Ok(()) };
         child.kill()?;
         child.wait().map(drop)
     }
 
-    /// Requests a clean shutdown, and waits for the end of the process.
+    /// Requests a clean shutdown, and waits for the process to exit.
     pub(crate) fn shut_down(&mut self) -> io::Result<()> {
         self.signal(Signal::TERM)?;
         self.child.take().map_or(Ok(()), |mut child| child.wait().map(drop))

@@ -10,10 +10,10 @@ use tokio::time::sleep;
 
 use crate::nemesis::{Cluster, Fault};
 
-/// The faults of a run with queues, unless others are requested.
+/// The default faults for a run that tests queues.
 pub(crate) const FAULTS: [Fault; 5] = [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Cut, Fault::OneWayCut];
 
-/// Time without faults at the start and at the end.
+/// Length of the fault-free periods at the start and the end of a run.
 const CALM: Duration = Duration::from_secs(2);
 
 /// Lengthens pauses and cuts, so that most of them outlast the election of a new leader.

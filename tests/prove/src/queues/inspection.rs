@@ -26,7 +26,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of concurrent requests for stored results. A member stores a result when it accepts a record.
 const REQUESTS_MAX: usize = 64;
 
-/// Waits until the counts stop changing, and every remaining record is either blocked or delayed beyond the run.
+/// Waits until the queues' counts stop changing, and every remaining record is either blocked or not due until after
+/// the run.
 pub(super) async fn wait_until_idle(queues: &[Queue], partitions: u32) {
     let is_idle = |it: &QueuePartition| {
         it.undelivered + it.available + it.acquired + it.backoff + it.dead == 0
@@ -35,7 +36,7 @@ pub(super) async fn wait_until_idle(queues: &[Queue], partitions: u32) {
     let idle = queues.iter().map(async |queue| {
         let mut before = None;
         loop {
-            // A description lacks the partitions whose leader the client does not know.
+            // `describe` omits a partition if the client does not know its leader.
             let whole =
                 queue.describe().await.ok().filter(|described| described.partitions.len() == partitions as usize);
             let idle = whole.filter(|described| described.partitions.iter().all(is_idle));

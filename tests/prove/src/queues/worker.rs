@@ -21,7 +21,7 @@ const EPOCH_SHIFT: u32 = 32;
 /// One in every `POISON_INTERVAL` records is a poison record, which fails on every attempt.
 const POISON_INTERVAL: u64 = 17;
 
-/// Runs members of a queue, one at a time.
+/// Runs a series of queue members, one after the other.
 #[derive(Clone, Debug)]
 pub(super) struct Worker {
     pub(super) clients: Clients,
@@ -29,7 +29,7 @@ pub(super) struct Worker {
     pub(super) queue: Queue,
 }
 
-/// A member with the jobs that it processes.
+/// A queue member, and the jobs that it is processing.
 struct Member {
     process: u64,
     consumer: QueueConsumer,
@@ -126,7 +126,7 @@ impl Worker {
         }
     }
 
-    /// Chooses how long a job takes, in milliseconds, and its answer.
+    /// Chooses how many milliseconds the member spends on a job, and how it answers.
     fn choose(&self, job: &Job) -> (u64, Answer) {
         let has_result = !self.workload.is_compacted && fastrand::u8(..4) == 0;
         let accept = if has_result { Answer::AcceptWithResult } else { Answer::Accept };

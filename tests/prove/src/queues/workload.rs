@@ -38,8 +38,8 @@ pub struct Workload {
     pub partitions: u32,
     /// Number of replicas of each partition.
     pub replicas: u32,
-    /// Whether the topic is compacted, so that lagging replicas receive the queue state as a snapshot. Each record then
-    /// has its own key. Members store no results, because stored results would hold back compaction.
+    /// Whether the topic is compacted, so that lagging replicas receive the queue state as a snapshot. If so, each
+    /// record has its own key, and members store no results, which would hold back compaction.
     pub is_compacted: bool,
     /// The prefetch of each queue's permanent member. The other members come and go, and use a small prefetch.
     pub prefetch: usize,
@@ -54,7 +54,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Returns how long a lock can last with renewals (the queue config `lock_max_ms`).
+    /// Returns the longest time that renewals can keep a lock alive (the queue config `lock_max_ms`).
     pub(super) const fn lock_max_ms(&self) -> u64 {
         self.lock_ms * 3 / 2
     }

@@ -84,8 +84,7 @@ async fn only_locks_that_are_not_renewed_expire() {
     assert_eq!((kept.interruption(), renewed.interruption()), (None, None));
     let Err(SettleError::Refused(error)) = neglected.renew().await else { panic!("an expired lock is renewed") };
     assert_eq!(error.code, Some(ErrorCode::InvalidRecordState));
-    // The accept of `neglected` succeeds although its lock has expired, because the record has not been delivered
-    // again.
+    // Accepting `neglected` succeeds although its lock has expired, because the record has not been delivered again.
     for job in [kept, renewed, neglected] {
         job.accept().await.unwrap();
     }

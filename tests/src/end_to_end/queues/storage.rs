@@ -5,8 +5,8 @@ use tidelog_client::{Client, NewTopic, Offset, Position, Queue, Record, RecordAc
 use super::steps::{HOUR, accept, letters, next, open, state, submit, until};
 use crate::running::{self, PATIENCE, Running, send};
 
-/// Starts a broker that runs retention and compaction often, with two topics that have the same configs. `orders` has a
-/// queue. `witness` has none, and shows when the cleanup has run.
+/// Starts a broker that runs retention and compaction often. Creates two topics with the same configs: `orders` has a
+/// queue, and `witness` has none, so it shows when the cleanup has run.
 async fn start(key: &str, value: &str) -> (Running, Client, Queue) {
     let running = Running::start(&[("cleanup_interval_ms", "100")]).await;
     let client = running.client().await;

@@ -117,7 +117,7 @@ impl TrackedLog {
         Ok(())
     }
 
-    /// Resets the log, like after a snapshot was installed.
+    /// Resets the log, as installing a snapshot does.
     pub(crate) fn reset_to(&mut self, start: SegmentName) -> Result<(), Failure> {
         self.model.coming_reset = Some(start);
         self.change(|writer| writer.reset_to(start))?;
@@ -126,7 +126,7 @@ impl TrackedLog {
         Ok(())
     }
 
-    /// Deletes segments by retention.
+    /// Deletes the segments that are past the retention limits.
     pub(crate) fn retain(&mut self) -> Result<(), Failure> {
         let now_ms = self.machine.now_ms();
         let reader = &self.log().reader;

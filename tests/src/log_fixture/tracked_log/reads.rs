@@ -73,7 +73,7 @@ impl TrackedLog {
         Ok(expected.len() as u64)
     }
 
-    /// Returns whether the last read may have ended early because of a failed operation.
+    /// Returns whether an injected failure may have cut the last read short.
     fn may_read_less(&self) -> bool {
         self.reads_may_fail || self.machine.is_down()
     }

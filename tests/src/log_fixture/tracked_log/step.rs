@@ -31,7 +31,7 @@ pub(crate) enum Step {
     AdvanceRaftStart,
     /// Empties the log and restarts it at a slightly later position, as installing a snapshot does.
     Reset,
-    /// Deletes segments by retention.
+    /// Deletes the segments that are past the retention limits.
     Retain,
     /// Runs a compaction, and appends this number of entries in the meantime.
     Compact(usize),
@@ -77,7 +77,7 @@ impl Step {
 }
 
 impl TrackedLog {
-    /// Runs steps, up to the first failure.
+    /// Runs the steps, and stops at the first failure.
     pub(crate) fn take_all(&mut self, steps: &[Step]) -> Result<(), Failure> {
         steps.iter().try_for_each(|step| self.take(*step))
     }
