@@ -157,7 +157,7 @@ error_codes! {
     /// The number of partitions is out of range, or lower than before.
     InvalidPartitions = 37, "INVALID_PARTITIONS", FINAL, INVALID_ARGUMENT,
         "Request more partitions than the topic has, up to the limit that the message names.";
-    /// There are fewer brokers than requested replicas.
+    /// The request sets a replication factor that is out of range or exceeds the number of brokers.
     InvalidReplicationFactor = 38, "INVALID_REPLICATION_FACTOR", FINAL, INVALID_ARGUMENT,
         "Request fewer replicas, or start more brokers.";
     /// The requested replicas are not a valid set of brokers.
@@ -239,16 +239,17 @@ error_codes! {
     /// The requested records are corrupt on this replica. Another replica has them.
     CorruptLog = 1001, "CORRUPT_LOG", RETRIABLE, DATA_LOSS,
         "Read from another replica. The brokers repair corrupt records automatically from an intact replica.";
-    /// Too many bytes are in flight on the connection or the broker.
+    /// A `ProduceRecords` call timed out at a limit of bytes in flight, or a queue is busy or still starting.
     Overloaded = 1002, "OVERLOADED", RETRIABLE, RESOURCE_EXHAUSTED,
-        "Try again after the time that the reply names. If it lasts, send less, or raise `in_flight_bytes_max` of the \
-         brokers.";
+        "Try again after the time that the reply names. If it lasts, send less; for `ProduceRecords`, you can also \
+         raise `in_flight_bytes_max` of the brokers. `Produce` streams wait instead of failing.";
     /// This follower has deleted the requested records. The leader may have them.
     FetchFromLeader = 1003, "FETCH_FROM_LEADER", RETRIABLE, FAILED_PRECONDITION,
         "Send the request to the leader that the reply names.";
-    /// The delivery state of a queue has reached a limit.
+    /// `ChangeRecords` (for example, a redrive or replay) would add a record to a queue whose delivery state is full.
     QueueStateFull = 1004, "QUEUE_STATE_FULL", RETRIABLE, RESOURCE_EXHAUSTED,
-        "Try again after members have settled records, or raise `unsettled_max` of the queue.";
+        "Try again after members have settled records, or raise `unsettled_max` of the queue. Operators may exceed \
+         that limit by 2,000 records. Producers and members never get this error.";
 }
 
 /// Whether a produced batch or record is stored despite an error.

@@ -172,7 +172,8 @@ broker_configs! {
          a partition is its first replica.";
     InFlightBytesMax in_flight_bytes_max: u32 = "in_flight_bytes_max", bytes(16 * MIB, GIB), Some("67108864"),
         "Maximum size of all record batches that the broker has received and not acknowledged yet. At this limit, it \
-         reads no further batches until it has acknowledged some.";
+         stops reading `Produce` streams until it has acknowledged some. A `ProduceRecords` call waits too, and fails \
+         with `OVERLOADED` at its deadline.";
     ConnectionInFlightBytesMax connection_in_flight_bytes_max: u32 =
         "connection_in_flight_bytes_max", bytes(MIB, GIB), Some("16777216"),
         "The same limit for each connection: maximum size of its record batches that are received and not \

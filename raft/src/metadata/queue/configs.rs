@@ -76,8 +76,8 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
     key("backoff_ms", number(0, DAY_MS), "1000",
         "Delay after the first failure. It doubles with each further failure. Jitter shortens it by up to half."),
     key("dedup_window_ms", number(0, 7 * DAY_MS), "300000",
-        "The queue drops a record if a record with the same message ID was appended to the same partition at most this \
-         long before it; 0 disables deduplication."),
+        "How long a message ID is remembered after its record is appended. The queue drops later records that reach \
+         the same partition with this ID within that time; 0 disables deduplication."),
     key("filter", QueueConfigKind::Filter, "none",
         "The queue skips records that do not match. A change applies to the records that it has not read yet."),
     key("lock_max_ms", number(SECOND_MS, 7 * DAY_MS), "3600000",
@@ -105,8 +105,9 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
     key("ttl_ms", limit(SECOND_MS, 3_650 * DAY_MS), "none",
         "Time from the append of a record until it expires."),
     key("unsettled_max", number(10, 100_000), "50000",
-        "The queue stops reading a partition when this many of its records are available, acquired, or waiting for a \
-         retry or for the dead-letter topic. Delayed records and dead letters count only while they block a key."),
+        "The queue stops reading a partition when this many of its records are in progress: available, acquired, \
+         waiting for a retry, or being copied to the dead-letter topic. Delayed records and dead letters count only \
+         while they block a key."),
 ];
 
 /// Configs set for a queue. Every value is valid for its key.
