@@ -26,7 +26,8 @@ pub(super) async fn describe(admin: &Admin, topic: &str, number: u32) -> Result<
 
 /// Checks that all brokers belong to the cluster.
 ///
-/// # Errors Returns [`CommandError::NotAMember`] for the first broker that is not a member.
+/// # Errors
+/// Returns [`CommandError::NotAMember`] for the first broker that is not a member.
 pub(super) async fn check_members(admin: &Admin, brokers: &[u32]) -> Result<(), CommandError> {
     if brokers.is_empty() {
         return Ok(());

@@ -208,7 +208,7 @@ impl DevCluster {
         Ok(())
     }
 
-    /// Restores all links. If one broker fails to restore its links, continues with the other brokers.
+    /// Restores all links. If this fails for one broker, its links stay cut, but the other links are still restored.
     pub(crate) async fn heal(&mut self) -> Result<(), CommandError> {
         let mut healed = Ok(());
         for id in self.state.nodes.iter().map(|node| node.id).collect::<Vec<_>>() {

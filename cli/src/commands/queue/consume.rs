@@ -68,7 +68,7 @@ pub(crate) struct Consume {
     #[arg(long, value_name = "N", value_parser = values::record_rate)]
     rate: Option<f64>,
     /// Maximum number of unacknowledged records that this consumer holds [default: up to 1000; with --exec, the value
-    /// of --jobs]. The limit is never lower than --jobs.
+    /// of --jobs]. A value below --jobs is raised to --jobs.
     #[arg(long, value_name = "N", value_parser = record_count())]
     prefetch: Option<usize>,
     /// Stop after N deliveries.
