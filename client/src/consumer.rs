@@ -220,8 +220,8 @@ impl Consumer {
         member.commits.commit(Some(offsets)).await
     }
 
-    /// Marks a record, and all earlier records of its partition, as processed. They are committed within one
-    /// auto-commit interval. Does nothing without a group or with [`AutoCommit::Off`].
+    /// Marks a record, and all earlier records of its partition, as processed. The next commit includes them, and
+    /// starts within one auto-commit interval. Does nothing without a group or with [`AutoCommit::Off`].
     pub fn mark_processed(&self, record: &ConsumedRecord) {
         let next = record.offset.next();
         let mark = |progress: &CommitPosition| match &self.member {

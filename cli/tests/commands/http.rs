@@ -19,7 +19,7 @@ pub(crate) fn get(address: &str, path: &str, host: &str) -> (u16, String) {
     (status, answer.split_once("\r\n\r\n").unwrap().1.to_owned())
 }
 
-/// Posts a form with the `Origin` header set to `origin`.
+/// Posts a form with the `Origin` header set to `http://{origin}`.
 pub(crate) fn post(address: &str, path: &str, origin: &str, fields: &str) -> (u16, String) {
     ask(address, &format!("POST {path} HTTP/1.1\r\nhost: {address}\r\norigin: http://{origin}"), fields)
 }

@@ -88,7 +88,7 @@ impl ProducerBuilder {
         compression(batches.compression: Compression);
         /// Sets the size at which a batch is full, before compression. Default: 256 KiB.
         batch_bytes(batches.batch_bytes: u32);
-        /// Sets the size limit for a record that exceeds `batch_bytes` and so gets a batch of its own. Default: 1 MiB,
+        /// Sets the maximum size of a batch that holds a single record too large for `batch_bytes`. Default: 1 MiB,
         /// which is also the default limit of a topic.
         batch_bytes_max(batches.batch_bytes_max: u32);
         /// Sets the size of the buffer for records that are not acknowledged yet. `send` waits while it is full.

@@ -17,7 +17,7 @@ use crate::queue::error::QueueError;
 use crate::queue::status::{RecordState, TaskId};
 use crate::{PartitionId, Position, Record};
 
-/// How many times a redrive tries to make a dead record deliverable again. An attempt has no effect until the record's
+/// How many times a redrive tries to make a dead record deliverable again. A try has no effect until the record's
 /// move to the dead-letter topic is committed.
 const RESETS_MAX: u32 = 5;
 
