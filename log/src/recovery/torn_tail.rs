@@ -171,7 +171,7 @@ pub(crate) fn is_about_body(error: &FrameError) -> bool {
 }
 
 /// Returns the largest committed end recorded in any intact frame after `position_bytes`, or `None` if there is none. A
-/// frame's committed end is the first index not known to be committed when the frame was written.
+/// frame's committed end is the first index that the leader did not know to be committed when it wrote the frame.
 ///
 /// `next_index` is the index expected at the damaged position.
 ///

@@ -112,7 +112,8 @@ impl SegmentImport {
         Ok(())
     }
 
-    /// Prepares the imported segments, so that resetting the log to `start` installs them. They are durable on return.
+    /// Prepares the imported segments, so that resetting the log to `start` installs them. The segments and the
+    /// takeover file that lists them are durable on return.
     ///
     /// # Errors
     /// The import does not end at `start`, or an I/O error.

@@ -1,4 +1,4 @@
-//! The state at the end of a segment: everything needed to append to the segment or to seal it.
+//! The state of a segment up to a given position: everything needed to append from there or to seal the segment.
 
 use crc32fast::Hasher;
 use tidelog_proto::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
