@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 /// How long to wait before retrying when the storage queue is full. The queue drains at the speed of the disk.
 const QUEUE_RETRY: Duration = Duration::from_millis(1);
 
-/// Sends a request to the storage thread. Waits while the thread's queue is full, which slows the group down.
+/// Sends a request to the storage thread. Waits while the thread's queue is full, which is the group's back-pressure.
 pub(crate) async fn submit(handle: &LogHandle, mut request: Request) -> io::Result<()> {
     loop {
         match handle.submit(request) {

@@ -66,7 +66,7 @@ impl Topic {
         u32::try_from(self.partitions.len()).unwrap_or(u32::MAX)
     }
 
-    /// Returns the number of replicas that every partition has, but at least `replication_factor`. The result can be
+    /// Returns the lowest replica count of any partition, but at least `replication_factor`. The result can be
     /// higher than that, because replicas may have been added since the topic was created.
     #[must_use]
     pub fn replicas_each(&self) -> u32 {

@@ -29,8 +29,8 @@ impl MetadataState {
         first.checked_add(held).ok_or(MetadataError::IncarnationsUsedUp { broker_id })
     }
 
-    /// Gives all replicas of a broker new IDs, because their votes were lost with the data directory. The new replicas
-    /// stay on the same broker.
+    /// Replaces all replicas of a broker, because their votes were lost with the data directory. The new replicas are
+    /// on the same broker and have new IDs.
     ///
     /// In a partition with two replicas, the lost replica keeps its ID if the survivor has caught up. Keeping the ID is
     /// safe, because no leader can be elected without the survivor. It is also necessary, because the survivor alone
