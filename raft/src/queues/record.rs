@@ -56,7 +56,7 @@ pub enum RecordPhase {
     Blocking,
 }
 
-/// The key hash and priority of a record, which determine the order of delivery. They are packed into 64 bits, so that
+/// The key hash and priority of a record, which determine the order of delivery. They are packed into 48 bits, so that
 /// an [`OffsetMap`] can store them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordOrder(u64);
@@ -221,7 +221,7 @@ pub enum FailureCause {
     InvalidHeader = 6,
     /// The record has expired.
     Expired = 7,
-    /// Retention is about to delete the record, which is still unsettled.
+    /// Retention is about to delete the unsettled record, or would delete it before its delay ends.
     Retention = 8,
 }
 

@@ -1,4 +1,5 @@
-//! Tracks topics that need more replicas, but whose target replication factor is not recorded in the metadata.
+//! Tracks topics that need more replicas, but whose target replication factor is not recorded in the metadata. The list
+//! is kept only in memory.
 //!
 //! There are two cases. A topic was created at cluster version 1, whose metadata has no field for the target. Or
 //! partitions were added to a topic, and started with fewer replicas than its older partitions have.

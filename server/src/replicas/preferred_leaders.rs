@@ -30,7 +30,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 /// How often this broker compares its clock with the clocks of other brokers.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Gives up this broker's leaderships if its clock is wrong. Returns whether the clock is wrong.
+/// Transfers this broker's leaderships away if its clock is wrong. Returns whether the clock is wrong.
 async fn check_clock(node: &Node, was_wrong: bool) -> bool {
     let deviation_ms = clock_skew::deviation_ms(node);
     match deviation_ms {

@@ -15,8 +15,8 @@ pub(super) struct MessageIds {
     /// The message IDs of recent records, ordered by offset.
     recent: VecDeque<MessageId>,
     by_hash: BTreeMap<u128, Offset>,
-    /// How many IDs at the front of `recent` have expired and no longer detect duplicates. They are removed only by the
-    /// commit that drops their duplicates.
+    /// How many IDs at the front of `recent` have expired and no longer detect duplicates. They are removed only by a
+    /// commit that includes all pending decisions, because one of those may drop a duplicate.
     forgotten: usize,
 }
 

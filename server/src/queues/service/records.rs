@@ -30,7 +30,7 @@ const PAGE_RECORDS: usize = 100;
 /// The longest wait of `AwaitRecord`.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Gives an API call access to one queue in one partition that this broker leads.
+/// A handle through which an API call accesses one queue in one partition that this broker leads.
 struct Access<'a> {
     node: &'a Node,
     task: mpsc::Sender<Command>,

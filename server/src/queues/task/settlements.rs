@@ -20,8 +20,8 @@ use crate::reply_error::overloaded;
 /// Maximum length, in bytes, of the reason that a member gives for a failure. Longer reasons are truncated.
 const REASON_BYTES_MAX: usize = 256;
 
-/// Maximum number of requests that may wait for commits in a partition. Beyond it, a settlement that would have to be
-/// deferred is rejected.
+/// Once this many requests are waiting for commits in a partition, a settlement that would have to be deferred is
+/// rejected instead.
 const WAITERS_MAX: usize = 4096;
 
 impl QueueTask {
