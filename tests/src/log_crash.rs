@@ -1,4 +1,4 @@
-//! Injects crashes and failures, first at each operation in turn, then at random. Acknowledged entries survive, other
+//! Injects crashes and failures, both at each operation in turn and at random. Acknowledged entries survive, other
 //! entries are complete or absent, truncated entries do not return, and the log always opens.
 
 mod failed_operations;

@@ -39,8 +39,8 @@ pub(crate) fn doubts(history: &History, logs: &Logs<'_>, has_failover: bool) -> 
     doubts
 }
 
-/// Lists reasons to doubt the run: one for each fault that had no observed effect, and one if clients noticed no fault
-/// at all.
+/// Lists reasons to doubt the run: one for each kind of fault that never had an observed effect, and one if there were
+/// faults but no client noticed any.
 fn faults(history: &History, has_failover: bool) -> Vec<String> {
     let mut acted: BTreeMap<&str, bool> = BTreeMap::new();
     for operation in &history.operations {

@@ -19,7 +19,7 @@ use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataError, Met
 use tidelog_raft::queues::{PartitionQueues, QueueChange};
 
 /// The maximum number of consecutive unsettled records in one run of a `QueueChange`. On a real leader, `unsettled_max`
-/// sets this limit. Without one, the state could outgrow the maximum snapshot size.
+/// provides such a limit. Without one, the state could outgrow the maximum snapshot size.
 const RUN_RECORDS_MAX: u64 = 64;
 
 fuzz_target!(|bytes: &[u8]| {

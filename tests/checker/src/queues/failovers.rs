@@ -15,7 +15,7 @@ use super::timeline::Timeline;
 pub(crate) struct Failovers(BTreeMap<String, Cost>);
 
 /// The delivery pauses and repeated deliveries that one kind of fault caused. A pause or a repeat is attributed to the
-/// most recent fault.
+/// last fault that could have caused it, or to a leadership transfer if there is no such fault.
 #[derive(Debug, Default, Serialize)]
 struct Cost {
     count: usize,
