@@ -192,7 +192,7 @@ pub enum MetadataError {
     /// The command contains no config change.
     #[error("no config change requested")]
     NoChanges,
-    /// The command requests no producer ID.
+    /// The command asks for zero producer IDs.
     #[error("at least one producer ID is required")]
     NoProducerIds,
     /// All producer IDs are used.
