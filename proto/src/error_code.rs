@@ -157,7 +157,7 @@ error_codes! {
     /// The number of partitions is out of range, or lower than before.
     InvalidPartitions = 37, "INVALID_PARTITIONS", FINAL, INVALID_ARGUMENT,
         "Request more partitions than the topic has, up to the limit that the message names.";
-    /// The request sets a replication factor that is out of range or exceeds the number of brokers.
+    /// The request sets an explicit replication factor that is out of range or exceeds the number of brokers.
     InvalidReplicationFactor = 38, "INVALID_REPLICATION_FACTOR", FINAL, INVALID_ARGUMENT,
         "Request fewer replicas, or start more brokers.";
     /// The requested replicas are not a valid set of brokers.
@@ -189,8 +189,8 @@ error_codes! {
         "Try again: another broker takes over. If the broker is not shutting down, look for the disk error in its log.";
     /// The replicas of the partition are already moving.
     ReassignmentInProgress = 60, "REASSIGNMENT_IN_PROGRESS", FINAL, ABORTED,
-        "Wait until `tidelog cluster health` shows no more moving replicas. Only the rebuild of a damaged replica has \
-         to wait for a move; a new reassignment replaces the move in progress.";
+        "Wait until `tidelog cluster health` shows no more moving replicas. A damaged replica cannot be rebuilt \
+         until the move ends. A new reassignment need not wait: it replaces the move.";
     /// The group still has members, so it cannot be deleted, and its offsets cannot be reset.
     NonEmptyGroup = 68, "NON_EMPTY_GROUP", FINAL, FAILED_PRECONDITION,
         "Stop all consumers of the group, then try again. A consumer that crashed counts as a member until its session \

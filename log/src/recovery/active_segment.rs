@@ -133,10 +133,11 @@ impl Opening {
     }
 }
 
-/// Rewrites and syncs the bytes that may not be on disk (`volatile`), and zeros the rest of the file.
+/// Rewrites and syncs `volatile`, the byte range of a segment that may not be on disk, and zeros the file after it.
 ///
 /// The writes of the previous process may be in the page cache only. After a failed sync, the kernel even marks such
-/// pages as clean, so that no later sync writes them. So everything after the checkpoint's `durable_end` is rewritten.
+/// pages as clean, so that no later sync writes them. So everything above the durable end of the checkpoint is written
+/// again.
 fn write_again(file: &dyn StorageFile, bytes: Bytes, volatile: Range<u64>, allocated_bytes: u64) -> io::Result<()> {
     let expected_crc = part_of(&bytes, &volatile).map(crc32fast::hash);
     // The slice must be dropped before its bytes are overwritten.

@@ -192,7 +192,7 @@ pub enum MetadataError {
     /// The command contains no config change.
     #[error("no config change requested")]
     NoChanges,
-    /// The command asks for zero producer IDs.
+    /// The command requests no producer ID.
     #[error("at least one producer ID is required")]
     NoProducerIds,
     /// All producer IDs are used.

@@ -104,7 +104,7 @@ broker_configs! {
     DefaultReplicationFactor default_replication_factor: u32 =
         "default_replication_factor", number(1, 5, "replicas"), Some("3"),
         "Number of replicas of each partition of a new topic, unless the request sets it. If there are fewer brokers, \
-         the missing replicas are added as brokers join.";
+         a topic with this default gains replicas as brokers join, but a request with an explicit factor is rejected.";
     AllowLinkCuts allow_link_cuts: bool = "allow_link_cuts", (Kind::Flag, None), Some("false"),
         "Allow administrators to cut the links between brokers, to test how the cluster handles network partitions.";
     Console console: bool = "console", (Kind::Flag, None), Some("true"),

@@ -46,7 +46,7 @@ impl Collector for Gauges {
         gauges(&mut encoder, "partitions", "Replicas on this broker, by role", by_role)?;
         let behind = "Partitions led by this broker that are under-replicated";
         gauge(&mut encoder, "partitions_under_replicated", behind, under_replicated)?;
-        let lacks = "Largest lag of a replica on the other broker, in entries, in partitions led by this broker";
+        let lacks = "Entries by which the slowest replica on the other broker trails its leader on this broker";
         gauges(&mut encoder, "replica_entries_behind", lacks, entries_behind)?;
         gauges(&mut encoder, "log_bytes", "Bytes of segments on the broker's disk, by topic", log_bytes)?;
         let cached = "Memory that holds the newest entries of all partitions";

@@ -44,7 +44,7 @@ text format of Prometheus.
 
 - A query needs the full name: `tidelog_produce_records_total` for the counter `tidelog_produce_records`, and
   `tidelog_produce_seconds_bucket`, `_count` or `_sum` for the histogram `tidelog_produce_seconds`. Gauges have no ending.
-- The label `topic` has the value `(others)` for all topics after the first thousand together.
+- Topics beyond the first 1,000 share the value `(others)` of the label `topic`.
 - The label `group` exists for the thousand consumer groups with the highest lag.
 
 `docs/grafana-dashboard.json` shows all metrics, and `docs/alerts.yml` has alerts for the urgent ones.

@@ -20,8 +20,8 @@ use crate::scale::Scale;
 /// Timeout for a server to accept connections. Some servers start a language runtime such as the JVM first.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Megabytes of values in the trial run of each system. The trial's speed sets the size of later runs, up to
-/// `MEGABYTES_MAX`.
+/// Total size of the record values in a system's first, trial measurement. Later measurements are sized by the measured
+/// speed, up to `MEGABYTES_MAX`.
 const TRIAL_MEGABYTES: f64 = 8.0;
 const MEGABYTES_MAX: f64 = 1000.0;
 

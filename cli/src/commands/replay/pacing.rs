@@ -38,9 +38,8 @@ pub(crate) struct Pacer {
     /// rate.
     wait_max: Option<Duration>,
     first_timestamp_ms: Option<i64>,
-    /// When the last record was due.
+    /// When the last record was due, and the total time by which `wait_max` has shortened the waits.
     last_due: Duration,
-    /// The total waiting time that was skipped because of `wait_max`.
     left_out: Duration,
     /// Size of all records so far.
     bytes: u64,

@@ -31,7 +31,7 @@ pub(super) struct Held {
     jobs: BTreeMap<DeliveryId, JobContext>,
     /// Settlements that are not sent yet, or must be sent again.
     unsent: Vec<Settlement>,
-    /// The partitions whose locks must be renewed as soon as their leader is reachable.
+    /// The partitions whose locks still need renewing, once their leader is reachable.
     unrenewed: BTreeSet<u32>,
     /// The settlements in each unanswered message, keyed by broker and message sequence number.
     sent: BTreeMap<(BrokerId, u64), Vec<Settlement>>,

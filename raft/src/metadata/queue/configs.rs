@@ -70,7 +70,8 @@ const fn word(words: &'static [&'static str]) -> QueueConfigKind {
 pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
     key("attempts_max", limit(1, 1_000), "5",
         "Number of failed attempts after which a record becomes a dead letter. An attempt fails when the member asks \
-         for a retry, the lock expires, or the member is lost."),
+         for a retry, the lock expires, or the member is lost. After 100 releases of a record, a release counts as a \
+         retry. A rejected record becomes a dead letter at once."),
     key("backoff_max_ms", number(0, DAY_MS), "600000",
         "Maximum delay before a failed record is delivered again."),
     key("backoff_ms", number(0, DAY_MS), "1000",
