@@ -18,9 +18,9 @@ use tonic::body::Body;
 
 use crate::connection::pool::KEEP_ALIVE_TIMEOUT;
 
-/// An idle stream is probed after this many consecutive checks have found no traffic, which takes about 30 s by
-/// default.
-const IDLE_CHECKS: u32 = 14;
+/// An idle stream is probed after this many consecutive checks have found no traffic. By default, that is every 29 s.
+/// A broker pings a connection after 30 s of silence, so the probe saves the broker that ping.
+const IDLE_CHECKS: u32 = 13;
 
 /// Tracks whether a stream has recently sent or received anything. [`Liveness::broken`] periodically reads and clears
 /// the flags.
@@ -88,6 +88,19 @@ mod tests {
 
     use super::*;
     use crate::connection::pool::KEEP_ALIVE_INTERVAL;
+
+    /// With a longer interval, a broker would ping each idle member and then answer its probe as well.
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_stream_is_probed_before_the_broker_would_ping() {
+        let (liveness, last) = (Liveness::default(), Cell::new(tokio::time::Instant::now()));
+        liveness.has_received.store(true, Ordering::Relaxed);
+        let broken = liveness.broken(KEEP_ALIVE_INTERVAL, Duration::ZERO, || {
+            assert!(last.replace(tokio::time::Instant::now()).elapsed() < Duration::from_secs(30));
+            liveness.has_received.store(true, Ordering::Relaxed);
+        });
+        assert!(timeout(Duration::from_secs(100), broken).await.is_err());
+        assert!(last.get().elapsed() < Duration::from_secs(30));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn an_idle_stream_is_probed_rarely_and_an_unanswered_request_soon() {

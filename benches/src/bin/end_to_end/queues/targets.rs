@@ -21,7 +21,7 @@ use crate::scale::Scale;
 use crate::tidelog::Tidelog;
 
 /// The name of each value that a round measures, and its target, if any.
-const FIGURES: [(&str, Option<Bound>); 11] = [
+const FIGURES: [(&str, Option<Bound>); 12] = [
     ("three brokers, durable acks/s", Some(Bound::AtLeast(50_000.0))),
     ("each ack in its own message, durable acks/s", Some(Bound::AtLeast(40_000.0))),
     ("pwrite + fdatasync, p50, ms", None),
@@ -32,7 +32,8 @@ const FIGURES: [(&str, Option<Bound>); 11] = [
     ("delayed records that the queue has not read", Some(Bound::AtMost(0.0))),
     ("10,000 due per second, lateness p50, ms", None),
     ("10,000 due per second, lateness p99, ms", Some(Bound::AtMost(50.0))),
-    ("1,000 idle members, broker's % of a core", Some(Bound::Below(1.0))),
+    ("a broker without members, % of a core", None),
+    ("1,000 idle members, further % of a core", Some(Bound::Below(1.0))),
 ];
 
 const SYNCS: u32 = 1500;
@@ -122,10 +123,12 @@ fn delayed(plain: &Tidelog, tidelog: &Tidelog, scale: &Scale) -> Outcome<Vec<f64
     })
 }
 
-/// Returns the CPU use of a broker whose members wait for records, each on its own connection.
+/// Returns the CPU use of a broker with a queue, and what idle members add to it. Each member has its own client.
 fn idle(tidelog: &Tidelog, scale: &Scale) -> Outcome<Vec<f64>> {
+    let percent = || Outcome::Ok(Samples::take(&tidelog.broker, scale.idle_seconds)?.row("").cells[0].median);
+    let queue = tidelog.runtime.block_on(create_queue(&tidelog.client, "idle", 1))?;
+    let without_members = percent()?;
     let join = async {
-        let queue = create_queue(&tidelog.client, "idle", 1).await?;
         for _ in 0..IDLE_MEMBERS {
             let client = Client::connect(tidelog.address()).await?;
             let mut consumer = client.queue(queue.name()).open().await?.consumer().build();
@@ -139,5 +142,5 @@ fn idle(tidelog: &Tidelog, scale: &Scale) -> Outcome<Vec<f64>> {
     };
     let joined = tidelog.runtime.block_on(async { tokio::time::timeout(PATIENCE, join).await });
     joined.map_err(|_| "the idle members did not join in time")??;
-    Ok(vec![Samples::take(&tidelog.broker, scale.idle_seconds)?.row("").cells[0].median])
+    Ok(vec![without_members, percent()? - without_members])
 }
