@@ -22,6 +22,7 @@ mod sender_task;
 mod shared;
 mod window;
 
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ use sender_task::{Command, SenderTask};
 use shared::ProducerShared;
 use tidelog_proto::api::TraceContext;
 use tidelog_proto::ids::TopicName;
-use tokio::sync::{SemaphorePermit, TryAcquireError, mpsc, oneshot};
+use tokio::sync::{SemaphorePermit, mpsc, oneshot};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
 
@@ -103,7 +104,16 @@ impl Producer {
         let trace = record.trace;
         #[cfg(feature = "opentelemetry")]
         let (trace, span) = SendSpan::start(&record.topic, trace);
-        let taken = self.take(&record, trace).await;
+        let (topic, headers) = (record.topic.as_str(), record.borrowed_headers());
+        let record = record.borrowed(&headers);
+        let bytes = record.buffered_bytes();
+        let taken = match self.try_reserve(topic, bytes) {
+            Some((topic, room)) => self.take(&topic, &record, trace, room),
+            // The wait is boxed, because it would otherwise make the future of every `send` large and slow to move.
+            None => Box::pin(self.reserve(topic, bytes))
+                .await
+                .and_then(|(topic, room)| self.take(&topic, &record, trace, room)),
+        };
         #[cfg(feature = "opentelemetry")]
         let taken = SendSpan::follow(span, taken, Delivery::within);
         taken
@@ -143,14 +153,15 @@ impl Producer {
         taken
     }
 
-    async fn take(&self, record: &Record, trace: Option<TraceContext>) -> Result<Delivery, SendError> {
-        let mut deadline = None;
-        let topic = self.topic(&record.topic, &mut deadline).await?;
-        let headers = record.borrowed_headers();
-        let record = record.borrowed(&headers);
-        let room = self.room(&topic, record.buffered_bytes(), deadline).await?;
+    fn take(
+        &self,
+        topic: &Topic,
+        record: &RecordRef<'_>,
+        trace: Option<TraceContext>,
+        room: SemaphorePermit<'_>,
+    ) -> Result<Delivery, SendError> {
         let mut delivery = None;
-        self.gathering.append(&topic, &[record], trace, room, |batch, partition, timestamp_ms| {
+        self.gathering.append(topic, slice::from_ref(record), trace, room, |batch, partition, timestamp_ms| {
             delivery = Some(batch.join(&topic.name, partition, timestamp_ms));
         })?;
         Ok(delivery.expect("an accepted record has joined a batch"))
@@ -166,8 +177,6 @@ impl Producer {
     ) -> Result<(), SendError> {
         while let Some((first, others)) = records.split_first() {
             consume_budget().await;
-            let mut deadline = None;
-            let topic = self.topic(name, &mut deadline).await?;
             let (mut count, mut bytes) = (1, first.buffered_bytes());
             for record_bytes in others.iter().map(RecordRef::buffered_bytes) {
                 if bytes + record_bytes > self.batch_bytes {
@@ -175,7 +184,10 @@ impl Producer {
                 }
                 (count, bytes) = (count + 1, bytes + record_bytes);
             }
-            let room = self.room(&topic, bytes, deadline).await?;
+            let (topic, room) = match self.try_reserve(name, bytes) {
+                Some(reserved) => reserved,
+                None => self.reserve(name, bytes).await?,
+            };
             self.gathering.append(&topic, &records[..count], trace, room, |batch, partition, timestamp_ms| {
                 accepted.join(batch, &topic.name, partition, timestamp_ms);
             })?;
@@ -184,24 +196,19 @@ impl Producer {
         Ok(())
     }
 
-    /// Returns the metadata of a topic. Sets `deadline` only if the topic is not cached, so that the common case does
-    /// not read the clock.
-    async fn topic(&self, name: &str, deadline: &mut Option<Instant>) -> Result<Arc<Topic>, SendError> {
-        match self.cluster.metadata.known_topic(name) {
-            Some(topic) => Ok(topic),
-            // Boxed, because this rare path would otherwise make the future of every `send` large.
-            None => Box::pin(self.find_topic(name, *deadline.insert(Instant::now() + self.max_block))).await,
-        }
+    /// Like [`Producer::reserve`], but returns `None` instead of waiting or failing.
+    fn try_reserve(&self, name: &str, bytes: usize) -> Option<(Arc<Topic>, SemaphorePermit<'_>)> {
+        let topic = self.cluster.metadata.known_topic(name)?;
+        Some((topic, self.gathering.room.try_acquire_many(u32::try_from(bytes).ok()?).ok()?))
     }
 
-    /// Reserves `bytes` of the buffer. Waits for room until `deadline`, or for up to `max_block` if no deadline is
-    /// given.
-    async fn room(
-        &self,
-        topic: &Topic,
-        bytes: usize,
-        deadline: Option<Instant>,
-    ) -> Result<SemaphorePermit<'_>, SendError> {
+    /// Returns the metadata of a topic, and reserves `bytes` of the buffer. Waits for both for at most `max_block`.
+    async fn reserve(&self, name: &str, bytes: usize) -> Result<(Arc<Topic>, SemaphorePermit<'_>), SendError> {
+        let deadline = Instant::now() + self.max_block;
+        let topic = match self.cluster.metadata.known_topic(name) {
+            Some(topic) => topic,
+            None => self.find_topic(name, deadline).await?,
+        };
         let permits = u32::try_from(bytes).ok().filter(|_| bytes <= self.buffer_bytes);
         let Some(permits) = permits else {
             return Err(SendError::RecordTooLarge {
@@ -211,18 +218,16 @@ impl Producer {
                 bytes_max: self.buffer_bytes as u64,
             });
         };
-        match self.gathering.room.try_acquire_many(permits) {
-            Ok(room) => Ok(room),
-            Err(TryAcquireError::Closed) => Err(SendError::Closed),
-            Err(TryAcquireError::NoPermits) => {
-                // The semaphore is fair, so waiting calls get buffer space in the order in which they arrived.
-                let deadline = deadline.unwrap_or_else(|| Instant::now() + self.max_block);
-                let room = timeout_at(deadline, self.gathering.room.acquire_many(permits)).await;
-                let (buffer_bytes, waited) = (self.buffer_bytes, self.max_block);
-                let full = |_| SendError::BufferFull { topic: topic.name.clone(), buffer_bytes, waited };
-                room.map_err(full)?.map_err(|_| SendError::Closed)
-            }
-        }
+        // The semaphore is fair, so waiting calls get buffer space in the order in which they arrived. Free space is
+        // taken outside the timeout, which could expire while the runtime makes this task yield.
+        let room = match self.gathering.room.try_acquire_many(permits) {
+            Ok(room) => Ok(Ok(room)),
+            Err(_) => timeout_at(deadline, self.gathering.room.acquire_many(permits)).await,
+        };
+        let (buffer_bytes, waited) = (self.buffer_bytes, self.max_block);
+        let full = |_| SendError::BufferFull { topic: topic.name.clone(), buffer_bytes, waited };
+        let room = room.map_err(full)?.map_err(|_| SendError::Closed)?;
+        Ok((topic, room))
     }
 
     /// Sends all accepted records without lingering, and waits until each is acknowledged or has failed.

@@ -320,7 +320,10 @@ impl Produce {
         if let Some(timestamp_ms) = input.timestamp_ms {
             record = record.timestamp(timestamp_ms);
         }
-        self.traceparent.into_iter().fold(record, Record::trace)
+        if let Some(context) = self.traceparent {
+            record = record.trace(context);
+        }
+        record
     }
 
     fn report(&self, records: u64, bytes: u64, started: Instant, options: Options) -> Result<Outcome, CommandError> {

@@ -17,10 +17,13 @@ pub(crate) fn new_record(
     if let Some(value) = value {
         record = record.value(value);
     }
-    headers.into_iter().fold(record, |record, (name, value)| match value {
-        Some(value) => record.header(name, value),
-        None => record.null_header(name),
-    })
+    for (name, value) in headers {
+        record = match value {
+            Some(value) => record.header(name, value),
+            None => record.null_header(name),
+        };
+    }
+    record
 }
 
 /// Returns a record with the same key, value and headers.
