@@ -113,13 +113,12 @@ impl<R> Drop for BrokerStreams<R> {
     }
 }
 
-/// Converts a request queue into the request stream of a gRPC call. Calls `taken` when a full queue has room again.
+/// Converts a request queue into the request stream of a gRPC call. Calls `taken` for every request that leaves the
+/// queue, even if the queue was not full: the fetcher starts the timeout of a request in the step after sending it.
 pub(crate) fn requests<R>(mut queue: mpsc::Receiver<R>, taken: impl Fn()) -> impl Stream<Item = R> {
     stream::poll_fn(move |context| {
         let polled = queue.poll_recv(context);
-        // Only this function takes requests out of the queue. So if two or more places are free now, the queue was not
-        // full before this poll.
-        if polled.is_ready() && queue.capacity() <= 1 {
+        if polled.is_ready() {
             taken();
         }
         polled
