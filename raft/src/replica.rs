@@ -37,7 +37,7 @@ use crate::consensus::repair_state::Health;
 use crate::consensus::replica_log::ReplicaLog;
 use crate::consensus::responder::WriteResponder;
 use crate::consensus::state_machine::kind::{Machine, MachineKind};
-use crate::consensus::state_machine::{ChosenSnapshot, GroupState, RaftHandle};
+use crate::consensus::state_machine::{ChosenSnapshot, GroupState, RaftHandle, advance_snapshot};
 use crate::consensus::storage_requests::end_log;
 use crate::consensus::type_config::{LogId, StoredMembership, TypeConfig};
 use crate::election::failure_detector;
@@ -283,7 +283,7 @@ impl Replica {
             .filter(|end| *end > raft_start && needed.is_none_or(|needed| *end <= needed))
             .filter_map(|end| end.get().checked_sub(1).map(RaftIndex::new));
         let Some(last) = ends.filter(|last| written.binary_search(last).is_ok()).last() else { return Ok(()) };
-        *self.chosen_snapshot.lock() = Some(last);
+        advance_snapshot(&self.chosen_snapshot, last);
         let trigger = self.raft.trigger();
         trigger.snapshot().await.map_err(io::Error::other)?;
         let is_reached = |snapshot: &Option<LogId>| snapshot.is_some_and(|snapshot| snapshot.index() >= last.get());

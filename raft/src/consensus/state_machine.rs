@@ -285,3 +285,12 @@ impl RaftStateMachine<TypeConfig> for GroupState {
         self.get_snapshot_builder().await.read().await
     }
 }
+
+/// Chooses the snapshot at `index`, unless a later one is chosen already.
+///
+/// openraft postpones a purge while it replicates the entries. A clean-up in the meantime still sees these entries, and
+/// may ask for an earlier snapshot, which would no longer cover the purge.
+pub(crate) fn advance_snapshot(chosen: &ChosenSnapshot, index: RaftIndex) {
+    let mut chosen = chosen.lock();
+    *chosen = chosen.max(Some(index));
+}

@@ -72,6 +72,30 @@ async fn deleted_records_free_disk_space_without_an_append() {
     assert_eq!(append(&group, batch(&["c"], None)).await.map(|at| at.base_offset), Ok(Offset::new(10)));
 }
 
+/// Regression: a clean-up that kept more entries than the pending purge of the previous one chose an older snapshot.
+/// The leader then sent that snapshot to followers in a loop, and stopped once its file was deleted.
+#[tokio::test]
+async fn the_snapshot_covers_a_purge_that_was_pending_during_the_next_clean_up() {
+    let (machine, host, group) = start(SimulatedEnvironment::new(6)).await;
+    for offset in 1..=3 {
+        append(&group, batch(&["a"], None)).await.expect("the append succeeds");
+        group.delete_records(Offset::new(offset)).await.expect("the record is committed");
+    }
+    let (config, now_ms) = (LogConfig::default(), machine.machine.now_ms());
+    let second_segment = group.reader().segments()[1].name.base_index;
+    for index in [None, Some(second_segment)] {
+        let hold = crate::Hold { offset: None, index };
+        group.clean_up(&config, now_ms, DecodeLimits::DEFAULT, hold).await.expect("the clean-up succeeds");
+    }
+    // The log handles requests in order, so the purge is done once a later append is.
+    append(&group, batch(&["b"], None)).await.expect("the append succeeds");
+    assert!(group.reader().raft_start() > second_segment);
+    let raft = host.peers().groups().all()[&group.identity()].raft.clone();
+    let snapshot = raft.get_snapshot().await.expect("the group runs").expect("a snapshot covers the purge");
+    let snapshot_end = snapshot.meta.last_log_id.map(|last| RaftIndex::new(last.index() + 1));
+    assert_eq!(snapshot_end, Some(group.reader().raft_start()));
+}
+
 #[tokio::test]
 async fn idle_partition_is_compacted_when_its_segment_is_due() {
     let (machine, _host, group) = start(SimulatedEnvironment::new(4)).await;
