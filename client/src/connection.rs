@@ -3,5 +3,6 @@
 pub(crate) mod backoff;
 pub(crate) mod bootstrap;
 pub(crate) mod broker_streams;
+pub(crate) mod channel;
 pub(crate) mod connector;
 pub(crate) mod pool;

@@ -7,11 +7,11 @@ use tidelog_proto::api::{self, Assignor, FieldError, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
-use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use super::{Admin, AdminError, CheckedOffset, Refusal, Subject, topic_name, topic_ref};
 use crate::cluster::Target;
+use crate::connection::channel::Channel;
 use crate::{CallError, OffsetCommit};
 
 /// A summary of a consumer group, as returned when groups are listed.

@@ -14,15 +14,16 @@ use tidelog_proto::api::v1::queues_client::QueuesClient;
 use tidelog_proto::api::{Messages, produce_body, v1};
 use tidelog_proto::ids::BrokerId;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::body::Body;
 use tonic::client::GrpcService;
 use tonic::codegen::http;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic::{Response, Status, Streaming};
 use tower::ServiceExt;
 
 use crate::CallError;
+use crate::connection::channel::Channel;
 use crate::connection::connector::Connector;
 
 /// The largest message in either direction, the same as the brokers' limit.
@@ -59,8 +60,9 @@ pub(crate) struct ConnectionSettings {
 pub(crate) struct Connections {
     pub(crate) settings: ConnectionSettings,
     connector: Connector,
-    /// The connection to each address. All tasks of the client share the map, and hold the lock only for a lookup.
-    by_address: Mutex<BTreeMap<String, Channel>>,
+    /// The connection to each address, and when it was last handed out. All tasks of the client share the map, and hold
+    /// the lock only for a lookup.
+    by_address: Mutex<BTreeMap<String, (Channel, Instant)>>,
     /// Maps advertised addresses to broker ids, for error messages. Bootstrap addresses are left out.
     advertised: Mutex<BTreeMap<Arc<str>, BrokerId>>,
     /// For each address, the connection on which queue consumers open new streams. The references are weak, so that a
@@ -82,13 +84,21 @@ impl Connections {
     /// Returns the connection to the broker at `host:port`.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, CallError> {
         let mut by_address = self.by_address.lock();
-        if let Some(channel) = by_address.get(address) {
+        if let Some((channel, used_at)) = by_address.get_mut(address) {
+            *used_at = Instant::now();
             return Ok(channel.clone());
         }
         let endpoint = self.endpoint(address)?.http2_keep_alive_interval(self.settings.keep_alive_interval);
-        let channel = self.connector.channel(&endpoint.keep_alive_timeout(KEEP_ALIVE_TIMEOUT));
-        by_address.insert(address.to_owned(), channel.clone());
+        let channel = Channel::new(self.connector.channel(&endpoint.keep_alive_timeout(KEEP_ALIVE_TIMEOUT)));
+        by_address.insert(address.to_owned(), (channel.clone(), Instant::now()));
         Ok(channel)
+    }
+
+    /// Closes the connections that have no call in flight and were not used for a keep-alive interval. Idle queue
+    /// consumers call this, because brokers ping every open connection.
+    pub(crate) fn close_unused(&self) {
+        let interval = self.settings.keep_alive_interval;
+        self.by_address.lock().retain(|_, (channel, used_at)| channel.is_shared() || used_at.elapsed() < interval);
     }
 
     /// Returns a connection for the stream of a queue consumer. The connection sends no HTTP/2 pings, because the
@@ -99,7 +109,7 @@ impl Connections {
         if let Some(channel) = for_members.get(address).and_then(Weak::upgrade) {
             return Ok(channel);
         }
-        let channel = Arc::new(self.connector.channel(&self.endpoint(address)?));
+        let channel = Arc::new(Channel::new(self.connector.channel(&self.endpoint(address)?)));
         for_members.insert(address.to_owned(), Arc::downgrade(&channel));
         Ok(channel)
     }
@@ -251,5 +261,28 @@ impl Stub for QueuesClient<Channel> {
 impl Stub for AdminClient<Channel> {
     fn on(channel: Channel) -> Self {
         Self::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_unused_connections_are_closed() {
+        let (connect_timeout, keep_alive_interval) = (KEEP_ALIVE_TIMEOUT, KEEP_ALIVE_INTERVAL);
+        let settings = ConnectionSettings {
+            connect_timeout,
+            stream_window_bytes: 65_535,
+            connection_window_bytes: 65_535,
+            keep_alive_interval,
+        };
+        let connections = Connections::new(settings, Connector::default());
+        let _held = connections.channel("held:1").unwrap();
+        drop((connections.channel("idle:1"), connections.channel("recent:1")));
+        tokio::time::advance(keep_alive_interval).await;
+        drop(connections.channel("recent:1"));
+        connections.close_unused();
+        assert_eq!(connections.by_address.lock().keys().collect::<Vec<_>>(), ["held:1", "recent:1"]);
     }
 }

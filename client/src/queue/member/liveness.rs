@@ -22,6 +22,9 @@ use crate::connection::pool::KEEP_ALIVE_TIMEOUT;
 /// A broker pings a connection after 30 s of silence, so the probe saves the broker that ping.
 const IDLE_CHECKS: u32 = 13;
 
+/// A stream counts as idle after this many consecutive checks have found no traffic.
+const CHECKS_UNTIL_IDLE: u32 = 3;
+
 /// Tracks whether a stream has recently sent or received anything. [`Liveness::broken`] periodically reads and clears
 /// the flags.
 #[derive(Debug, Default)]
@@ -42,13 +45,22 @@ impl Liveness {
     }
 
     /// Waits until the stream is found to be broken. Calls `probe` when the stream has been silent for too long. If no
-    /// answer arrives in time, returns how long it waited for the answer.
-    pub(super) async fn broken(&self, interval: Duration, connect_timeout: Duration, probe: impl Fn()) -> Duration {
+    /// answer arrives in time, returns how long it waited for the answer. Calls `idle` whenever the stream becomes idle.
+    pub(super) async fn broken(
+        &self,
+        interval: Duration,
+        connect_timeout: Duration,
+        probe: impl Fn(),
+        idle: impl Fn(),
+    ) -> Duration {
         let (mut silent_checks, mut timeout) = (0, connect_timeout.max(KEEP_ALIVE_TIMEOUT));
         loop {
             sleep(interval / 2).await;
             if !self.has_received.swap(false, Ordering::Relaxed) {
                 silent_checks += 1;
+                if silent_checks == CHECKS_UNTIL_IDLE {
+                    idle();
+                }
                 if !self.has_sent.swap(false, Ordering::Relaxed) && silent_checks < IDLE_CHECKS {
                     continue;
                 }
@@ -94,10 +106,15 @@ mod tests {
     async fn an_idle_stream_is_probed_before_the_broker_would_ping() {
         let (liveness, last) = (Liveness::default(), Cell::new(tokio::time::Instant::now()));
         liveness.has_received.store(true, Ordering::Relaxed);
-        let broken = liveness.broken(KEEP_ALIVE_INTERVAL, Duration::ZERO, || {
-            assert!(last.replace(tokio::time::Instant::now()).elapsed() < Duration::from_secs(30));
-            liveness.has_received.store(true, Ordering::Relaxed);
-        });
+        let broken = liveness.broken(
+            KEEP_ALIVE_INTERVAL,
+            Duration::ZERO,
+            || {
+                assert!(last.replace(tokio::time::Instant::now()).elapsed() < Duration::from_secs(30));
+                liveness.has_received.store(true, Ordering::Relaxed);
+            },
+            || (),
+        );
         assert!(timeout(Duration::from_secs(100), broken).await.is_err());
         assert!(last.get().elapsed() < Duration::from_secs(30));
     }
@@ -105,12 +122,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_idle_stream_is_probed_rarely_and_an_unanswered_request_soon() {
         let (liveness, probes, answers) = (Liveness::default(), Cell::new(0), Cell::new(true));
-        let mut broken = pin!(liveness.broken(KEEP_ALIVE_INTERVAL, Duration::ZERO, || {
-            probes.set(probes.get() + 1);
-            liveness.has_received.store(answers.get(), Ordering::Relaxed);
-        }));
+        let idle = Cell::new(0);
+        let mut broken = pin!(liveness.broken(
+            KEEP_ALIVE_INTERVAL,
+            Duration::ZERO,
+            || {
+                probes.set(probes.get() + 1);
+                liveness.has_received.store(answers.get(), Ordering::Relaxed);
+            },
+            || idle.set(idle.get() + 1)
+        ));
         assert!(timeout(Duration::from_secs(100), &mut broken).await.is_err());
-        assert_eq!(probes.get(), 3);
+        assert_eq!((probes.get(), idle.get()), (3, 4));
         answers.set(false);
         liveness.note_request();
         assert_eq!(timeout(Duration::from_secs(7), broken).await, Ok(KEEP_ALIVE_TIMEOUT));

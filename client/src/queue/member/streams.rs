@@ -13,12 +13,12 @@ use tokio::task::AbortHandle;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http;
-use tonic::transport::Channel;
 use tower::ServiceExt as _;
 
 use super::liveness::Liveness;
 use crate::CallError;
 use crate::connection::broker_streams::ended_by_broker;
+use crate::connection::channel::Channel;
 use crate::connection::pool::{Connections, MESSAGE_BYTES_MAX};
 
 /// The capacity of the event channel that all streams share. While it is full, they stop reading from their brokers.
@@ -140,14 +140,14 @@ impl Call {
         // The probe is an empty settlement message, which brokers answer at once. Real settlements never use its
         // sequence number, 0, so the answers cannot be confused.
         let probe = || drop(self.probes.send(v1::ConsumeRequest { step: Some(Step::Settle(Default::default())) }));
-        let settings = self.connections.settings;
+        let (settings, idle) = (self.connections.settings, || self.connections.close_unused());
         tokio::select! {
             biased;
             ended = self.exchange(Channel::clone(&channel), requests) => match ended {
                 Ok(()) => ended_by_broker(&self.address),
                 Err(status) => self.connections.error(&self.address, &status),
             },
-            after = self.liveness.broken(settings.keep_alive_interval, settings.connect_timeout, probe) => {
+            after = self.liveness.broken(settings.keep_alive_interval, settings.connect_timeout, probe, idle) => {
                 self.connections.retire(&channel);
                 CallError::TimedOut { address: self.address.to_string(), after }
             }

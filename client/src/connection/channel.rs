@@ -1,0 +1,77 @@
+//! A handle to one connection, on which gRPC stubs make calls.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use http_body::{Frame, SizeHint};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::StdError;
+use tonic::codegen::http::{Request, Response};
+use tower::{Service, ServiceExt};
+
+/// A connection to a broker. It opens on first use, and reopens after a failure. Clones share the connection.
+#[derive(Clone, Debug)]
+pub(crate) struct Channel {
+    transport: tonic::transport::Channel,
+    /// Each clone and each call in flight holds a reference, so the count shows whether the connection is in use.
+    users: Arc<()>,
+}
+
+/// The body of a response. The connection counts as in use until the body is dropped.
+struct Counted {
+    body: Body,
+    _user: Arc<()>,
+}
+
+impl Channel {
+    pub(crate) fn new(transport: tonic::transport::Channel) -> Self {
+        Self { transport, users: Arc::default() }
+    }
+
+    /// Checks whether another handle exists, or a call is in flight.
+    pub(crate) fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.users) > 1
+    }
+}
+
+impl Service<Request<Body>> for Channel {
+    type Response = Response<Body>;
+    type Error = StdError;
+    type Future = BoxFuture<'static, Result<Response<Body>, StdError>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), StdError>> {
+        // The future of each call waits until the transport is ready.
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let Self { transport, users } = self.clone();
+        async move {
+            let response = transport.oneshot(request).await?;
+            Ok(response.map(|body| Body::new(Counted { body, _user: users })))
+        }
+        .boxed()
+    }
+}
+
+impl http_body::Body for Counted {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Pin::new(&mut self.body).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
