@@ -14,6 +14,7 @@ pub(crate) mod monitoring;
 pub(crate) mod produce;
 pub(crate) mod queue;
 pub(crate) mod replay;
+pub(crate) mod security;
 pub(crate) mod shell;
 pub(crate) mod topic;
 
@@ -21,6 +22,7 @@ use clap::Subcommand;
 
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
+use crate::session::Connection;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -43,7 +45,8 @@ pub(crate) enum Command {
     /// Once the broker is ready, it writes its addresses to standard output. It logs to standard error: TIDELOG_LOG
     /// sets the log filter (default: info), and TIDELOG_LOG_FORMAT=json writes one JSON object per line.
     ///
-    /// SIGINT or SIGTERM starts a clean shutdown; a second signal stops the broker at once.
+    /// SIGINT or SIGTERM starts a clean shutdown; a second signal stops the broker at once. With TLS or JWTs,
+    /// SIGHUP makes the broker read its certificates and keys again.
     #[command(after_help = "Examples:
   tidelog serve --data-dir data
   tidelog serve --config tidelog.toml --listen 0.0.0.0:7420 \\
@@ -77,9 +80,33 @@ pub(crate) enum Command {
     /// Manage queues, consume their records one by one, submit tasks, and redrive dead letters.
     #[command(subcommand)]
     Queue(Box<queue::QueueCommand>),
-    /// Check the cluster's health, and manage brokers, replicas and leaders.
+    /// Check the cluster's health, manage brokers, replicas and leaders, and secure the cluster.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Log in with a password. Later commands for the same cluster use the session, which lasts 12 hours by default.
+    #[command(after_help = "Examples:
+  tidelog login
+  tidelog login --user ana --password-stdin < password.txt")]
+    Login(Box<security::login::Login>),
+    /// Forget the session of `tidelog login`.
+    Logout(Box<Connection>),
+    /// Show the user and the roles with which commands run.
+    Whoami(Box<Connection>),
+    /// Create, list, change and delete users.
+    #[command(subcommand)]
+    User(Box<security::user::UserCommand>),
+    /// Create, list and delete roles.
+    #[command(subcommand)]
+    Role(Box<security::role::RoleCommand>),
+    /// Allow and deny operations to users and roles.
+    #[command(subcommand)]
+    Acl(Box<security::acl::AclCommand>),
+    /// Create, list and revoke the tokens with which programs authenticate.
+    #[command(subcommand)]
+    Token(Box<security::token::TokenCommand>),
+    /// Limit the rates of users.
+    #[command(subcommand)]
+    Quota(Box<security::quota::QuotaCommand>),
     /// Monitor brokers, topics and consumer groups: leaders, throughput and lag. Press `q` to quit.
     #[command(after_help = "Examples:
   tidelog top
@@ -88,6 +115,8 @@ pub(crate) enum Command {
     /// List active alerts.
     #[command(subcommand)]
     Alert(monitoring::alert::AlertCommand),
+    /// Check that one broker serves clients, without a login. Exit with code 10 if it does not.
+    Ready(monitoring::ready::Ready),
     /// Measure throughput and latency.
     #[command(subcommand)]
     Bench(bench::BenchCommand),
@@ -128,8 +157,17 @@ impl Command {
             Self::Group(command) => command.run(options),
             Self::Queue(command) => command.run(options),
             Self::Cluster(command) => command.run(options),
+            Self::Login(command) => command.run(options),
+            Self::Logout(connection) => security::login::logout(&connection, options),
+            Self::Whoami(connection) => security::login::whoami(&connection, options),
+            Self::User(command) => command.run(options),
+            Self::Role(command) => command.run(options),
+            Self::Acl(command) => command.run(options),
+            Self::Token(command) => command.run(options),
+            Self::Quota(command) => command.run(options),
             Self::Top(command) => command.run(options),
             Self::Alert(command) => command.run(options),
+            Self::Ready(command) => command.run(options),
             Self::Bench(command) => command.run(options),
             Self::Context(command) => command.run(options),
             Self::Config(command) => command.run(options),

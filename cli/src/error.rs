@@ -6,6 +6,7 @@ pub(crate) mod interrupted;
 mod queue;
 mod replay;
 mod resume;
+mod security;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -30,6 +31,7 @@ use self::queue::queue_message;
 pub(crate) use self::queue::{QueueCommandError, UNIMPLEMENTED};
 pub(crate) use self::replay::ReplayError;
 pub(crate) use self::resume::Resume;
+pub(crate) use self::security::SecurityError;
 pub(crate) use self::usage::UsageError;
 use crate::commands::backup::BackupError;
 use crate::commands::cluster::ClusterError;
@@ -82,6 +84,11 @@ pub(crate) enum CommandError {
     Dev(#[from] DevError),
     #[error("{0}")]
     Cluster(#[from] ClusterError),
+    #[error("{0}")]
+    Security(#[from] SecurityError),
+    /// The cluster has refused the credentials, or they cannot be read.
+    #[error("{}", .0.message)]
+    Unauthenticated(tidelog_client::BrokerError),
     #[error("{error}{}", connect_hint(.addresses, .error))]
     Connect { addresses: String, error: CallError },
     #[error("{address} is the HTTP port of a broker; commands use its gRPC port, by default 7420")]
@@ -157,6 +164,13 @@ impl CommandError {
         }
     }
 
+    /// Returns the error for refused credentials, if a connection has failed for that reason.
+    pub(crate) fn unauthenticated(error: &CallError) -> Option<Self> {
+        let CallError::Refused { error, .. } = error else { return None };
+        let codes = [ErrorCode::AuthenticationFailed, ErrorCode::ThrottlingQuotaExceeded];
+        error.code.is_some_and(|code| codes.contains(&code)).then(|| Self::Unauthenticated(error.clone()))
+    }
+
     /// Returns a function that converts an I/O error into an error that names `path`.
     pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> Self {
         move |error| Self::Io { path: path.to_owned(), error }
@@ -213,6 +227,9 @@ fn connect_hint(addresses: &str, error: &CallError) -> String {
         // `addresses` looks like `HOST:PORT (SOURCE)`, where SOURCE is the setting that selected the cluster. Keep only
         // the part in parentheses.
         return addresses.split_once(" (").map_or_else(String::new, |(_, source)| format!(" ({source}"));
+    }
+    if error.to_string().contains("TLS handshake") {
+        return String::new();
     }
     let is_local = ["127.0.0.1", "localhost", "[::1]"].iter().any(|host| addresses.contains(host));
     let remedies = if is_local {

@@ -40,7 +40,7 @@ fn main() -> ExitCode {
     let cli = Cli::try_parse().unwrap_or_else(|error| flags::foreign::with_equivalent(error).exit());
     let status = match cli.command.run(cli.options, Cli::command) {
         Ok(Outcome::Done) => ExitStatus::Done,
-        Ok(Outcome::Damaged) => ExitStatus::Failed,
+        Ok(Outcome::Damaged | Outcome::Denied) => ExitStatus::Failed,
         Ok(Outcome::NotHealthy) => ExitStatus::NotHealthy,
         Err(error) => {
             complain(&error);

@@ -25,6 +25,8 @@ pub(crate) enum Outcome {
     Done,
     /// The command found damage and reported it.
     Damaged,
+    /// The rules deny the operation that the command has checked.
+    Denied,
     /// The cluster is not healthy; the command printed the reasons.
     NotHealthy,
 }

@@ -3,14 +3,18 @@
 mod brokers;
 pub(crate) mod connection;
 mod contexts;
+pub(crate) mod credential_files;
 pub(crate) mod http;
 mod http_port;
 pub(crate) mod producer_options;
 pub(crate) mod running;
+pub(crate) mod sessions;
 pub(crate) mod state_file;
+mod trust;
 
 pub(crate) use self::brokers::{ANSWER_TIMEOUT, Brokers, POLL_INTERVAL};
 pub(crate) use self::connection::{ChosenBy, Cluster, Connection};
 pub(crate) use self::contexts::{Contexts, contexts_path};
 pub(crate) use self::producer_options::ProducerOptions;
 pub(crate) use self::running::Interrupt;
+pub(crate) use self::trust::Trust;

@@ -1,5 +1,6 @@
-//! The admin client. Topics, configs, records, consumer groups and brokers each have a submodule.
+//! The admin client. Topics, configs, records, consumer groups, brokers, users and access each have a submodule.
 
+pub(crate) mod access;
 mod cluster;
 mod configs;
 mod error;
@@ -10,6 +11,7 @@ mod records;
 #[cfg(test)]
 mod tests;
 mod topics;
+pub(crate) mod users;
 
 use std::sync::Arc;
 
@@ -22,6 +24,7 @@ pub use error::{AdminError, Subject};
 pub use groups::{CommittedOffset, GroupDescription, GroupLag, GroupListing, GroupMember, GroupPartition};
 pub use offsets::{CheckedOffset, Lag, ReaderPlace};
 pub use records::{ListedOffset, OffsetSpec};
+use tidelog_proto::api::v1::security_client::SecurityClient;
 use tidelog_proto::api::{FieldError, TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::TopicName;
@@ -29,10 +32,11 @@ use tonic::{Response, Status};
 pub use topics::{CreatedTopic, NewTopic, PartitionDescription, ReplicaDescription, TopicDescription, TopicListing};
 
 use crate::cluster::{Cluster, Target};
+use crate::connection::channel::Channel;
 use crate::connection::pool::Stub;
 use crate::{BrokerError, CallError};
 
-/// Manages topics, configs, records, consumer groups and brokers.
+/// Manages topics, configs, records, consumer groups, brokers, users and their permissions.
 ///
 /// Retriable failures are retried within the client's request timeout; an unknown topic is reported without a retry. If
 /// a response is lost, the retry may be refused because the first try has already made the change, for example with
@@ -77,6 +81,15 @@ impl Admin {
             Ok(Err(error)) | Err(CallError::Refused { error, .. }) => Err(self.refused(subject, error).await),
             Err(error) => Err(AdminError::Call(error)),
         }
+    }
+
+    /// Sends a change of users, rules, tokens or access settings.
+    async fn change_security<Q: Clone>(
+        &self,
+        call: impl AsyncFn(&mut SecurityClient<Channel>, Q) -> Result<Response<v1::SecurityChanged>, Status>,
+        request: Q,
+    ) -> Result<(), AdminError> {
+        self.about(Subject::Cluster, Target::Any, call, request, |_| Ok(())).await
     }
 
     /// Returns the error of a refused request. `UNKNOWN_TOPIC_OR_PARTITION` is ambiguous, so this refreshes the

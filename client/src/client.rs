@@ -15,7 +15,9 @@ use crate::connection::pool::{ConnectionSettings, Connections, KEEP_ALIVE_INTERV
 use crate::metadata::cache::{MetadataCache, MetadataSettings};
 use crate::queue::list_queues;
 use crate::setters::setters;
-use crate::{Admin, CallError, ConsumerBuilder, ProducerBuilder, Queue, QueueBuilder, QueueError, QueueListing};
+use crate::{
+    Admin, CallError, ConsumerBuilder, Credentials, ProducerBuilder, Queue, QueueBuilder, QueueError, QueueListing,
+};
 
 /// A connection to a cluster: finds brokers and leaders, and holds one connection to each broker in use.
 ///
@@ -35,6 +37,8 @@ pub struct ClientBuilder {
     metadata: MetadataSettings,
     retries_max: u32,
     connector: Connector,
+    #[cfg(feature = "tls")]
+    tls: Option<crate::Tls>,
 }
 
 impl Client {
@@ -62,7 +66,15 @@ impl Client {
             allow_auto_create_topics: true,
         };
         let (addresses, connector) = (addresses.into(), Connector::default());
-        ClientBuilder { addresses, connection, metadata, retries_max: 10, connector }
+        ClientBuilder {
+            addresses,
+            connection,
+            metadata,
+            retries_max: 10,
+            connector,
+            #[cfg(feature = "tls")]
+            tls: None,
+        }
     }
 
     /// Returns a builder for a producer.
@@ -148,13 +160,27 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the function that opens connections, for tunnels or encryption. It receives `host:port`. Default: TCP.
+    /// Sets the function that opens connections, for example through a tunnel. It receives `host:port`. Default: TCP.
     pub fn connect_by<F, S>(mut self, connect: impl Fn(String) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = io::Result<S>> + Send + 'static,
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        self.connector = Connector::new(connect);
+        self.connector.open_by(connect);
+        self
+    }
+
+    /// Sets how the client authenticates. Default: it sends no token.
+    pub fn credentials(mut self, credentials: Credentials) -> Self {
+        self.connector.credentials = credentials;
+        self
+    }
+
+    /// Uses TLS on all connections. Default: TLS with the authorities of the operating system if an address starts with
+    /// `https://`, otherwise plaintext.
+    #[cfg(feature = "tls")]
+    pub fn tls(mut self, tls: crate::Tls) -> Self {
+        self.tls = Some(tls);
         self
     }
 
@@ -176,10 +202,26 @@ impl ClientBuilder {
         Ok(Client { cluster })
     }
 
+    #[cfg(not(feature = "tls"))]
+    fn connector(&self) -> Result<Connector, CallError> {
+        Ok(self.connector.clone())
+    }
+
+    #[cfg(feature = "tls")]
+    fn connector(&self) -> Result<Connector, CallError> {
+        let is_https = self.addresses.to_ascii_lowercase().contains("https://");
+        let tls = self.tls.clone().map(Ok).or_else(|| is_https.then(|| crate::Tls::from_files(None, None))).transpose();
+        let tls =
+            tls.map_err(|error| CallError::Unreachable { address: self.addresses.clone(), reason: error.reason })?;
+        let mut connector = self.connector.clone();
+        tls.into_iter().for_each(|tls| connector.encrypt(tls));
+        Ok(connector)
+    }
+
     /// Builds the shared state without contacting a broker.
     pub(crate) fn unconnected(self) -> Result<Arc<Cluster>, CallError> {
         let bootstrap = bootstrap::parse(&self.addresses)?;
-        let connections = Arc::new(Connections::new(self.connection, self.connector));
+        let connections = Arc::new(Connections::new(self.connection, self.connector()?));
         let MetadataSettings { request_timeout, backoff, .. } = self.metadata;
         let metadata = MetadataCache::start(Arc::clone(&connections), bootstrap.clone(), self.metadata);
         let (retries_max, long_polls) = (self.retries_max, Semaphore::new(LONG_POLLS_MAX));

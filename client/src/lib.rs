@@ -50,11 +50,14 @@ mod queue;
 mod record;
 #[cfg(test)]
 mod scripted_broker_tests;
+mod security;
 mod setters;
 #[cfg(test)]
 mod user_tests;
 
+pub use admin::access::{AccessDescription, Caller, NewToken, TokenListing, UnauthorizedCaller};
 pub use admin::offset_check::OffsetCheck;
+pub use admin::users::{NewPassword, RoleListing, UserChange, UserList, UserListing};
 pub use admin::{
     Admin, AdminError, Alert, BrokerDescription, BrokerRemoval, BrokerStatus, CheckedOffset, ClusterDescription,
     ClusterUpgrade, CommittedOffset, ConfigChange, ConfigEntry, ConfigSource, CreatedTopic, DataDirStatus, Election,
@@ -83,11 +86,19 @@ pub use queue::{
     TaskStatus, Worker,
 };
 pub use record::{Record, RecordRef};
+pub use security::credentials::Credentials;
+#[cfg(feature = "encryption")]
+pub use security::keyring::{Keyring, KeyringError};
+#[cfg(feature = "tls")]
+pub use security::tls::{Tls, TlsError};
 pub use tidelog_proto::api::{Acks, Assignor, IsolationLevel, TraceContext};
 pub use tidelog_proto::batch::{Compression, DecodeLimits, Headers, RecordHeader, RecordView, TimestampType};
 pub use tidelog_proto::error_code::ErrorCode;
 pub use tidelog_proto::filter::{Filter, FilterError};
 pub use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
+pub use tidelog_proto::security::{
+    AccessMode, Effect, Grantee, Name, Operation, Quota, Resource, ResourcePattern, Rule, Secret,
+};
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

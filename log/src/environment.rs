@@ -67,6 +67,15 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
     /// I/O errors.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
+    /// Takes the permissions on a directory from all users but its owner. Returns whether they had any. An environment
+    /// without users does nothing.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if another user owns the directory; I/O errors.
+    fn restrict_to_owner(&self, _dir: &Path) -> io::Result<bool> {
+        Ok(false)
+    }
+
     /// Removes an empty directory. After a crash the empty directory may exist again.
     ///
     /// # Errors

@@ -1,6 +1,8 @@
 """Produces the lines of the standard input, one record each, then prints partition 0: records.py HOST:PORT TOPIC"""
 
 import sys
+from os import environ
+from pathlib import Path
 
 import grpc
 from tidelog.v1 import broker_pb2_grpc, cluster_pb2, errors_pb2, fetch_pb2, produce_pb2, records_pb2
@@ -8,12 +10,20 @@ from tidelog.v1 import broker_pb2_grpc, cluster_pb2, errors_pb2, fetch_pb2, prod
 stubs = {}
 
 
+def connect(address):
+    """Opens a channel, with TLS and a token if TIDELOG_CA_FILE and TIDELOG_TOKEN_FILE are set."""
+    options = [("grpc.max_receive_message_length", 16 << 20)]  # Responses may exceed the default of 4 MiB.
+    if "TIDELOG_CA_FILE" not in environ:
+        return grpc.insecure_channel(address, options)
+    tls = grpc.ssl_channel_credentials(Path(environ["TIDELOG_CA_FILE"]).read_bytes())
+    token = grpc.access_token_call_credentials(Path(environ["TIDELOG_TOKEN_FILE"]).read_text().strip())
+    return grpc.secure_channel(address, grpc.composite_channel_credentials(tls, token), options)
+
+
 def broker(address):
     """Returns the stub of a broker; each has one connection."""
     if address not in stubs:
-        # A response may be larger than the 4 MiB that gRPC accepts by default.
-        channel = grpc.insecure_channel(address, [("grpc.max_receive_message_length", 16 << 20)])
-        stubs[address] = broker_pb2_grpc.BrokerStub(channel)
+        stubs[address] = broker_pb2_grpc.BrokerStub(connect(address))
     return stubs[address]
 
 

@@ -4,6 +4,8 @@ import sys
 import threading
 import time
 import uuid
+from os import environ
+from pathlib import Path
 from queue import SimpleQueue
 
 import grpc
@@ -11,7 +13,17 @@ from tidelog.v1 import broker_pb2_grpc, cluster_pb2, queues_pb2_grpc
 from tidelog.v1 import queues_pb2 as pb
 
 PREFETCH = 4  # For each broker. All prefetched records must be done within lock_ms; slower workers send `renew`.
-FINAL = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNIMPLEMENTED)
+FINAL = ("NOT_FOUND", "INVALID_ARGUMENT", "UNIMPLEMENTED", "UNAUTHENTICATED", "PERMISSION_DENIED")
+
+
+def connect(address):
+    """Opens a channel, with TLS and a token if TIDELOG_CA_FILE and TIDELOG_TOKEN_FILE are set."""
+    options = [("grpc.max_receive_message_length", 16 << 20)]  # Responses may exceed the default of 4 MiB.
+    if "TIDELOG_CA_FILE" not in environ:
+        return grpc.insecure_channel(address, options)
+    tls = grpc.ssl_channel_credentials(Path(environ["TIDELOG_CA_FILE"]).read_bytes())
+    token = grpc.access_token_call_credentials(Path(environ["TIDELOG_TOKEN_FILE"]).read_text().strip())
+    return grpc.secure_channel(address, grpc.composite_channel_credentials(tls, token), options)
 
 
 def handle(record):
@@ -32,7 +44,7 @@ def settlement(job):
 
 def serve(address):
     """Works on the partitions that a broker leads, now or later, and reconnects after a failure."""
-    stub = queues_pb2_grpc.QueuesStub(grpc.insecure_channel(address, [("grpc.max_receive_message_length", 16 << 20)]))
+    stub = queues_pb2_grpc.QueuesStub(connect(address))
     while not leaving.is_set():
         requests, done = SimpleQueue(), 0
         requests.put(pb.ConsumeRequest(open=pb.ConsumeOpen(queue=name, member_id=uuid.uuid4().hex, client_id="python")))
@@ -50,7 +62,7 @@ def serve(address):
                     requests.put(pb.ConsumeRequest(settle=pb.Settlements(sequence=done, items=[settlement(job)])))
                     requests.put(pb.ConsumeRequest(credit_records=PREFETCH + done))
         except grpc.RpcError as error:
-            if error.code() in FINAL:
+            if error.code().name in FINAL:
                 events.put(error.details())
             time.sleep(1)
         requests.put(None)
@@ -59,7 +71,7 @@ def serve(address):
 first, name, *count = sys.argv[1:]
 streams, leaving = {}, threading.Event()
 events = SimpleQueue()  # None for each durable settlement, or the message of a final error.
-cluster = broker_pb2_grpc.BrokerStub(grpc.insecure_channel(first)).Metadata(cluster_pb2.MetadataRequest(), timeout=30)
+cluster = broker_pb2_grpc.BrokerStub(connect(first)).Metadata(cluster_pb2.MetadataRequest(), timeout=30)
 threads = [threading.Thread(target=serve, args=[broker.address], daemon=True) for broker in cluster.brokers]
 for thread in threads:
     thread.start()

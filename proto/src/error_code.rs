@@ -10,6 +10,7 @@ const INVALID_ARGUMENT: i32 = 3;
 const DEADLINE_EXCEEDED: i32 = 4;
 const NOT_FOUND: i32 = 5;
 const ALREADY_EXISTS: i32 = 6;
+const PERMISSION_DENIED: i32 = 7;
 const RESOURCE_EXHAUSTED: i32 = 8;
 /// This status is also used when the request must go to another broker. UNAVAILABLE would be wrong there, because
 /// generic gRPC clients retry it at the same broker.
@@ -19,6 +20,7 @@ const OUT_OF_RANGE: i32 = 11;
 const UNIMPLEMENTED: i32 = 12;
 const UNAVAILABLE: i32 = 14;
 const DATA_LOSS: i32 = 15;
+const UNAUTHENTICATED: i32 = 16;
 
 /// Defines the codes in one table, so that all lists of them match.
 macro_rules! error_codes {
@@ -145,6 +147,15 @@ error_codes! {
     /// The session timeout is out of range.
     InvalidSessionTimeout = 26, "INVALID_SESSION_TIMEOUT", FINAL, INVALID_ARGUMENT,
         "Use a timeout within the range that the message names. The code also applies to rebalance timeouts.";
+    /// The caller lacks a permission on the topic.
+    TopicAuthorizationFailed = 29, "TOPIC_AUTHORIZATION_FAILED", FINAL, PERMISSION_DENIED,
+        "Ask an admin to run the command that the message names. `tidelog acl check` shows which rule decides.";
+    /// The caller lacks a permission on the consumer group or queue.
+    GroupAuthorizationFailed = 30, "GROUP_AUTHORIZATION_FAILED", FINAL, PERMISSION_DENIED,
+        "Ask an admin to run the command that the message names. `tidelog acl check` shows which rule decides.";
+    /// The caller lacks a permission on `cluster` or `security`, or the call is only for brokers.
+    ClusterAuthorizationFailed = 31, "CLUSTER_AUTHORIZATION_FAILED", FINAL, PERMISSION_DENIED,
+        "Ask an admin to run the command that the message names. `tidelog acl check` shows which rule decides.";
     /// The timestamp of a record is too far in the future.
     InvalidTimestamp = 32, "INVALID_TIMESTAMP", FINAL, INVALID_ARGUMENT,
         "Compare the clocks of the producer and the brokers, or raise `timestamp_ahead_max_ms` of the topic.";
@@ -187,6 +198,9 @@ error_codes! {
     /// The broker cannot use its disk, or is shutting down (Kafka: KAFKA_STORAGE_ERROR).
     StorageError = 56, "STORAGE_ERROR", RETRIABLE, UNAVAILABLE,
         "Try again: another broker takes over. If the broker is not shutting down, look for the disk error in its log.";
+    /// The credentials are missing, invalid or expired (Kafka: SASL_AUTHENTICATION_FAILED).
+    AuthenticationFailed = 58, "AUTHENTICATION_FAILED", FINAL, UNAUTHENTICATED,
+        "Run `tidelog login`, or give the program a valid token. The audit log has the exact reason.";
     /// The replicas of the partition are already moving.
     ReassignmentInProgress = 60, "REASSIGNMENT_IN_PROGRESS", FINAL, ABORTED,
         "Wait until `tidelog cluster health` shows no more moving replicas. A damaged replica cannot be rebuilt \
@@ -219,6 +233,12 @@ error_codes! {
     /// A quota is exceeded.
     ThrottlingQuotaExceeded = 89, "THROTTLING_QUOTA_EXCEEDED", RETRIABLE, RESOURCE_EXHAUSTED,
         "Try again later. The message names the quota.";
+    /// The user, role or token does not exist.
+    ResourceNotFound = 91, "RESOURCE_NOT_FOUND", FINAL, NOT_FOUND,
+        "Check the name with `tidelog user list`, `tidelog role list` or `tidelog token list`.";
+    /// The user or role exists already.
+    DuplicateResource = 92, "DUPLICATE_RESOURCE", FINAL, ALREADY_EXISTS,
+        "Choose another name, or change the existing user or role.";
     /// The broker does not know the topic id. A new topic may not have reached it yet.
     UnknownTopicId = 100, "UNKNOWN_TOPIC_ID", RETRIABLE, NOT_FOUND,
         "Look up the topic by its name: it may have been deleted and created again.";
@@ -250,6 +270,9 @@ error_codes! {
     QueueStateFull = 1004, "QUEUE_STATE_FULL", RETRIABLE, RESOURCE_EXHAUSTED,
         "Try again after members have settled records, or raise `unsettled_max` of the queue. Operators may exceed \
          that limit by 2,000 records. Producers and members never get this error.";
+    /// The credentials of an open call have expired or were revoked.
+    SessionEnded = 1005, "SESSION_ENDED", RETRIABLE, UNAVAILABLE,
+        "Make the call again with current credentials. The Rust client does so by itself.";
 }
 
 /// Whether a produced batch or record is stored despite an error.

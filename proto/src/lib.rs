@@ -8,6 +8,7 @@
 //! - [`key_hash`]: the partition of a key
 //! - [`filter`]: expressions that select records
 //! - [`queue`]: the record headers and limits of queues
+//! - [`security`]: secrets, rules and logins
 //! - [`text`]: times, durations and sizes as users write them
 //! - [`api`]: the messages of the network API and, with the features `client` and `server`, its stubs
 //!
@@ -59,5 +60,6 @@ pub mod group;
 pub mod ids;
 pub mod key_hash;
 pub mod queue;
+pub mod security;
 pub mod segment_header;
 pub mod text;

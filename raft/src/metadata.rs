@@ -13,6 +13,7 @@
 //! | `topic`, `broker`, `identity`, `address` | data types |
 //! | `topic_configs` and its folder | topic configs: keys, values, defaults, suggestions for misspelled names |
 //! | `queue` and its folder | queues and their configs |
+//! | [`security`] and its folder | users, roles, tokens and access settings |
 //! | `placement` and its folder | replica placement and rebalancing |
 //! | `stored` and its folder | encoding, by the messages of `raft/proto` |
 //! | `group`, `state_machine` | replication by the metadata group |
@@ -71,6 +72,7 @@ mod outcome;
 mod placement;
 mod queue;
 mod reply;
+pub mod security;
 mod state;
 pub(crate) mod state_machine;
 mod stored;

@@ -54,7 +54,7 @@ pub use self::connector::{Connector, Found, KnownBroker, PEER_MESSAGE_BYTES_MAX}
 pub use self::discovery::Stranger;
 pub(crate) use self::groups::{Groups, Open};
 pub(crate) use self::network::GroupNetwork;
-pub use self::service::PeerService;
+pub use self::service::{PeerService, Untrusted};
 use crate::metadata::MetadataState;
 use crate::metadata::topic::METADATA_LOG;
 use crate::metrics::ReplicationMetrics;
@@ -264,13 +264,13 @@ impl Peers {
     /// # Errors
     /// The broker is unreachable.
     pub async fn channel(&self, to: BrokerId) -> Result<Channel, Status> {
-        self.0.connector.channel(&self.0.addresses.get(to).await).await
+        self.0.connector.channel_to(&self.0.addresses.get(to).await, Some(to)).await
     }
 
     /// Connects to another broker's peer API.
     pub(crate) async fn client(&self, to: BrokerId) -> Result<PeerClient<Channel>, Status> {
         let address = self.0.addresses.get(to).await;
-        self.0.connector.connect(&address).await
+        self.0.connector.connect(&address, Some(to)).await
     }
 
     /// Returns the handshake with which this broker identifies itself to broker `to`.
@@ -303,7 +303,7 @@ impl Peers {
 
     /// Records that a broker was unreachable.
     pub(crate) fn note_unreached(&self, to: BrokerId, error: &Status) {
-        if error.code() == tonic::Code::FailedPrecondition {
+        if matches!(error.code(), tonic::Code::FailedPrecondition | tonic::Code::Unauthenticated) {
             tracing::error!(broker = %to, reason = error.message(), "peer rejected the handshake");
         } else {
             tracing::debug!(broker = %to, %error, "peer unreachable");

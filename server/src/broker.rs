@@ -4,6 +4,7 @@ pub(crate) mod advertised_address;
 pub(crate) mod clock_skew;
 pub mod disk_space;
 pub(crate) mod find_cluster;
+pub(crate) mod local_link;
 pub(crate) mod open_files;
 pub(crate) mod platform;
 pub mod process;
@@ -23,6 +24,7 @@ use tidelog_raft::{DirectoryIdentity, Host, HostConfig, HostError, blocking};
 
 use crate::admin::AdminService;
 use crate::broker::advertised_address::advertised;
+use crate::broker::local_link::LocalLink;
 use crate::broker::platform::Platform;
 use crate::broker::process::{BindError, Ended, Ports, Process};
 use crate::broker_service::BrokerService;
@@ -33,6 +35,11 @@ use crate::partitions::table::ClusterSnapshot;
 use crate::produce::plain_records::Forwarder;
 use crate::queues::QueuesService;
 use crate::replicas::{Node, StartError};
+use crate::security::SecurityStartError;
+use crate::security::service::SecurityService;
+use crate::security::startup::{self, Prepared};
+use crate::security::trust::TrustService;
+use crate::tls::dialer::Dialer;
 use crate::trace::Exporter;
 use crate::transport::grpc;
 use crate::transport::http::Pages;
@@ -48,6 +55,7 @@ pub struct Broker {
     http_address: SocketAddr,
     /// Exports trace spans; `None` if no trace collector is configured.
     exporter: Option<Exporter>,
+    dialer: Dialer,
 }
 
 impl Broker {
@@ -75,6 +83,9 @@ impl Broker {
             let http_address = ports.http.address().map_err(BrokerError::Io)?;
             let Platform { environment, connector, .. } = machine;
             let path = Arc::new(DataPlane::new(Arc::clone(&config)));
+            let advertised = advertised_address(&config, address)?;
+            let prepared = startup::prepare(&path, &environment, connector, &advertised).await;
+            let Prepared { connector, dialer, first_admin } = prepared.map_err(BrokerError::Security)?;
             // Cannot fail: the forwarder is set only here.
             drop(path.forwarder.set(Forwarder::new(connector.clone())));
             let exporter = config.otlp_endpoint.as_ref().map(|collector| {
@@ -82,7 +93,6 @@ impl Broker {
                 drop(path.spans.set(spans));
                 exporter
             });
-            let advertised = advertised_address(&config, address)?;
             let node = Node::open(environment.clone(), connector, path.clone(), advertised, settings.described());
             let node = node.await.map_err(BrokerError::Start)?;
             disk_space::check(&environment, &path).await;
@@ -90,11 +100,13 @@ impl Broker {
             let routes = routes.add_service(AdminService::new(Arc::clone(&node)).into_server());
             let routes = routes.add_service(GroupsService::new(Arc::clone(&node)).into_server());
             let routes = routes.add_service(QueuesService::new(Arc::clone(&node)).into_server());
+            let routes = routes.add_service(SecurityService::server(Arc::clone(&node)));
+            let routes = routes.add_service(TrustService::server(Arc::clone(&node)));
             let routes = routes.add_service(node.peers().service().into_server());
             // Start serving before joining: other brokers must be able to reach this one for it to join the cluster.
             let process = Process::start(ports, (routes, health), path, environment);
-            let broker = Self { process, node, address, http_address, exporter };
-            if let Err(error) = broker.node.join().await {
+            let broker = Self { process, node, address, http_address, exporter, dialer };
+            if let Err(error) = broker.node.join_or_found(first_admin).await {
                 // Ignore a failure of the shutdown, and report why the start failed.
                 drop(broker.stop().await);
                 return Err(BrokerError::Start(error));
@@ -103,6 +115,9 @@ impl Broker {
                 broker.exporter.as_ref().zip(broker.node.metadata().state().borrow().cluster_id())
             {
                 exporter.set_cluster(id.to_string());
+            }
+            if let Some(warning) = broker.node.path.gate.exposure() {
+                tracing::warn!("{warning}");
             }
             broker.process.set_ready().await;
             Ok(broker)
@@ -135,6 +150,17 @@ impl Broker {
         if self.node.config.console {
             self.process.set_pages(pages);
         }
+    }
+
+    /// Returns what a console in this process needs to call the cluster.
+    #[must_use]
+    pub fn local_link(&self) -> LocalLink {
+        LocalLink { gate: Arc::clone(&self.node.path.gate), dialer: self.dialer.clone() }
+    }
+
+    /// Reads the certificates and the keys for JWTs again, without waiting for the next periodic check.
+    pub fn reload(&self) {
+        self.node.reloads.send_replace(());
     }
 
     /// Returns the broker's node: its replicas and the cluster metadata.
@@ -230,6 +256,9 @@ pub enum BrokerError {
     /// The data directory cannot be used, or the cluster rejects the broker.
     #[error("{0}")]
     Start(StartError),
+    /// A secret or a certificate cannot be used.
+    #[error("{0}")]
+    Security(SecurityStartError),
     /// The gRPC port failed.
     #[error("the gRPC port failed: {0}")]
     Serve(tonic::transport::Error),

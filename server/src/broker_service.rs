@@ -9,6 +9,7 @@ use tidelog_proto::api::v1::broker_server::Broker;
 use tidelog_proto::api::{Messages, fetch_body, v1};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::access::Access;
 use crate::data_plane::DataPlane;
 use crate::fetch::list_offsets;
 use crate::produce::plain_records;
@@ -21,6 +22,15 @@ use crate::{fetch, produce};
 pub trait ClusterCalls: fmt::Debug + Send + Sync + 'static {
     /// Answers `Broker.Metadata`.
     async fn metadata(&self, request: v1::MetadataRequest) -> Result<v1::MetadataResponse, Status>;
+
+    /// Answers `Broker.Metadata` with what a caller may see. By default, every caller sees everything.
+    async fn metadata_for(
+        &self,
+        _access: Access,
+        request: v1::MetadataRequest,
+    ) -> Result<v1::MetadataResponse, Status> {
+        self.metadata(request).await
+    }
 
     /// Answers `Broker.InitProducerId`.
     async fn init_producer_id(&self) -> Result<v1::InitProducerIdResponse, Status>;
@@ -71,11 +81,13 @@ impl Broker for BrokerService {
         &self,
         request: Request<v1::ListOffsetsRequest>,
     ) -> Result<Response<v1::ListOffsetsResponse>, Status> {
-        list_offsets::list_offsets(&self.path, request.into_inner()).await.map(Response::new)
+        let access = Access::of(&self.path.gate, &request);
+        list_offsets::list_offsets_for(&self.path, &access, request.into_inner()).await.map(Response::new)
     }
 
     async fn metadata(&self, request: Request<v1::MetadataRequest>) -> Result<Response<v1::MetadataResponse>, Status> {
-        self.cluster.metadata(request.into_inner()).await.map(Response::new)
+        let access = Access::of(&self.path.gate, &request);
+        self.cluster.metadata_for(access, request.into_inner()).await.map(Response::new)
     }
 
     async fn init_producer_id(
@@ -96,7 +108,8 @@ impl Broker for BrokerService {
         &self,
         request: Request<v1::FetchRecordsRequest>,
     ) -> Result<Response<Self::FetchRecordsStream>, Status> {
-        let records = fetch::serve_records(Arc::clone(&self.path), request.into_inner()).await?;
+        let access = Access::of(&self.path.gate, &request);
+        let records = fetch::serve_records_for(Arc::clone(&self.path), access, request.into_inner()).await?;
         Ok(Response::new(Box::pin(records)))
     }
 }

@@ -33,6 +33,7 @@ mod parse;
 mod print;
 mod settings;
 mod table;
+mod tls_mode;
 mod value;
 
 pub use environment::{IgnoredFor, IgnoredVariable};
@@ -43,4 +44,5 @@ pub use print::print_default;
 pub use settings::{Settings, Source};
 pub use table::{BrokerConfig, BrokerConfigKey};
 pub use tidelog_raft::metadata::ConfigValue;
+pub use tls_mode::TlsMode;
 pub use value::ValueProblem;

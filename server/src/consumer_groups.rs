@@ -28,6 +28,7 @@ mod sessions;
 #[cfg(test)]
 mod tests;
 
+use std::cell::LazyCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,8 +37,9 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
-use tidelog_proto::group::GroupId;
+use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::TopicId;
+use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::coordinator::{
     ConsumerGroup, CoordinatorCommand, CoordinatorState, GroupChange, GroupError, GroupOutcome,
 };
@@ -52,7 +54,7 @@ use rebalance::{Patterns, Plan};
 pub(crate) use service::GroupsService;
 use sessions::Sessions;
 
-use crate::data_plane::now_ms;
+use crate::clock::now_ms;
 
 /// Interval between two checks for expired sessions. An expiry is detected at most this late.
 const TICK: Duration = Duration::from_millis(500);
@@ -249,16 +251,28 @@ impl Groups {
     fn plan(&self, group_id: &GroupId, now: Instant) -> Plan {
         let metadata = self.metadata.borrow().clone();
         let group = self.coordinator.look(|groups| groups.snapshot(group_id));
-        let given_up = {
+        let (given_up, callers) = {
             let mut sessions = self.sessions.lock();
             let Some(sessions) = sessions.as_mut() else { return Plan::default() };
             sessions.match_members(group_id, group.iter().flat_map(|group| group.members()), now);
             let owners = group.iter().flat_map(|group| group.owners());
-            sessions.given_up(group_id, owners.map(|(partition, owner)| (partition, &owner.member_id)))
+            (
+                sessions.given_up(group_id, owners.map(|(partition, owner)| (partition, &owner.member_id))),
+                sessions.callers(group_id),
+            )
         };
         let Some(group) = group else { return Plan::default() };
         let mut patterns = self.patterns.lock();
-        let mut plan = rebalance::plan(&group, &metadata, &mut patterns, &given_up);
+        let assigned = LazyCell::new(|| {
+            let topics = group.owners().filter_map(|(partition, _)| metadata.topic(partition.topic_id));
+            topics.map(|topic| topic.name.as_str()).collect::<BTreeSet<_>>()
+        });
+        // Until a member has connected to this coordinator, its pattern adds no topic to the group.
+        let may_read = |member_id: &MemberId, topic: &str| match callers.get(member_id) {
+            Some(caller) => caller.may(Operation::Read, Resource::Topic(topic)),
+            None => assigned.contains(topic),
+        };
+        let mut plan = rebalance::plan(&group, &metadata, &mut patterns, &given_up, &may_read);
         if let Some(sessions) = self.sessions.lock().as_mut() {
             sessions.send_assignments(group_id, group.epoch(), std::mem::take(&mut plan.reading), &plan.asked, now);
         }

@@ -2,17 +2,18 @@
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwapOption;
 use tokio::sync::{Semaphore, watch};
 
+use crate::access::gate::Gate;
 use crate::blocking_pool::BlockingPool;
 use crate::config::BrokerConfig;
 use crate::metrics::Metrics;
 use crate::partitions::table::PartitionTable;
 use crate::produce::in_flight::InFlightBudget;
 use crate::produce::plain_records::Forwarder;
+use crate::tls::acceptor::Acceptor;
 use crate::trace::SpanQueue;
 
 /// The state of a disk whose free space has fallen below the configured reserve.
@@ -43,6 +44,9 @@ pub struct DataPlane {
     /// The metrics.
     pub metrics: Metrics,
     pub(crate) config: Arc<BrokerConfig>,
+    pub(crate) gate: Arc<Gate>,
+    /// Set before the broker serves, unless TLS is off.
+    pub(crate) tls: OnceLock<Acceptor>,
     pub(crate) blocking: BlockingPool,
     broker_bytes: Arc<Semaphore>,
     /// While set, the broker rejects records. Set by the task that watches free disk space.
@@ -60,9 +64,12 @@ impl DataPlane {
     /// Creates a data plane that has no partitions yet.
     #[must_use]
     pub fn new(config: Arc<BrokerConfig>) -> Self {
+        let metrics = Metrics::default();
         Self {
             table: PartitionTable::default(),
-            metrics: Metrics::default(),
+            gate: Arc::new(Gate::new(Arc::clone(&config), (&metrics).into())),
+            tls: OnceLock::new(),
+            metrics,
             blocking: BlockingPool::new(config.blocking_tasks_max),
             broker_bytes: Arc::new(Semaphore::new(config.in_flight_bytes_max as usize)),
             config,
@@ -110,11 +117,4 @@ impl DataPlane {
 pub(crate) async fn ended(ending: &mut watch::Receiver<bool>) {
     // A dropped sender also means that all streams must end.
     drop(ending.wait_for(|is_ending| *is_ending).await);
-}
-
-/// Returns the wall clock time in milliseconds since the Unix epoch.
-pub(crate) fn now_ms() -> i64 {
-    // A clock that is set to before 1970 reads as 0.
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }

@@ -25,10 +25,12 @@ use futures_util::Stream;
 use tidelog_proto::api::v1;
 use tonic::{Request, Status};
 
+use crate::access::Access;
 use crate::data_plane::DataPlane;
 use session::FetchSession;
 
 pub use plain_records::serve_records;
+pub(crate) use plain_records::serve_records_for;
 
 /// Serves one `Fetch` stream until the returned stream is dropped.
 pub fn serve<R>(
@@ -38,5 +40,6 @@ pub fn serve<R>(
 where
     R: Stream<Item = Result<v1::FetchRequest, Status>> + Send + Unpin + 'static,
 {
-    FetchSession::new(path, request.into_inner()).responses()
+    let access = Access::of(&path.gate, &request);
+    FetchSession::new(path, access, request.into_inner()).responses()
 }

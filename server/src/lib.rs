@@ -4,6 +4,7 @@
 //! - `TestCluster` (feature `test-cluster`): several brokers in one process, for tests
 //! - [`config`]: file, environment variables and command line flags
 //! - [`transport`]: the gRPC and HTTP ports, connections and request limits
+//! - [`access`], [`security`], [`tls`]: what callers may do, how operators set it, and encryption
 //! - [`broker_service`], [`data_plane`]: the calls of producers and consumers, and the state that they share
 //! - [`produce`], [`fetch`]: sessions that write and read records
 //! - `consumer_groups`: membership, assignment and committed offsets
@@ -34,11 +35,13 @@
 
 #![forbid(unsafe_code)]
 
+pub mod access;
 pub mod admin;
 pub mod alerts;
 mod blocking_pool;
 pub mod broker;
 pub mod broker_service;
+mod clock;
 pub mod config;
 mod consumer_groups;
 pub mod data_plane;
@@ -49,11 +52,14 @@ pub mod produce;
 mod queues;
 pub mod replicas;
 mod reply_error;
+pub mod security;
 #[cfg(any(test, feature = "test-cluster"))]
 mod testing;
+pub mod tls;
 mod trace;
 pub mod transport;
 
+pub use broker::local_link::LocalLink;
 pub use broker::platform::{ByteStream, Platform, Port};
 /// The former name of [`Platform`].
 #[deprecated = "use `Platform`"]

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use http::HeaderMap;
@@ -65,6 +66,10 @@ macro_rules! metrics {
                 for config in ["connections_max", "connections_per_ip_max"] {
                     drop(metrics.connections_refused.get_or_create(&Label("config", config.to_owned())));
                 }
+                for lacking in ["credentials", "permission"] {
+                    drop(metrics.refusals.get_or_create(&Label("lacking", lacking.to_owned())));
+                }
+                drop(metrics.throttled_seconds.get_or_create(&Label("user", OTHER_TOPICS.to_owned())));
                 metrics
             }
         }
@@ -121,9 +126,44 @@ metrics! {
     streams: Family<Label, Gauge> = Family::default(), "streams", "Open streams, by call";
     calls_failed: Family<Label, Counter> =
         Family::default(), "calls_failed", "Calls that failed as a whole, by error";
+    pub(crate) access_open: Gauge = Gauge::default(), "access_open", "1 if the cluster requires no login, otherwise 0";
+    anonymous_calls: Counter = Counter::default(), "calls_anonymous",
+        "Calls of clients that were served without credentials";
+    refusals: Family<Label, Counter> =
+        Family::default(), "access_refused", "Refusals, by what the caller lacked: credentials or permission";
+    unauthenticated_peer_calls: Counter = Counter::default(),
+        "peer_calls_unauthenticated", "Calls and links of other brokers that were served without the cluster secret";
+    throttled_seconds: Family<Label, Counter<f64, AtomicU64>> =
+        Family::default(), "throttled_seconds", "Time for which quotas have delayed users";
+    audit_dropped: Counter =
+        Counter::default(), "audit_events_dropped", "Events that are missing in the topic of the audit log";
+    pub(crate) certificate_expires_seconds: Gauge = Gauge::default(),
+        "certificate_expires_seconds", "Time until the certificate for clients expires; 0 without TLS";
     pub connections: Gauge = Gauge::default(), "connections", "Open connections to the gRPC port";
     connections_refused: Family<Label, Counter> = Family::default(),
         "connections_refused", "Connections closed because there were too many, by the config that sets the limit";
+}
+
+/// The metrics that authentication and quotas update.
+#[derive(Debug)]
+pub(crate) struct AccessMetrics {
+    pub(crate) anonymous_calls: Counter,
+    pub(crate) refusals: Family<Label, Counter>,
+    pub(crate) unauthenticated_peer_calls: Counter,
+    pub(crate) throttled_seconds: Family<Label, Counter<f64, AtomicU64>>,
+    pub(crate) audit_dropped: Counter,
+}
+
+impl From<&Metrics> for AccessMetrics {
+    fn from(metrics: &Metrics) -> Self {
+        Self {
+            anonymous_calls: metrics.anonymous_calls.clone(),
+            refusals: metrics.refusals.clone(),
+            unauthenticated_peer_calls: metrics.unauthenticated_peer_calls.clone(),
+            throttled_seconds: metrics.throttled_seconds.clone(),
+            audit_dropped: metrics.audit_dropped.clone(),
+        }
+    }
 }
 
 /// Returns buckets from a millisecond to more than an hour.

@@ -23,6 +23,7 @@ use futures_util::Stream;
 use tidelog_proto::api::v1;
 use tonic::{Request, Status};
 
+use crate::access::Access;
 use crate::data_plane::DataPlane;
 use crate::transport::listener::Caller;
 use admission::Encoder;
@@ -40,5 +41,6 @@ where
     let budget =
         request.extensions().get::<Caller>().map_or_else(|| path.in_flight_budget(), |caller| caller.budget.clone());
     let encoder = Encoder::of(request.metadata());
-    ProduceSession::new(path, budget, encoder, request.into_inner()).responses()
+    let access = Access::of(&path.gate, &request);
+    ProduceSession::new(path, access, budget, encoder, request.into_inner()).responses()
 }

@@ -12,6 +12,7 @@
 //! - `scrub`: verifies sealed segments
 //! - `health`: under-replicated and offline partitions, for metrics and alerts
 
+pub(crate) mod append;
 pub(crate) mod health;
 mod lifecycle;
 pub(crate) mod maintenance;

@@ -8,3 +8,5 @@ pub mod http;
 pub mod listener;
 pub(crate) mod raw_body;
 pub mod request_limits;
+mod rewound;
+mod visitors;

@@ -4,6 +4,7 @@ mod configs;
 mod dashboard;
 mod errors;
 mod metrics;
+mod permissions;
 
 use std::env;
 use std::fs;

@@ -20,4 +20,5 @@ mod log_model;
 mod promises;
 mod release_examples;
 mod running;
+mod security;
 mod tidy;

@@ -19,6 +19,7 @@ use self::health::Health;
 use self::leaders::TransferLeader;
 use self::moves::{Broker, Reassign};
 use self::recover::Recover;
+use crate::commands::security::cluster::AccessCommand;
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, running};
@@ -84,6 +85,8 @@ If the metadata group has no leader, run this first:
   tidelog cluster bundle
   tidelog cluster bundle --to /tmp/orders-are-late.tar.gz")]
     Bundle(Bundle),
+    #[command(flatten)]
+    Access(AccessCommand),
 }
 
 impl ClusterCommand {
@@ -101,6 +104,7 @@ impl ClusterCommand {
             }
             Self::Recover(recover) => running::run(recover.run(options)),
             Self::Upgrade(connection) => running::run(upgrade::finalize(connection, options)),
+            Self::Access(command) => command.run(options),
             Self::Bundle(bundle) => running::run(bundle.run(options)),
         }
     }

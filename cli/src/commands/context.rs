@@ -6,20 +6,24 @@ use tidelog_client::Client;
 
 use crate::error::{CommandError, ContextError};
 use crate::options::{Options, Outcome};
+use crate::session::credential_files::{CredentialFiles, is_https};
 use crate::session::{Cluster, Contexts, contexts_path};
 use crate::terminal::Table;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ContextCommand {
     /// Add a named cluster. The first cluster that you add becomes the current context.
-    #[command(after_help = "Example:
-  tidelog context add staging 10.0.0.1:7420,10.0.0.2:7420")]
+    #[command(after_help = "Examples:
+  tidelog context add staging 10.0.0.1:7420,10.0.0.2:7420
+  tidelog context add prod broker1.example:7420 --ca-file ca.pem")]
     Add {
         /// Name of the new context.
         name: String,
         /// Addresses of one or more brokers of the cluster.
         #[arg(value_name = "HOST:PORT,...", value_parser = addresses)]
         bootstrap: String,
+        #[command(flatten)]
+        files: CredentialFiles,
     },
     /// Set the current context.
     #[command(after_help = "Example:
@@ -50,20 +54,30 @@ pub(crate) enum ContextCommand {
 
 /// Validates a list of broker addresses, and returns it as normalized by the client library.
 fn addresses(text: &str) -> Result<String, String> {
-    Client::builder(text).addresses().map(|addresses| addresses.join(",")).map_err(|error| error.to_string())
+    let addresses = Client::builder(text).addresses().map_err(|error| error.to_string())?;
+    let scheme = if is_https(text) { "https://" } else { "" };
+    Ok(addresses.iter().map(|address| format!("{scheme}{address}")).collect::<Vec<_>>().join(","))
 }
 
 impl ContextCommand {
     pub(crate) fn run(&self, options: Options) -> Result<Outcome, CommandError> {
         let path = contexts_path()?;
         let mut contexts = Contexts::load(&path)?;
-        let object = |name, bootstrap, is_used| json!({ "type": "context", "name": name, "bootstrap": bootstrap, "current": is_used });
+        let object = |name, bootstrap, is_used| {
+            json!({
+                "type": "context",
+                "name": name,
+                "bootstrap": bootstrap,
+                "current": is_used,
+            })
+        };
         match self {
-            Self::Add { name, bootstrap } => {
+            Self::Add { name, bootstrap, files } => {
                 if contexts.bootstrap.contains_key(name) {
                     return Err(ContextError::Exists { name: name.clone() }.into());
                 }
                 contexts.bootstrap.insert(name.clone(), bootstrap.clone());
+                contexts.set_files(name, files.absolute());
                 let is_used = *contexts.current.get_or_insert_with(|| name.clone()) == *name;
                 contexts.store(&path)?;
                 let rest = if is_used { " and is now the current context" } else { "" };

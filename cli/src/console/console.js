@@ -8,6 +8,8 @@ const FOLLOWED_MAX = 500;
 // Loads this page again; null if the broker does not answer.
 async function load(parameters) {
   const answer = await fetch(`${location.pathname}?${new URLSearchParams(parameters)}`).catch(() => null);
+  // The session has ended.
+  if (answer?.redirected && new URL(answer.url).pathname === "/login") location.assign("/login");
   const text = await answer?.text().catch(() => null);
   return text ? new DOMParser().parseFromString(text, "text/html") : null;
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use maud::Markup;
-use tidelog_client::{AdminError, Client, ErrorCode, QueueError};
-use tidelog_server::transport::http::{Page, StatusCode};
+use tidelog_client::{AdminError, Client, ErrorCode, Operation, QueueError, Resource};
+use tidelog_server::transport::http::{Page, StatusCode, Visitor};
 
 use super::components::form::Refusal;
 use super::history::History;
@@ -23,6 +23,8 @@ pub(super) type Shown = Result<Markup, Failure>;
 pub(super) enum Failure {
     /// The page or its subject does not exist.
     NotFound(String),
+    /// The visitor lacks a permission.
+    Forbidden(String),
     /// The request is not allowed.
     Refused(String),
     /// The cluster does not answer, or answers with an error.
@@ -34,6 +36,9 @@ pub(super) enum Failure {
 impl From<AdminError> for Failure {
     fn from(error: AdminError) -> Self {
         match CommandError::from(error) {
+            CommandError::Admin(AdminError::Refused { error, .. }) if is_forbidden(error.code) => {
+                Self::Forbidden(error.message)
+            }
             CommandError::UnknownTopic { topic } => Self::NotFound(format!("There is no topic {topic}.")),
             error @ CommandError::Admin(AdminError::TopicName { .. }) => {
                 Self::NotFound(format!("There is no such topic: {error}."))
@@ -51,15 +56,22 @@ impl From<QueueError> for Failure {
             (_, Some(ErrorCode::OffsetOutOfRange | ErrorCode::UnknownTopicOrPartition)) => {
                 Self::NotFound("There is no such record.".to_owned())
             }
+            (_, code) if is_forbidden(code) => Self::Forbidden(error.to_string()),
             _ => Self::Cluster(error.to_string()),
         }
     }
+}
+
+const fn is_forbidden(code: Option<ErrorCode>) -> bool {
+    use ErrorCode::{ClusterAuthorizationFailed, GroupAuthorizationFailed, TopicAuthorizationFailed};
+    matches!(code, Some(ClusterAuthorizationFailed | GroupAuthorizationFailed | TopicAuthorizationFailed))
 }
 
 /// The request data and shared state that are needed to render a page.
 #[derive(Clone, Copy)]
 pub(super) struct View<'a> {
     pub(super) client: &'a Client,
+    pub(super) visitor: &'a Visitor,
     pub(super) parameters: &'a Parameters,
     /// The form that was just rejected and must be shown again, if any.
     pub(super) refusal: Option<&'a Refusal>,
@@ -70,6 +82,15 @@ pub(super) struct View<'a> {
 }
 
 impl<'a> View<'a> {
+    pub(super) fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.visitor.may(operation, resource)
+    }
+
+    /// Checks whether to show a form that changes a group or queue by this operation.
+    pub(super) fn may_change_group(&self, operation: Operation, name: &str) -> bool {
+        self.may_change && self.may(operation, Resource::Group(name))
+    }
+
     /// Returns a parameter of the URL; empty if it is missing.
     pub(super) fn parameter(&self, name: &str) -> &'a str {
         field(self.parameters, name)

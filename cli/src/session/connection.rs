@@ -6,12 +6,15 @@ use std::fmt;
 use std::io::{self, IsTerminal as _};
 
 use clap::Args;
-use tidelog_client::{Admin, CallError, Client, ClientBuilder, Queue};
+use tidelog_client::{Admin, CallError, Client, ClientBuilder, Credentials, Queue};
 
 use crate::commands::dev::DevState;
 use crate::error::CommandError;
 use crate::session::contexts::{Contexts, contexts_path};
+use crate::session::credential_files::CredentialFiles;
 use crate::session::http_port;
+use crate::session::sessions;
+use crate::session::trust::Trust;
 use crate::terminal::note;
 
 /// The default address of a broker.
@@ -39,6 +42,8 @@ pub(crate) struct Connection {
     /// Named cluster to connect to; `tidelog context add` creates one.
     #[arg(long, value_name = "NAME", help_heading = "Connection")]
     context: Option<String>,
+    #[command(flatten)]
+    files: CredentialFiles,
 }
 
 /// The selected cluster.
@@ -182,6 +187,29 @@ impl Connection {
         })
     }
 
+    /// Returns the credentials and the TLS settings for the selected cluster.
+    pub(crate) fn trust(&self, cluster: &Cluster) -> Result<Trust, CommandError> {
+        let contexts = cluster
+            .chosen_by
+            .context()
+            .map(|name| Ok::<_, CommandError>(Contexts::load(&contexts_path()?)?.files.remove(name)));
+        let of_context = contexts.transpose()?.flatten().unwrap_or_default();
+        // The variables are meant for another cluster than the one that `tidelog dev` has started.
+        let is_local = matches!(cluster.chosen_by, ChosenBy::LocalCluster(_));
+        let of_variables = if is_local { CredentialFiles::default() } else { CredentialFiles::from_environment() };
+        let tls = self.files.or(&of_variables).or(&of_context).tls(&cluster.addresses)?;
+        let token = self.files.token_file.clone().map(Credentials::token_file);
+        let token = token.or_else(|| Credentials::from_environment().filter(|_| !is_local));
+        let token = token.or_else(|| of_context.token_file.clone().map(Credentials::token_file));
+        let mut trust = Trust { credentials: Credentials::default(), tls, has_token: token.is_some() };
+        let session =
+            || sessions::find(trust.destination(&cluster.addresses)).map(|token| Credentials::token(token.expose()));
+        // A client certificate is meant to identify the user, but brokers would prefer a token.
+        let has_certificate = self.files.or(&of_variables).entries().any(|(key, _)| key == "cert_file");
+        trust.credentials = token.or_else(|| session().filter(|_| !has_certificate)).unwrap_or_default();
+        Ok(trust)
+    }
+
     /// Connects to the selected cluster, to describe and manage it.
     pub(crate) async fn admin(&self) -> Result<Admin, CommandError> {
         Ok(self.connect().await?.admin())
@@ -210,12 +238,13 @@ impl Connection {
                 "this uses the cluster at {cluster}; to use the local one of tidelog dev, add --bootstrap {local}"
             ));
         }
-        let builder = set(Client::builder(cluster.addresses.clone()).retries_max(RETRIES_MAX));
+        let builder = set(self.trust(&cluster)?.client(cluster.addresses.clone()).retries_max(RETRIES_MAX));
         match builder.connect().await {
             Ok(client) => Ok(client),
             Err(error @ CallError::Address { .. }) => {
                 Err(CommandError::Connect { addresses: cluster.to_string(), error })
             }
+            Err(error) if let Some(refused) = CommandError::unauthenticated(&error) => Err(refused),
             Err(error) => Err(match http_port::find(&cluster.addresses).await {
                 Some(address) => CommandError::HttpPort { address },
                 None => CommandError::Connect { addresses: cluster.to_string(), error },

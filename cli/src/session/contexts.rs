@@ -4,9 +4,11 @@ use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use tidelog_server::config::expanded_path;
 use toml::{Table, Value};
 
 use crate::error::{CommandError, ContextError, UsageError};
+use crate::session::credential_files::CredentialFiles;
 use crate::session::state_file;
 
 /// A user's saved contexts, and which of them is current.
@@ -15,6 +17,8 @@ pub(crate) struct Contexts {
     pub(crate) current: Option<String>,
     /// The bootstrap addresses, by name.
     pub(crate) bootstrap: std::collections::BTreeMap<String, String>,
+    /// The files for TLS and tokens, by name. The contexts file itself holds no secret.
+    pub(crate) files: std::collections::BTreeMap<String, CredentialFiles>,
 }
 
 impl Contexts {
@@ -36,6 +40,8 @@ impl Contexts {
                         let Some(Value::String(bootstrap)) = context.get("bootstrap") else {
                             return Err(format!("context {name} has no bootstrap = \"host:port\""));
                         };
+                        let path = |key: &str| expanded_path(context.get(key)?.as_str()?).ok();
+                        contexts.set_files(&name, CredentialFiles::by_key(path));
                         contexts.bootstrap.insert(name, bootstrap.clone());
                     }
                 }
@@ -46,11 +52,21 @@ impl Contexts {
     }
 
     fn to_text(&self) -> String {
-        let context = |bootstrap: &String| Table::from_iter([("bootstrap".to_owned(), bootstrap.clone().into())]);
-        let named = self.bootstrap.iter().map(|(name, bootstrap)| (name.clone(), context(bootstrap).into()));
+        let context = |name: &String, bootstrap: &String| {
+            let files = self.files.get(name).into_iter().flat_map(CredentialFiles::entries);
+            let files = files.map(|(key, path)| (key.to_owned(), path.display().to_string().into()));
+            files.chain([("bootstrap".to_owned(), bootstrap.clone().into())]).collect::<Table>()
+        };
+        let named = self.bootstrap.iter().map(|(name, bootstrap)| (name.clone(), context(name, bootstrap).into()));
         let mut table = Table::from_iter([("contexts".to_owned(), Value::Table(named.collect()))]);
         table.extend(self.current.iter().map(|current| ("current".to_owned(), current.clone().into())));
         table.to_string()
+    }
+
+    pub(crate) fn set_files(&mut self, name: &str, files: CredentialFiles) {
+        if files.entries().next().is_some() {
+            self.files.insert(name.to_owned(), files);
+        }
     }
 
     /// Replaces the file atomically and durably.

@@ -6,6 +6,7 @@ use tidelog_client::Client;
 use tokio::time::timeout;
 
 use crate::session::http;
+use crate::session::trust::Trust;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -15,7 +16,8 @@ const LIVE: &[u8] = b"live\n";
 /// Probes `addresses`, and returns the first one that turns out to be a broker's HTTP port.
 pub(crate) async fn find(addresses: &str) -> Option<String> {
     for address in Client::builder(addresses).addresses().unwrap_or_default() {
-        if let Ok(Ok(answer)) = timeout(ANSWER_TIMEOUT, http::get(&address, "/health/live", 4096)).await
+        if let Ok(Ok(answer)) =
+            timeout(ANSWER_TIMEOUT, http::get(&Trust::default(), &address, "/health/live", 4096)).await
             && answer.starts_with(b"HTTP/1.1 200")
             && answer.ends_with(LIVE)
         {

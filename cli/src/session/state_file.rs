@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use crate::error::CommandError;
@@ -13,13 +14,24 @@ pub(crate) fn read(path: &Path) -> Result<Option<Vec<u8>>, CommandError> {
 
 /// Replaces a file atomically and durably: writes a temporary file beside it, syncs it and renames it.
 pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<(), CommandError> {
+    write_with_mode(path, bytes, 0o666)
+}
+
+/// Like [`write()`], for a file that only its owner may access.
+pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), CommandError> {
+    write_with_mode(path, bytes, 0o600)
+}
+
+fn write_with_mode(path: &Path, bytes: &[u8], mode: u32) -> Result<(), CommandError> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.new", std::process::id()));
     let beside = dir.join(name);
     let write = || {
         fs::create_dir_all(dir)?;
-        let mut file = File::create(&beside)?;
+        // A file that exists would keep its mode, and a link would redirect the write.
+        if_exists(fs::remove_file(&beside))?;
+        let mut file = File::options().write(true).create_new(true).mode(mode).open(&beside)?;
         file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&beside, path)?;

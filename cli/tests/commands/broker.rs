@@ -40,8 +40,9 @@ pub(crate) fn free_addresses<const N: usize>() -> [String; N] {
 
 /// Builds a `tidelog serve` command. `configs` is a space-separated list of `key=value` pairs.
 pub(crate) fn serve(data_dir: &Path, configs: &str) -> Command {
-    let line = "serve --listen 127.0.0.1:0 --http 127.0.0.1:0 --output json --data-dir";
-    let mut command = Shell::with(&format!("disk_reserve_bytes=0 log=warn {configs}")).command(line);
+    let http = if configs.contains("http_listen=") { "" } else { "--http 127.0.0.1:0" };
+    let line = format!("serve --listen 127.0.0.1:0 {http} --output json --data-dir");
+    let mut command = Shell::with(&format!("disk_reserve_bytes=0 log=warn {configs}")).command(&line);
     command.arg(data_dir);
     command
 }
@@ -72,6 +73,11 @@ impl Broker {
         Self { process, _stdout: stdout, shell: Shell::at(&address), address, http_address, dir }
     }
 
+    /// Returns a shell for this broker whose home is the test's directory. `settings` is as in [`Shell::with`].
+    pub(crate) fn shell(&self, settings: &str) -> Shell {
+        Shell::with(&format!("bootstrap={} {settings}", self.address)).in_home(self.dir.path())
+    }
+
     pub(crate) fn data_dir(&self) -> PathBuf {
         self.dir.path().join("data")
     }
@@ -85,6 +91,10 @@ impl Broker {
     pub(crate) fn file(&self, name: &str, text: impl AsRef<[u8]>) -> String {
         std::fs::write(self.path(name), text).unwrap();
         self.path(name)
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.process.0.id()
     }
 
     pub(crate) fn signal(&self, signal: Signal) {

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::dev_cluster::DevCluster;
 
 /// Unpacks a support bundle into a map from file name to content.
-fn unpack(path: &Path) -> BTreeMap<String, String> {
+pub(crate) fn unpack(path: &Path) -> BTreeMap<String, String> {
     let mut archive = tar::Archive::new(GzDecoder::new(File::open(path).unwrap()));
     let text = |mut file: tar::Entry<'_, _>| {
         let path = file.path().unwrap().into_owned();

@@ -33,7 +33,8 @@ fn config_check_rejects_the_configs_that_serve_rejects() {
     for (config, reason) in [
         ("rack = 'eu west 1'", "a rack is 1 to 64 characters"),
         ("advertise = '0.0.0.0:7420'", "it stands for all interfaces"),
-        ("alert_webhook = 'https://hooks.example.org/x'", "a proxy on this machine"),
+        ("alert_webhook = 'https://ana@hooks.example.org/x'", "must not hold a user name"),
+        ("tls_client_ca_file = 'ca.pem'", "no effect unless tls is set"),
         ("[topic]\nretention_ms = '7x'", "a duration such as 90s or 7d"),
     ] {
         check(&format!("data_dir = 'd'\n{config}"), "").is_refused(reason);
@@ -47,12 +48,12 @@ fn config_check_rejects_the_configs_that_serve_rejects() {
 
 #[test]
 fn config_check_writes_json_values_with_their_types() {
-    let listed = "listen = 7000\njoin = ['a', 'b:1']\nalert_webhook = 'http://h/secret'";
+    let listed = "listen = 7000\njoin = ['a', 'b:1']\nalert_webhook = 'http://h/sesame'";
     let checked = check(&format!("data_dir = 'd'\n{listed}\n[topic]\nretention_ms = '7d'"), "");
     let object = &checked.objects_of("configs")[0];
     assert_eq!(object["configs"]["num_partitions"], "1", "the member configs keeps its strings, for compatibility");
     let values = &object["values"];
     assert_eq!((&values["num_partitions"], &values["console"]), (&json!(1), &json!(true)));
     assert_eq!(values["topic"], json!({ "retention_ms": 604_800_000 }));
-    assert!(!checked.stdout.contains("secret"), "{}", checked.stdout);
+    assert!(!checked.stdout.contains("sesame"), "{}", checked.stdout);
 }

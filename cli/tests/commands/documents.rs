@@ -1,6 +1,8 @@
 //! Runs every `tidelog` command that appears in the README, the manuals and the help texts, in the order written. Only
 //! addresses, paths and process ids are replaced.
 
+mod security;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -84,7 +86,7 @@ impl<'a> User<'a> {
     /// Replaces the addresses, paths and process IDs in a documented command with the ones that this test uses.
     fn replaced(&self, line: &str) -> String {
         let mut line = line.to_owned();
-        let node = node_id(&line).unwrap_or("0").to_owned();
+        let node = node_id(&line).unwrap_or("1").to_owned();
         for (from, to) in &self.replaced {
             line = line.replace(from, to);
         }
@@ -147,13 +149,24 @@ fn node_id(line: &str) -> Option<&str> {
     line.split_once("--node-id ").and_then(|(_, rest)| rest.split(' ').next())
 }
 
-/// Returns the `tidelog` commands in the shell blocks of a document.
-fn commands(document: &str) -> Vec<String> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(document);
-    let text = fs::read_to_string(path).unwrap().replace("\\\n", "");
-    let blocks = text.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap());
-    let lines = blocks.flat_map(str::lines).filter(|line| line.contains("tidelog ") || line.starts_with("kill "));
-    lines.filter(|line| !["docker ", "cargo "].iter().any(|other| line.starts_with(other))).map(str::to_owned).collect()
+/// Returns the text of a document, with each long command on one line.
+fn document(path: &str) -> String {
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)).unwrap().replace("\\\n", "")
+}
+
+/// Returns the lines of the shell blocks in a text.
+fn shell_lines(text: &str) -> impl Iterator<Item = &str> {
+    text.split("```sh\n").skip(1).flat_map(|rest| rest.split("```").next().unwrap().lines())
+}
+
+/// Returns the `tidelog` commands in the shell blocks of a document. The procedures that need an open cluster have a
+/// test of their own.
+fn commands(path: &str) -> Vec<String> {
+    let text = document(path);
+    let starts = |line: &str, starts: [&str; 2]| starts.iter().any(|start| line.starts_with(start));
+    let lines = shell_lines(text.split(security::HEADING).next().unwrap());
+    let lines = lines.filter(|line| line.contains("tidelog ") || starts(line, ["kill ", "(umask "]));
+    lines.filter(|line| !starts(line, ["docker ", "cargo "])).map(str::to_owned).collect()
 }
 
 /// Collects the examples from the help texts of a command and its subcommands into `found`.
@@ -254,6 +267,7 @@ fn every_example_of_the_help_works() {
     let mut user = User::new(home, replaced.to_vec());
     let mut found = Vec::new();
     examples("", &mut found);
+    found.retain(|example| !security::is_about_security(example));
     // Examples of `tidelog dev` run last, because they replace this cluster.
     let (dev, others): (Vec<String>, Vec<String>) =
         found.into_iter().partition(|example| example.starts_with("tidelog dev"));

@@ -37,6 +37,7 @@ mod release_data;
 mod replays;
 mod restores;
 mod sample_log;
+mod security;
 mod serving;
 mod shell;
 mod topics;

@@ -87,7 +87,11 @@ impl Shell {
         command.args(self.bootstrap.iter().flat_map(|address| ["--bootstrap", address.as_str()]));
         let is_setting = |name: &str| name.starts_with("TIDELOG_") || name == "RUST_LOG";
         env::vars().filter(|(name, _)| is_setting(name)).for_each(|(name, _)| _ = command.env_remove(name));
-        command.env_remove("HOME").env_remove("XDG_CONFIG_HOME").envs(self.variables.iter().cloned());
+        command
+            .env_remove("HOME")
+            .env_remove("XDG_CONFIG_HOME")
+            .env_remove("XDG_STATE_HOME")
+            .envs(self.variables.iter().cloned());
         command.stdin(Stdio::null());
         command
     }

@@ -10,7 +10,7 @@ const DEFAULT_PORT: u16 = 7420;
 pub(crate) enum AddressFault {
     #[error("no address; expected, for example, 127.0.0.1:7420")]
     Empty,
-    #[error("TLS is not supported, leave out https://")]
+    #[error("https:// needs the feature tls of tidelog-client")]
     Tls,
     #[error("addresses are separated by commas")]
     Separator,
@@ -25,7 +25,7 @@ pub(crate) enum AddressFault {
     Port,
 }
 
-/// Parses `host:port[,host:port...]`. IPv6 addresses need brackets. `http://` and a trailing slash are removed, and a
+/// Parses `host:port[,host:port...]`. IPv6 addresses need brackets. The scheme and a trailing slash are removed, and a
 /// missing port becomes 7420.
 pub(crate) fn parse(addresses: &str) -> Result<Vec<String>, CallError> {
     let refused = |address: &str| CallError::Address { address: address.to_owned() };
@@ -46,10 +46,13 @@ fn normal(address: &str) -> Result<String, AddressFault> {
         return Err(AddressFault::Empty);
     }
     let is_scheme = |scheme: &str| address.get(..scheme.len()).is_some_and(|start| start.eq_ignore_ascii_case(scheme));
-    if is_scheme("https://") {
+    if is_scheme("https://") && !cfg!(feature = "tls") {
         return Err(AddressFault::Tls);
     }
-    let address = if is_scheme("http://") { &address["http://".len()..] } else { address };
+    let address = ["http://", "https://"]
+        .into_iter()
+        .find(|scheme| is_scheme(scheme))
+        .map_or(address, |scheme| &address[scheme.len()..]);
     let address = address.strip_suffix('/').unwrap_or(address);
     if address.contains([';', '|']) || address.contains(char::is_whitespace) {
         return Err(AddressFault::Separator);
@@ -102,7 +105,6 @@ mod tests {
         for (text, wrong) in [
             ("", "no address"),
             (",", "no address"),
-            ("https://a:1", "TLS"),
             ("a:1;b:2", "commas"),
             ("a:1 b:2", "commas"),
             ("http://a:1/topics", "only host and port"),

@@ -1,4 +1,4 @@
-//! A handle to one connection, on which gRPC stubs make calls.
+//! A handle to one connection, on which gRPC stubs make calls. It adds the client's token to each call.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,13 +11,20 @@ use http_body::{Frame, SizeHint};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::StdError;
-use tonic::codegen::http::{Request, Response};
+use tonic::codegen::http::{HeaderValue, Request, Response, header};
 use tower::{Service, ServiceExt};
+
+use crate::security::credentials::Credentials;
+use crate::security::login::refusal;
+
+/// The gRPC status of a call whose credentials are refused.
+const UNAUTHENTICATED: &str = "16";
 
 /// A connection to a broker. It opens on first use, and reopens after a failure. Clones share the connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Channel {
     transport: tonic::transport::Channel,
+    credentials: Credentials,
     /// Each clone and each call in flight holds a reference, so the count shows whether the connection is in use.
     users: Arc<()>,
 }
@@ -29,8 +36,8 @@ struct Counted {
 }
 
 impl Channel {
-    pub(crate) fn new(transport: tonic::transport::Channel) -> Self {
-        Self { transport, users: Arc::default() }
+    pub(crate) fn new(transport: tonic::transport::Channel, credentials: Credentials) -> Self {
+        Self { transport, credentials, users: Arc::default() }
     }
 
     /// Checks whether another handle exists, or a call is in flight.
@@ -49,10 +56,22 @@ impl Service<Request<Body>> for Channel {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let Self { transport, users } = self.clone();
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let Self { transport, credentials, users } = self.clone();
         async move {
+            let token = credentials.for_call(&transport).await?;
+            if let Some(token) = &token {
+                let value = HeaderValue::try_from(format!("Bearer {}", token.expose()));
+                let mut value =
+                    value.map_err(|_| refusal("the token must be one line of printable ASCII characters"))?;
+                value.set_sensitive(true);
+                request.headers_mut().insert(header::AUTHORIZATION, value);
+            }
             let response = transport.oneshot(request).await?;
+            let is_refused = response.headers().get("grpc-status").is_some_and(|code| code == UNAUTHENTICATED);
+            if is_refused && token.is_some_and(|token| credentials.forget_session(&token)) {
+                return Err(Status::unavailable("the session has ended; the next attempt logs in again").into());
+            }
             Ok(response.map(|body| Body::new(Counted { body, _user: users })))
         }
         .boxed()

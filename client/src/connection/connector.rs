@@ -1,45 +1,69 @@
-//! Opens connections, either over TCP or through a function that the application supplies.
+//! Opens connections: over TCP or through a function that the application supplies, and with TLS if it is set.
 
 use std::fmt;
 use std::io;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::{Endpoint, Uri};
 use tower::service_fn;
 
-/// Creates channels that connect on first use.
-#[derive(Clone)]
-pub(crate) struct Connector(Arc<dyn Fn(&Endpoint) -> Channel + Send + Sync>);
+use crate::connection::channel::Channel;
+use crate::security::credentials::Credentials;
+
+trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
+
+/// Opens a connection to `host:port`.
+type Open = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> + Send + Sync>;
+
+/// Creates channels that connect on first use. The default uses plain TCP, and sends no credentials.
+#[derive(Clone, Default)]
+pub(crate) struct Connector {
+    open: Option<Open>,
+    pub(crate) credentials: Credentials,
+}
 
 impl Connector {
-    /// Creates a connector that opens each connection by calling `connect` with `host:port`.
-    pub(crate) fn new<F, S>(connect: impl Fn(String) -> F + Send + Sync + 'static) -> Self
+    /// Opens each connection by calling `connect` with `host:port`.
+    pub(crate) fn open_by<F, S>(&mut self, connect: impl Fn(String) -> F + Send + Sync + 'static)
     where
         F: Future<Output = io::Result<S>> + Send + 'static,
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let connect = Arc::new(connect);
-        Self(Arc::new(move |endpoint| {
-            let connect = Arc::clone(&connect);
-            endpoint.connect_with_connector_lazy(service_fn(move |uri: Uri| {
-                let address = uri.authority().map(ToString::to_string).unwrap_or_default();
-                let stream = connect(address);
-                async { io::Result::Ok(TokioIo::new(stream.await?)) }
-            }))
-        }))
+        self.open = Some(Arc::new(move |address| connect(address).map_ok(|stream| Box::new(stream) as _).boxed()));
+    }
+
+    /// Adds TLS to the connections.
+    #[cfg(feature = "tls")]
+    pub(crate) fn encrypt(&mut self, tls: crate::security::tls::Tls) {
+        let open = self.open.take();
+        self.open_by(move |address| {
+            let (open, tls) = (open.clone(), tls.clone());
+            async move {
+                let stream: Box<dyn ByteStream> = if let Some(open) = open {
+                    open(address.clone()).await?
+                } else {
+                    let stream = tokio::net::TcpStream::connect(&address).await?;
+                    stream.set_nodelay(true).map(|()| Box::new(stream))?
+                };
+                tls.encrypt(&address, stream, "h2").await
+            }
+        });
     }
 
     pub(crate) fn channel(&self, endpoint: &Endpoint) -> Channel {
-        (self.0)(endpoint)
-    }
-}
-
-impl Default for Connector {
-    /// Returns a connector that uses plain TCP.
-    fn default() -> Self {
-        Self(Arc::new(Endpoint::connect_lazy))
+        let transport = match self.open.clone() {
+            None => endpoint.connect_lazy(),
+            Some(open) => endpoint.connect_with_connector_lazy(service_fn(move |uri: Uri| {
+                open(uri.authority().map(ToString::to_string).unwrap_or_default()).map_ok(TokioIo::new)
+            })),
+        };
+        Channel::new(transport, self.credentials.clone())
     }
 }
 

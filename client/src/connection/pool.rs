@@ -11,6 +11,7 @@ use tidelog_proto::api::v1::admin_client::AdminClient;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tidelog_proto::api::v1::groups_client::GroupsClient;
 use tidelog_proto::api::v1::queues_client::QueuesClient;
+use tidelog_proto::api::v1::security_client::SecurityClient;
 use tidelog_proto::api::{Messages, produce_body, v1};
 use tidelog_proto::ids::BrokerId;
 use tokio::sync::mpsc;
@@ -89,7 +90,7 @@ impl Connections {
             return Ok(channel.clone());
         }
         let endpoint = self.endpoint(address)?.http2_keep_alive_interval(self.settings.keep_alive_interval);
-        let channel = Channel::new(self.connector.channel(&endpoint.keep_alive_timeout(KEEP_ALIVE_TIMEOUT)));
+        let channel = self.connector.channel(&endpoint.keep_alive_timeout(KEEP_ALIVE_TIMEOUT));
         by_address.insert(address.to_owned(), (channel.clone(), Instant::now()));
         Ok(channel)
     }
@@ -109,7 +110,7 @@ impl Connections {
         if let Some(channel) = for_members.get(address).and_then(Weak::upgrade) {
             return Ok(channel);
         }
-        let channel = Arc::new(Channel::new(self.connector.channel(&self.endpoint(address)?)));
+        let channel = Arc::new(self.connector.channel(&self.endpoint(address)?));
         for_members.insert(address.to_owned(), Arc::downgrade(&channel));
         Ok(channel)
     }
@@ -253,6 +254,12 @@ impl Stub for GroupsClient<Channel> {
 }
 
 impl Stub for QueuesClient<Channel> {
+    fn on(channel: Channel) -> Self {
+        Self::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
+    }
+}
+
+impl Stub for SecurityClient<Channel> {
     fn on(channel: Channel) -> Self {
         Self::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
     }

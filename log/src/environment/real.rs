@@ -4,6 +4,7 @@
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -24,6 +25,10 @@ use file::RealFile;
 pub use kernel::release_with_silent_syncfs;
 use removal::Removal;
 use thread::TaskThread;
+
+/// Only the owner may access new files and directories, because they hold records and secrets.
+const FILE_MODE: u32 = 0o600;
+const DIRECTORY_MODE: u32 = 0o700;
 
 /// Time, randomness, threads and files of this machine. Clones share the start of the monotonic clock.
 #[derive(Clone, Debug)]
@@ -69,7 +74,7 @@ impl Environment for RealEnvironment {
 
     fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn StorageFile>> {
         let mut options = OpenOptions::new();
-        options.read(true);
+        options.read(true).mode(FILE_MODE);
         match mode {
             OpenMode::Read => &mut options,
             OpenMode::ReadWrite => options.write(true),
@@ -99,6 +104,15 @@ impl Environment for RealEnvironment {
         }
     }
 
+    fn restrict_to_owner(&self, dir: &Path) -> io::Result<bool> {
+        let mode = fs::metadata(dir)?.permissions().mode();
+        let restricted = mode & !0o077;
+        if restricted != mode {
+            fs::set_permissions(dir, fs::Permissions::from_mode(restricted))?;
+        }
+        Ok(restricted != mode)
+    }
+
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
         fs::remove_dir(path)
     }
@@ -120,7 +134,7 @@ impl Environment for RealEnvironment {
     }
 
     fn lock_file(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+        let file = OpenOptions::new().write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(RealLock { _file: file })),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
@@ -164,7 +178,7 @@ fn epoch_ms(time: SystemTime) -> i64 {
 /// crashed before the sync. A directory with entries needs no sync: its name was durable before its first entry was
 /// created.
 fn create_directory(path: &Path) -> io::Result<()> {
-    match fs::create_dir(path) {
+    match fs::DirBuilder::new().mode(DIRECTORY_MODE).create(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {
             if fs::read_dir(path)?.next().is_some() {
                 return Ok(());

@@ -7,8 +7,10 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"strings"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
 	pb "example.org/records/tidelog/v1"
@@ -16,12 +18,35 @@ import (
 
 var clients = map[string]pb.BrokerClient{}
 
+// tokenFile sends the token in a file with every call, and only over TLS.
+type tokenFile string
+
+func (path tokenFile) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	token, err := os.ReadFile(string(path))
+	return map[string]string{"authorization": "Bearer " + strings.TrimSpace(string(token))}, err
+}
+
+func (tokenFile) RequireTransportSecurity() bool { return true }
+
+// security selects TLS and a token if TIDELOG_CA_FILE and TIDELOG_TOKEN_FILE are set.
+func security() []grpc.DialOption {
+	if os.Getenv("TIDELOG_CA_FILE") == "" {
+		return []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())}
+	}
+	tls, err := credentials.NewClientTLSFromFile(os.Getenv("TIDELOG_CA_FILE"), "")
+	if err != nil {
+		log.Fatal(err)
+	}
+	token := tokenFile(os.Getenv("TIDELOG_TOKEN_FILE"))
+	return []grpc.DialOption{grpc.WithTransportCredentials(tls), grpc.WithPerRPCCredentials(token)}
+}
+
 // broker returns the client for the broker at address. Clients are cached, so there is one connection per broker.
 func broker(address string) pb.BrokerClient {
 	if clients[address] == nil {
 		// A response may be larger than the 4 MiB that gRPC accepts by default.
 		large := grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(16 << 20))
-		connection, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()), large)
+		connection, err := grpc.NewClient(address, append(security(), large)...)
 		if err != nil {
 			log.Fatal(err)
 		}

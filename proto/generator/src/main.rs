@@ -52,6 +52,10 @@ const BOXED: [&str; 11] = [
     "TransferLeadershipResponse.result.error",
 ];
 
+/// The messages that hold secrets. They get no derived `Debug`, so that no log line can contain their fields.
+const SECRET: [&str; 5] =
+    ["CreateJoinTokenResponse", "CreateTokenResponse", "LoginRequest", "LoginResponse", "PasswordVerifier"];
+
 fn main() -> Result<(), Box<dyn Error>> {
     generate(Path::new(ROOT))
 }
@@ -84,6 +88,7 @@ fn write_code(compiler: &mut protox::Compiler, out_dir: &Path) -> io::Result<()>
         .bytes(".")
         .client_mod_attribute(".", "#[cfg(feature = \"client\")]")
         .server_mod_attribute(".", "#[cfg(feature = \"server\")]")
+        .skip_debug(SECRET.map(|message| format!(".{PUBLISHED}.{message}")))
         .build_transport(false);
     for field in BOXED {
         generator = generator.boxed(format!("{PUBLISHED}.{field}"));

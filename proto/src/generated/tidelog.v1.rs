@@ -153,6 +153,12 @@ pub enum ErrorCode {
     UnknownMemberId = 25,
     /// The session timeout or rebalance timeout is out of range. Not retriable.
     InvalidSessionTimeout = 26,
+    /// The caller lacks a permission on the topic. Not retriable.
+    TopicAuthorizationFailed = 29,
+    /// The caller lacks a permission on the consumer group or queue. Not retriable.
+    GroupAuthorizationFailed = 30,
+    /// The caller lacks a permission on `cluster` or `security`, or the call is only for brokers. Not retriable.
+    ClusterAuthorizationFailed = 31,
     /// The timestamp of a record is too far in the future. Not retriable.
     InvalidTimestamp = 32,
     /// The broker does not support this version of the request. Not retriable.
@@ -182,6 +188,8 @@ pub enum ErrorCode {
     /// The disk failed, or the replica stopped or lost the leadership (Kafka: KAFKA_STORAGE_ERROR). The request may have
     /// taken effect. A produced batch may be stored. Retriable.
     StorageError = 56,
+    /// The credentials are missing, invalid or expired (Kafka: SASL_AUTHENTICATION_FAILED). Not retriable.
+    AuthenticationFailed = 58,
     /// The replicas of the partition are already moving. Not retriable.
     ReassignmentInProgress = 60,
     /// The group still has members, so it cannot be deleted, and its offsets cannot be reset. Not retriable.
@@ -202,6 +210,10 @@ pub enum ErrorCode {
     InvalidRecord = 87,
     /// A quota is exceeded. Retriable.
     ThrottlingQuotaExceeded = 89,
+    /// The user, role or token does not exist. Not retriable.
+    ResourceNotFound = 91,
+    /// The user or role exists already. Not retriable.
+    DuplicateResource = 92,
     /// The broker does not know the topic id. A new topic may not have reached it yet. Retriable.
     UnknownTopicId = 100,
     /// The member no longer owns the partition. Not retriable.
@@ -220,6 +232,8 @@ pub enum ErrorCode {
     FetchFromLeader = 1003,
     /// The delivery state of a queue has reached a limit. Retriable.
     QueueStateFull = 1004,
+    /// The credentials of an open call have expired or were revoked. Retriable.
+    SessionEnded = 1005,
 }
 impl ErrorCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -245,6 +259,9 @@ impl ErrorCode {
             Self::InvalidGroupId => "ERROR_CODE_INVALID_GROUP_ID",
             Self::UnknownMemberId => "ERROR_CODE_UNKNOWN_MEMBER_ID",
             Self::InvalidSessionTimeout => "ERROR_CODE_INVALID_SESSION_TIMEOUT",
+            Self::TopicAuthorizationFailed => "ERROR_CODE_TOPIC_AUTHORIZATION_FAILED",
+            Self::GroupAuthorizationFailed => "ERROR_CODE_GROUP_AUTHORIZATION_FAILED",
+            Self::ClusterAuthorizationFailed => "ERROR_CODE_CLUSTER_AUTHORIZATION_FAILED",
             Self::InvalidTimestamp => "ERROR_CODE_INVALID_TIMESTAMP",
             Self::UnsupportedVersion => "ERROR_CODE_UNSUPPORTED_VERSION",
             Self::TopicAlreadyExists => "ERROR_CODE_TOPIC_ALREADY_EXISTS",
@@ -259,6 +276,7 @@ impl ErrorCode {
             Self::InvalidProducerEpoch => "ERROR_CODE_INVALID_PRODUCER_EPOCH",
             Self::InvalidTxnState => "ERROR_CODE_INVALID_TXN_STATE",
             Self::StorageError => "ERROR_CODE_STORAGE_ERROR",
+            Self::AuthenticationFailed => "ERROR_CODE_AUTHENTICATION_FAILED",
             Self::ReassignmentInProgress => "ERROR_CODE_REASSIGNMENT_IN_PROGRESS",
             Self::NonEmptyGroup => "ERROR_CODE_NON_EMPTY_GROUP",
             Self::GroupIdNotFound => "ERROR_CODE_GROUP_ID_NOT_FOUND",
@@ -269,6 +287,8 @@ impl ErrorCode {
             Self::FencedInstanceId => "ERROR_CODE_FENCED_INSTANCE_ID",
             Self::InvalidRecord => "ERROR_CODE_INVALID_RECORD",
             Self::ThrottlingQuotaExceeded => "ERROR_CODE_THROTTLING_QUOTA_EXCEEDED",
+            Self::ResourceNotFound => "ERROR_CODE_RESOURCE_NOT_FOUND",
+            Self::DuplicateResource => "ERROR_CODE_DUPLICATE_RESOURCE",
             Self::UnknownTopicId => "ERROR_CODE_UNKNOWN_TOPIC_ID",
             Self::FencedMemberEpoch => "ERROR_CODE_FENCED_MEMBER_EPOCH",
             Self::StaleMemberEpoch => "ERROR_CODE_STALE_MEMBER_EPOCH",
@@ -278,6 +298,7 @@ impl ErrorCode {
             Self::Overloaded => "ERROR_CODE_OVERLOADED",
             Self::FetchFromLeader => "ERROR_CODE_FETCH_FROM_LEADER",
             Self::QueueStateFull => "ERROR_CODE_QUEUE_STATE_FULL",
+            Self::SessionEnded => "ERROR_CODE_SESSION_ENDED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -304,6 +325,15 @@ impl ErrorCode {
             "ERROR_CODE_INVALID_GROUP_ID" => Some(Self::InvalidGroupId),
             "ERROR_CODE_UNKNOWN_MEMBER_ID" => Some(Self::UnknownMemberId),
             "ERROR_CODE_INVALID_SESSION_TIMEOUT" => Some(Self::InvalidSessionTimeout),
+            "ERROR_CODE_TOPIC_AUTHORIZATION_FAILED" => {
+                Some(Self::TopicAuthorizationFailed)
+            }
+            "ERROR_CODE_GROUP_AUTHORIZATION_FAILED" => {
+                Some(Self::GroupAuthorizationFailed)
+            }
+            "ERROR_CODE_CLUSTER_AUTHORIZATION_FAILED" => {
+                Some(Self::ClusterAuthorizationFailed)
+            }
             "ERROR_CODE_INVALID_TIMESTAMP" => Some(Self::InvalidTimestamp),
             "ERROR_CODE_UNSUPPORTED_VERSION" => Some(Self::UnsupportedVersion),
             "ERROR_CODE_TOPIC_ALREADY_EXISTS" => Some(Self::TopicAlreadyExists),
@@ -322,6 +352,7 @@ impl ErrorCode {
             "ERROR_CODE_INVALID_PRODUCER_EPOCH" => Some(Self::InvalidProducerEpoch),
             "ERROR_CODE_INVALID_TXN_STATE" => Some(Self::InvalidTxnState),
             "ERROR_CODE_STORAGE_ERROR" => Some(Self::StorageError),
+            "ERROR_CODE_AUTHENTICATION_FAILED" => Some(Self::AuthenticationFailed),
             "ERROR_CODE_REASSIGNMENT_IN_PROGRESS" => Some(Self::ReassignmentInProgress),
             "ERROR_CODE_NON_EMPTY_GROUP" => Some(Self::NonEmptyGroup),
             "ERROR_CODE_GROUP_ID_NOT_FOUND" => Some(Self::GroupIdNotFound),
@@ -334,6 +365,8 @@ impl ErrorCode {
             "ERROR_CODE_FENCED_INSTANCE_ID" => Some(Self::FencedInstanceId),
             "ERROR_CODE_INVALID_RECORD" => Some(Self::InvalidRecord),
             "ERROR_CODE_THROTTLING_QUOTA_EXCEEDED" => Some(Self::ThrottlingQuotaExceeded),
+            "ERROR_CODE_RESOURCE_NOT_FOUND" => Some(Self::ResourceNotFound),
+            "ERROR_CODE_DUPLICATE_RESOURCE" => Some(Self::DuplicateResource),
             "ERROR_CODE_UNKNOWN_TOPIC_ID" => Some(Self::UnknownTopicId),
             "ERROR_CODE_FENCED_MEMBER_EPOCH" => Some(Self::FencedMemberEpoch),
             "ERROR_CODE_STALE_MEMBER_EPOCH" => Some(Self::StaleMemberEpoch),
@@ -343,6 +376,7 @@ impl ErrorCode {
             "ERROR_CODE_OVERLOADED" => Some(Self::Overloaded),
             "ERROR_CODE_FETCH_FROM_LEADER" => Some(Self::FetchFromLeader),
             "ERROR_CODE_QUEUE_STATE_FULL" => Some(Self::QueueStateFull),
+            "ERROR_CODE_SESSION_ENDED" => Some(Self::SessionEnded),
             _ => None,
         }
     }
@@ -7334,6 +7368,2065 @@ pub mod queues_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "tidelog.v1.Queues";
     impl<T> tonic::server::NamedService for QueuesServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Confirms a change.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SecurityChanged {}
+/// A message of the client in a login.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LoginRequest {
+    /// `SCRAM-SHA-256` or `SCRAM-SHA-512`. Read from the first request only.
+    #[prost(string, tag = "1")]
+    pub mechanism: ::prost::alloc::string::String,
+    /// The SCRAM message, at most 1,024 bytes.
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+}
+/// A message of the broker in a login.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LoginResponse {
+    /// The SCRAM message.
+    #[prost(string, tag = "1")]
+    pub message: ::prost::alloc::string::String,
+    /// The session token, which every broker accepts. Empty in the first response.
+    #[prost(string, tag = "2")]
+    pub token: ::prost::alloc::string::String,
+    /// How long the token is valid, in milliseconds.
+    #[prost(uint64, tag = "3")]
+    pub lifetime_ms: u64,
+}
+/// Asks for the identity of the caller.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeCallerRequest {}
+/// The identity of the caller.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeCallerResponse {
+    /// The user. Absent: the caller is anonymous.
+    #[prost(string, optional, tag = "1")]
+    pub user: ::core::option::Option<::prost::alloc::string::String>,
+    /// The roles in force for these credentials.
+    #[prost(string, repeated, tag = "2")]
+    pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The kind of the credentials: `password`, `token`, `certificate`, `jwt` or `cluster-secret`. Empty if anonymous.
+    #[prost(string, tag = "3")]
+    pub method: ::prost::alloc::string::String,
+    /// When the credentials expire, in milliseconds since the Unix epoch. Absent: never.
+    #[prost(int64, optional, tag = "4")]
+    pub expires_ms: ::core::option::Option<i64>,
+    /// The access mode of the cluster.
+    #[prost(enumeration = "AccessMode", tag = "5")]
+    pub mode: i32,
+}
+/// What a broker stores instead of a password (RFC 5802, section 3). The client computes it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct PasswordVerifier {
+    /// `SCRAM-SHA-256` or `SCRAM-SHA-512`.
+    #[prost(string, tag = "1")]
+    pub mechanism: ::prost::alloc::string::String,
+    /// 16 to 64 random bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub salt: ::prost::bytes::Bytes,
+    /// Iterations of PBKDF2, 4,096 to 16,384.
+    #[prost(uint32, tag = "3")]
+    pub iterations: u32,
+    /// `StoredKey`.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub stored_key: ::prost::bytes::Bytes,
+    /// `ServerKey`.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub server_key: ::prost::bytes::Bytes,
+}
+/// Allows or denies one operation. A rule that denies takes precedence, and what no rule allows is denied.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Rule {
+    /// Whether the rule denies.
+    #[prost(bool, tag = "1")]
+    pub deny: bool,
+    /// `read`, `write`, `create`, `delete`, `alter`, `describe`, `describe-configs`, `alter-configs` or `all`.
+    #[prost(string, tag = "2")]
+    pub operation: ::prost::alloc::string::String,
+    /// `topic:NAME`, `group:NAME`, `cluster` or `security`. A name that ends in `*` is a prefix. Queues count as groups.
+    #[prost(string, tag = "3")]
+    pub resource: ::prost::alloc::string::String,
+}
+/// The rates that one user may use on each broker. 0 means unlimited.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Quota {
+    /// Produced bytes per second.
+    #[prost(uint64, tag = "1")]
+    pub produce_bytes: u64,
+    /// Fetched bytes per second.
+    #[prost(uint64, tag = "2")]
+    pub fetch_bytes: u64,
+    /// Administrative calls per second.
+    #[prost(uint64, tag = "3")]
+    pub requests: u64,
+}
+/// A user to create.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateUserRequest {
+    /// 1 to 64 letters, digits and the characters `._-@+`, starting with a letter or digit.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The roles of the user.
+    #[prost(string, repeated, tag = "2")]
+    pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// At most one verifier for each mechanism. Empty: the user cannot log in with a password.
+    #[prost(message, repeated, tag = "3")]
+    pub verifiers: ::prost::alloc::vec::Vec<PasswordVerifier>,
+}
+/// Changes of a user, applied atomically.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AlterUserRequest {
+    /// The user.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The verifiers of a new password, which ends the user's sessions. Empty: the password stays.
+    #[prost(message, repeated, tag = "2")]
+    pub verifiers: ::prost::alloc::vec::Vec<PasswordVerifier>,
+    /// Enables or disables all credentials of the user. Absent: no change.
+    #[prost(bool, optional, tag = "3")]
+    pub enabled: ::core::option::Option<bool>,
+    /// Roles to give to the user.
+    #[prost(string, repeated, tag = "4")]
+    pub add_roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Roles to take from the user.
+    #[prost(string, repeated, tag = "5")]
+    pub remove_roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Subject alternative names of client certificates that identify the user: `dns:NAME` or `uri:URI`.
+    #[prost(string, repeated, tag = "6")]
+    pub add_certificate_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names of client certificates that no longer identify the user.
+    #[prost(string, repeated, tag = "7")]
+    pub remove_certificate_names: ::prost::alloc::vec::Vec<
+        ::prost::alloc::string::String,
+    >,
+    /// Ends all sessions of the user. Its API tokens stay valid.
+    #[prost(bool, tag = "8")]
+    pub end_sessions: bool,
+}
+/// A user to delete.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteUserRequest {
+    /// The user.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+/// Asks for all users.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListUsersRequest {}
+/// All users.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListUsersResponse {
+    /// The users, sorted by name.
+    #[prost(message, repeated, tag = "1")]
+    pub users: ::prost::alloc::vec::Vec<User>,
+    /// The quota of users that have none of their own.
+    #[prost(message, optional, tag = "2")]
+    pub default_quota: ::core::option::Option<Quota>,
+}
+/// A user.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct User {
+    /// The name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The roles.
+    #[prost(string, repeated, tag = "2")]
+    pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the user's credentials are accepted.
+    #[prost(bool, tag = "3")]
+    pub enabled: bool,
+    /// Whether the user has a password.
+    #[prost(bool, tag = "4")]
+    pub has_password: bool,
+    /// The names of the client certificates that identify the user.
+    #[prost(string, repeated, tag = "5")]
+    pub certificate_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The user's own rules, without those of its roles.
+    #[prost(message, repeated, tag = "6")]
+    pub rules: ::prost::alloc::vec::Vec<Rule>,
+    /// The user's own quota. Absent: the default applies.
+    #[prost(message, optional, tag = "7")]
+    pub quota: ::core::option::Option<Quota>,
+}
+/// A role to create.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateRoleRequest {
+    /// The name, with the same characters as that of a user.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The rules.
+    #[prost(message, repeated, tag = "2")]
+    pub rules: ::prost::alloc::vec::Vec<Rule>,
+}
+/// A role to delete.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteRoleRequest {
+    /// The role.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+/// Asks for all roles.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListRolesRequest {}
+/// All roles.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListRolesResponse {
+    /// The roles, those that are built in first.
+    #[prost(message, repeated, tag = "1")]
+    pub roles: ::prost::alloc::vec::Vec<Role>,
+}
+/// A named set of rules.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Role {
+    /// The name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether the role is built in, and cannot be changed.
+    #[prost(bool, tag = "2")]
+    pub built_in: bool,
+    /// The rules.
+    #[prost(message, repeated, tag = "3")]
+    pub rules: ::prost::alloc::vec::Vec<Rule>,
+}
+/// Changes of rules.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeRulesRequest {
+    /// `user:NAME` or `role:NAME`.
+    #[prost(string, tag = "1")]
+    pub grantee: ::prost::alloc::string::String,
+    /// Rules to add.
+    #[prost(message, repeated, tag = "2")]
+    pub add: ::prost::alloc::vec::Vec<Rule>,
+    /// Rules to remove.
+    #[prost(message, repeated, tag = "3")]
+    pub remove: ::prost::alloc::vec::Vec<Rule>,
+}
+/// An operation to evaluate.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckAccessRequest {
+    /// The user.
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// The operation, as in `Rule`.
+    #[prost(string, tag = "2")]
+    pub operation: ::prost::alloc::string::String,
+    /// The resource, as in `Rule`, but not a prefix.
+    #[prost(string, tag = "3")]
+    pub resource: ::prost::alloc::string::String,
+}
+/// The rule that decides about an operation.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckAccessResponse {
+    /// The rule. Absent: no rule applies, so the operation is denied.
+    #[prost(message, optional, tag = "1")]
+    pub rule: ::core::option::Option<Rule>,
+    /// The holder of the rule: `user:NAME` or `role:NAME`.
+    #[prost(string, tag = "2")]
+    pub grantee: ::prost::alloc::string::String,
+}
+/// An API token to create.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateTokenRequest {
+    /// The user that the token identifies. Empty: the caller.
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// Restricts the token to these roles of the user; the user's own rules then only deny. Empty: no restriction.
+    #[prost(string, repeated, tag = "2")]
+    pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// How long the token is valid, in milliseconds. 0: one year.
+    #[prost(uint64, tag = "3")]
+    pub lifetime_ms: u64,
+    /// What the token is for, at most 128 bytes.
+    #[prost(string, tag = "4")]
+    pub description: ::prost::alloc::string::String,
+}
+/// A new API token.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateTokenResponse {
+    /// The token. Brokers store only its hash, so it cannot be shown again.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    /// What `ListTokens` shows of it.
+    #[prost(message, optional, tag = "2")]
+    pub listed: ::core::option::Option<Token>,
+}
+/// An API token to revoke.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteTokenRequest {
+    /// The token's ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+/// Asks for API tokens.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTokensRequest {}
+/// API tokens.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTokensResponse {
+    /// The tokens, sorted by ID.
+    #[prost(message, repeated, tag = "1")]
+    pub tokens: ::prost::alloc::vec::Vec<Token>,
+}
+/// An API token, without its secret.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Token {
+    /// The ID: 16 hexadecimal digits, which follow `tidelog_` in the token.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The user that the token identifies.
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    /// The roles to which the token is restricted. Empty: no restriction.
+    #[prost(string, repeated, tag = "3")]
+    pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// When the token expires, in milliseconds since the Unix epoch.
+    #[prost(int64, tag = "4")]
+    pub expires_ms: i64,
+    /// What the token is for.
+    #[prost(string, tag = "5")]
+    pub description: ::prost::alloc::string::String,
+}
+/// A join token to create.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateJoinTokenRequest {
+    /// The ID of the broker that may use the token. Absent: the first broker that presents it.
+    #[prost(uint32, optional, tag = "1")]
+    pub broker_id: ::core::option::Option<u32>,
+    /// How long the token is valid, in milliseconds. 0: one hour.
+    #[prost(uint64, tag = "2")]
+    pub lifetime_ms: u64,
+}
+/// A new join token.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateJoinTokenResponse {
+    /// The token, for the config `join_token_file`.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    /// When the token expires, in milliseconds since the Unix epoch.
+    #[prost(int64, tag = "2")]
+    pub expires_ms: i64,
+}
+/// Changes of the cluster's access settings.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetAccessRequest {
+    /// The new mode. Unspecified: no change. LOGIN also requires brokers to authenticate, and is accepted only from a user
+    /// that may alter `security`.
+    #[prost(enumeration = "AccessMode", tag = "1")]
+    pub mode: i32,
+    /// Whether brokers must prove to each other that they know the cluster secret. To require it, all brokers must be
+    /// online and have the same secret. Absent: no change.
+    #[prost(bool, optional, tag = "2")]
+    pub brokers_authenticate: ::core::option::Option<bool>,
+}
+/// Asks for the access settings.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeAccessRequest {}
+/// The access settings of the cluster and of this broker.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeAccessResponse {
+    /// The access mode of the cluster.
+    #[prost(enumeration = "AccessMode", tag = "1")]
+    pub mode: i32,
+    /// Whether brokers must prove to each other that they know the cluster secret.
+    #[prost(bool, tag = "2")]
+    pub brokers_authenticate: bool,
+    /// This broker's config `tls`: `off`, `optional` or `required`.
+    #[prost(string, tag = "3")]
+    pub tls: ::prost::alloc::string::String,
+    /// Set if other hosts can use this broker without a login, and `allow_anonymous` is off: the warning with its remedy.
+    #[prost(string, optional, tag = "4")]
+    pub exposure: ::core::option::Option<::prost::alloc::string::String>,
+    /// When a password was last reset with the cluster secret, in milliseconds since the Unix epoch. Absent: never.
+    #[prost(int64, optional, tag = "5")]
+    pub recovered_ms: ::core::option::Option<i64>,
+    /// The anonymous callers of this broker while no login is required, and in a dry run also what users are not allowed
+    /// to do. At most 1,000, the most recent first.
+    #[prost(message, repeated, tag = "6")]
+    pub callers: ::prost::alloc::vec::Vec<UnauthorizedCaller>,
+}
+/// Calls that a required login would refuse.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnauthorizedCaller {
+    /// The caller's IP address.
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// The user. Absent: the caller is anonymous.
+    #[prost(string, optional, tag = "2")]
+    pub user: ::core::option::Option<::prost::alloc::string::String>,
+    /// The missing permission, such as `write topic:orders`. Empty if the caller is anonymous.
+    #[prost(string, tag = "3")]
+    pub permission: ::prost::alloc::string::String,
+    /// The number of calls.
+    #[prost(uint64, tag = "4")]
+    pub calls: u64,
+    /// The time of the last call, in milliseconds since the Unix epoch.
+    #[prost(int64, tag = "5")]
+    pub last_ms: i64,
+}
+/// A quota to set.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetQuotaRequest {
+    /// The user. Absent: the default for users that have no quota of their own.
+    #[prost(string, optional, tag = "1")]
+    pub user: ::core::option::Option<::prost::alloc::string::String>,
+    /// The quota. Absent: removes it.
+    #[prost(message, optional, tag = "2")]
+    pub quota: ::core::option::Option<Quota>,
+}
+/// Which callers a cluster serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AccessMode {
+    /// Not set.
+    Unspecified = 0,
+    /// Every caller may do everything, except altering `security` once an admin has a password. Credentials that a
+    /// caller sends are checked nevertheless.
+    Open = 1,
+    /// Like OPEN, but brokers record what LOGIN would refuse.
+    DryRun = 2,
+    /// Callers must authenticate, and may do what their rules allow.
+    Login = 3,
+}
+impl AccessMode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ACCESS_MODE_UNSPECIFIED",
+            Self::Open => "ACCESS_MODE_OPEN",
+            Self::DryRun => "ACCESS_MODE_DRY_RUN",
+            Self::Login => "ACCESS_MODE_LOGIN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ACCESS_MODE_UNSPECIFIED" => Some(Self::Unspecified),
+            "ACCESS_MODE_OPEN" => Some(Self::Open),
+            "ACCESS_MODE_DRY_RUN" => Some(Self::DryRun),
+            "ACCESS_MODE_LOGIN" => Some(Self::Login),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "client")]
+pub mod security_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Security: logins, users, roles, rules, tokens and quotas. Changes need cluster version 2.
+    ///
+    /// A caller authenticates with the header `authorization: Bearer TOKEN` on each call, or with a client certificate. The
+    /// token is an API token, a session token from `Login`, or a JWT. Without valid credentials, a call ends with the status
+    /// UNAUTHENTICATED. When the credentials of an open stream expire or are revoked, it ends with SESSION_ENDED.
+    ///
+    /// All errors of this service end the call with a status. A change returns once all online brokers have applied it.
+    #[derive(Debug, Clone)]
+    pub struct SecurityClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> SecurityClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SecurityClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            SecurityClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Logs in with a password, by SCRAM (RFC 5802): two requests, two responses. Needs no other credentials.
+        pub async fn login(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::LoginRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::LoginResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/Login",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("tidelog.v1.Security", "Login"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Describes the caller.
+        pub async fn describe_caller(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeCallerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeCallerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/DescribeCaller",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "DescribeCaller"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates a user.
+        pub async fn create_user(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateUserRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/CreateUser",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "CreateUser"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes a user. Users may change their own password within five minutes after a login.
+        pub async fn alter_user(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AlterUserRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/AlterUser",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "AlterUser"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes a user with its rules and tokens.
+        pub async fn delete_user(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteUserRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/DeleteUser",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "DeleteUser"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the users.
+        pub async fn list_users(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListUsersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListUsersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/ListUsers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "ListUsers"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates a role.
+        pub async fn create_role(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateRoleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/CreateRole",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "CreateRole"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes a role with its rules, and takes it from all users.
+        pub async fn delete_role(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteRoleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/DeleteRole",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "DeleteRole"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the roles, including those that are built in.
+        pub async fn list_roles(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListRolesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListRolesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/ListRoles",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "ListRoles"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds and removes rules of a user or role, atomically. Idempotent.
+        pub async fn change_rules(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeRulesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/ChangeRules",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "ChangeRules"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Evaluates the rules for a user, whatever the access mode.
+        pub async fn check_access(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckAccessResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/CheckAccess",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "CheckAccess"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates an API token. Users may create their own after a login with a password.
+        pub async fn create_token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/CreateToken",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "CreateToken"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Revokes an API token. Users may revoke their own.
+        pub async fn delete_token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/DeleteToken",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "DeleteToken"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists API tokens: all of them, or the caller's own if it may not describe `security`.
+        pub async fn list_tokens(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTokensRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTokensResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/ListTokens",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "ListTokens"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates a token with which one new broker gets the cluster secret.
+        pub async fn create_join_token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateJoinTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateJoinTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/CreateJoinToken",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "CreateJoinToken"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets which callers the cluster serves.
+        pub async fn set_access(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/SetAccess",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "SetAccess"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Describes which callers the cluster serves, and the callers of this broker that a required login would refuse.
+        pub async fn describe_access(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeAccessResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/DescribeAccess",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "DescribeAccess"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets the quota of a user, or the default quota.
+        pub async fn set_quota(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetQuotaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/SetQuota",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "SetQuota"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "server")]
+pub mod security_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with SecurityServer.
+    #[async_trait]
+    pub trait Security: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Login method.
+        type LoginStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::LoginResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Logs in with a password, by SCRAM (RFC 5802): two requests, two responses. Needs no other credentials.
+        async fn login(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::LoginRequest>>,
+        ) -> std::result::Result<tonic::Response<Self::LoginStream>, tonic::Status>;
+        /// Describes the caller.
+        async fn describe_caller(
+            &self,
+            request: tonic::Request<super::DescribeCallerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeCallerResponse>,
+            tonic::Status,
+        >;
+        /// Creates a user.
+        async fn create_user(
+            &self,
+            request: tonic::Request<super::CreateUserRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Changes a user. Users may change their own password within five minutes after a login.
+        async fn alter_user(
+            &self,
+            request: tonic::Request<super::AlterUserRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Deletes a user with its rules and tokens.
+        async fn delete_user(
+            &self,
+            request: tonic::Request<super::DeleteUserRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Lists the users.
+        async fn list_users(
+            &self,
+            request: tonic::Request<super::ListUsersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListUsersResponse>,
+            tonic::Status,
+        >;
+        /// Creates a role.
+        async fn create_role(
+            &self,
+            request: tonic::Request<super::CreateRoleRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Deletes a role with its rules, and takes it from all users.
+        async fn delete_role(
+            &self,
+            request: tonic::Request<super::DeleteRoleRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Lists the roles, including those that are built in.
+        async fn list_roles(
+            &self,
+            request: tonic::Request<super::ListRolesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListRolesResponse>,
+            tonic::Status,
+        >;
+        /// Adds and removes rules of a user or role, atomically. Idempotent.
+        async fn change_rules(
+            &self,
+            request: tonic::Request<super::ChangeRulesRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Evaluates the rules for a user, whatever the access mode.
+        async fn check_access(
+            &self,
+            request: tonic::Request<super::CheckAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckAccessResponse>,
+            tonic::Status,
+        >;
+        /// Creates an API token. Users may create their own after a login with a password.
+        async fn create_token(
+            &self,
+            request: tonic::Request<super::CreateTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        >;
+        /// Revokes an API token. Users may revoke their own.
+        async fn delete_token(
+            &self,
+            request: tonic::Request<super::DeleteTokenRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Lists API tokens: all of them, or the caller's own if it may not describe `security`.
+        async fn list_tokens(
+            &self,
+            request: tonic::Request<super::ListTokensRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTokensResponse>,
+            tonic::Status,
+        >;
+        /// Creates a token with which one new broker gets the cluster secret.
+        async fn create_join_token(
+            &self,
+            request: tonic::Request<super::CreateJoinTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateJoinTokenResponse>,
+            tonic::Status,
+        >;
+        /// Sets which callers the cluster serves.
+        async fn set_access(
+            &self,
+            request: tonic::Request<super::SetAccessRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Describes which callers the cluster serves, and the callers of this broker that a required login would refuse.
+        async fn describe_access(
+            &self,
+            request: tonic::Request<super::DescribeAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeAccessResponse>,
+            tonic::Status,
+        >;
+        /// Sets the quota of a user, or the default quota.
+        async fn set_quota(
+            &self,
+            request: tonic::Request<super::SetQuotaRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+    }
+    /// Security: logins, users, roles, rules, tokens and quotas. Changes need cluster version 2.
+    ///
+    /// A caller authenticates with the header `authorization: Bearer TOKEN` on each call, or with a client certificate. The
+    /// token is an API token, a session token from `Login`, or a JWT. Without valid credentials, a call ends with the status
+    /// UNAUTHENTICATED. When the credentials of an open stream expire or are revoked, it ends with SESSION_ENDED.
+    ///
+    /// All errors of this service end the call with a status. A change returns once all online brokers have applied it.
+    #[derive(Debug)]
+    pub struct SecurityServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> SecurityServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for SecurityServer<T>
+    where
+        T: Security,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/tidelog.v1.Security/Login" => {
+                    #[allow(non_camel_case_types)]
+                    struct LoginSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::StreamingService<super::LoginRequest>
+                    for LoginSvc<T> {
+                        type Response = super::LoginResponse;
+                        type ResponseStream = T::LoginStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::LoginRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::login(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LoginSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/DescribeCaller" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeCallerSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::DescribeCallerRequest>
+                    for DescribeCallerSvc<T> {
+                        type Response = super::DescribeCallerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeCallerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::describe_caller(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeCallerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/CreateUser" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateUserSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::CreateUserRequest>
+                    for CreateUserSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateUserRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::create_user(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateUserSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/AlterUser" => {
+                    #[allow(non_camel_case_types)]
+                    struct AlterUserSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::AlterUserRequest>
+                    for AlterUserSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AlterUserRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::alter_user(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AlterUserSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/DeleteUser" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteUserSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::DeleteUserRequest>
+                    for DeleteUserSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteUserRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::delete_user(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteUserSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/ListUsers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListUsersSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::ListUsersRequest>
+                    for ListUsersSvc<T> {
+                        type Response = super::ListUsersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListUsersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::list_users(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListUsersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/CreateRole" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateRoleSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::CreateRoleRequest>
+                    for CreateRoleSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateRoleRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::create_role(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateRoleSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/DeleteRole" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteRoleSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::DeleteRoleRequest>
+                    for DeleteRoleSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteRoleRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::delete_role(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteRoleSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/ListRoles" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListRolesSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::ListRolesRequest>
+                    for ListRolesSvc<T> {
+                        type Response = super::ListRolesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListRolesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::list_roles(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListRolesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/ChangeRules" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeRulesSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::ChangeRulesRequest>
+                    for ChangeRulesSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeRulesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::change_rules(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeRulesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/CheckAccess" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckAccessSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::CheckAccessRequest>
+                    for CheckAccessSvc<T> {
+                        type Response = super::CheckAccessResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::check_access(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckAccessSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/CreateToken" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateTokenSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::CreateTokenRequest>
+                    for CreateTokenSvc<T> {
+                        type Response = super::CreateTokenResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateTokenRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::create_token(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateTokenSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/DeleteToken" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteTokenSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::DeleteTokenRequest>
+                    for DeleteTokenSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteTokenRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::delete_token(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteTokenSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/ListTokens" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTokensSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::ListTokensRequest>
+                    for ListTokensSvc<T> {
+                        type Response = super::ListTokensResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTokensRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::list_tokens(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTokensSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/CreateJoinToken" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateJoinTokenSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::CreateJoinTokenRequest>
+                    for CreateJoinTokenSvc<T> {
+                        type Response = super::CreateJoinTokenResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateJoinTokenRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::create_join_token(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateJoinTokenSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/SetAccess" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetAccessSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::SetAccessRequest>
+                    for SetAccessSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::set_access(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetAccessSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/DescribeAccess" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeAccessSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::DescribeAccessRequest>
+                    for DescribeAccessSvc<T> {
+                        type Response = super::DescribeAccessResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::describe_access(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeAccessSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/SetQuota" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetQuotaSvc<T: Security>(pub Arc<T>);
+                    impl<T: Security> tonic::server::UnaryService<super::SetQuotaRequest>
+                    for SetQuotaSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetQuotaRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::set_quota(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetQuotaSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for SecurityServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "tidelog.v1.Security";
+    impl<T> tonic::server::NamedService for SecurityServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

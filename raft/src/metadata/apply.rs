@@ -21,13 +21,19 @@ pub(crate) mod test_commands;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::RaftIndex;
 
 pub(super) use allocate_producer_ids::PRODUCER_IDS_END;
 
 use super::command::ConfigChange;
-use super::{LimitPassed, MetadataCommand, MetadataError, MetadataLimit, MetadataOutcome, MetadataState};
+use super::security::SecurityCommand;
+use super::state::Cluster;
+use super::{
+    ClusterVersion, LimitPassed, MetadataCommand, MetadataError, MetadataLimit, MetadataOutcome, MetadataState,
+};
 
 /// The outcome of a command, or its rejection.
 type Applied = Result<MetadataOutcome, MetadataError>;
@@ -100,8 +106,19 @@ impl MetadataState {
             MetadataCommand::RemoveBroker { broker_id } => self.remove_broker(*broker_id),
             MetadataCommand::PutQueue(command) => self.put_queue(cluster, command),
             MetadataCommand::DeleteQueue { name } => self.delete_queue(name),
+            MetadataCommand::Security(command) => self.change_security(cluster, command),
             MetadataCommand::ReplicaDataDeleted { broker_id, topic_id } => self.confirm_deletion(*broker_id, *topic_id),
         }
+    }
+
+    fn change_security(&mut self, cluster: Cluster, command: &SecurityCommand) -> Applied {
+        cluster.require(ClusterVersion::SECOND)?;
+        let next = self.security.changed(command, &self.brokers)?;
+        if next.version == self.security.version {
+            return Ok(MetadataOutcome::Unchanged);
+        }
+        self.security = Arc::new(next);
+        Ok(MetadataOutcome::SecurityChanged)
     }
 }
 

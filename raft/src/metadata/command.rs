@@ -3,6 +3,7 @@
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 
+use super::security::SecurityCommand;
 use super::{Address, BootId, ClusterId, ClusterVersion, DirectoryId, Rack};
 use crate::replica_id::ReplicaId;
 
@@ -122,6 +123,8 @@ pub enum MetadataCommand {
         /// Name.
         name: GroupId,
     },
+    /// Changes users, roles, tokens or access settings. Requires [`ClusterVersion::SECOND`].
+    Security(SecurityCommand),
     /// Confirms that a broker has deleted all data of a deleted topic.
     ReplicaDataDeleted {
         /// Broker ID.

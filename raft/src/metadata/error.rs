@@ -7,6 +7,7 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicId, TopicName};
 use tidelog_proto::text::Counted;
 
+use super::security::SecurityError;
 use super::{ClusterId, ClusterVersion, DirectoryId, LimitPassed, QueueConfigError, TopicConfigError};
 
 /// Error from a rejected command. The state is unchanged.
@@ -222,6 +223,9 @@ pub enum MetadataError {
     /// All numeric queue IDs are used.
     #[error("all queue numbers are used")]
     QueuesUsedUp,
+    /// A change of users, roles, tokens or access settings is rejected.
+    #[error(transparent)]
+    Security(#[from] SecurityError),
     /// A limit is exceeded.
     #[error(transparent)]
     Limit(#[from] LimitPassed),
@@ -300,6 +304,7 @@ impl MetadataError {
             Self::Assignment { error, .. } => error.code(),
             Self::Config(error) => error.code(),
             Self::QueueConfig(error) => error.code(),
+            Self::Security(error) => error.code(),
             Self::UnknownQueue { .. } => ErrorCode::GroupIdNotFound,
             Self::Limit(passed) => passed.code(),
         }

@@ -24,6 +24,7 @@ use crate::consensus::apply_result::{Applied, Outcome};
 use crate::consensus::entry::Proposal;
 use crate::consensus::replica_log::ReplicaLog;
 use crate::consensus::state_machine::kind::Machine;
+use crate::metadata::security::Security;
 use crate::metadata::state_machine::{MetadataMachine, MetadataView};
 use crate::metadata::{
     Address, DirectoryId, MetadataCommand, MetadataError, MetadataOutcome, MetadataState, StoredError,
@@ -86,6 +87,12 @@ impl MetadataGroup {
     #[must_use]
     pub fn state(&self) -> watch::Receiver<MetadataState> {
         self.local.state()
+    }
+
+    /// Watches the security settings of [`MetadataGroup::state`]. They are never older than that state.
+    #[must_use]
+    pub fn security(&self) -> watch::Receiver<Arc<Security>> {
+        self.local.view.security.subscribe()
     }
 
     /// Watches the leadership of the group.
@@ -163,6 +170,8 @@ impl MetadataGroup {
             Ok(Ok(response)) => response.into_inner(),
             // The broker that answered at this address is not the intended one, so try elsewhere.
             Ok(Err(status)) if status.code() == tonic::Code::NotFound => return Ok(Asked::Elsewhere(None)),
+            // That broker has rejected the connection before reading the command.
+            Ok(Err(status)) if status.code() == tonic::Code::Unauthenticated => return Ok(Asked::Elsewhere(None)),
             Ok(Err(status)) if status.code() == tonic::Code::FailedPrecondition => {
                 return Err(ProposeError::Unwelcome(status.message().to_owned()));
             }

@@ -38,6 +38,8 @@ pub enum MetadataOutcome {
     QueuePut(Arc<Queue>),
     /// The queue was deleted.
     QueueDeleted(GroupId),
+    /// Users, roles, tokens or access settings were changed.
+    SecurityChanged,
     /// The broker confirmed that it deleted the topic's data.
     ReplicaDataDeleted {
         /// Topic ID.

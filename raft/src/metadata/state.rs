@@ -8,6 +8,7 @@ use tidelog_proto::api::TopicSelector;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, ProducerId, RaftIndex, TopicId, TopicName};
 
+use super::security::Security;
 use super::{Broker, ClusterId, ClusterVersion, DeletedTopic, DirectoryId, MetadataError, Queue, RemovedBroker, Topic};
 use crate::queues::QueueNumber;
 use crate::replica_id::ReplicaId;
@@ -38,6 +39,7 @@ pub struct MetadataState {
     pub(super) queues: Arc<BTreeMap<GroupId, Arc<Queue>>>,
     /// The numeric ID of the most recently created queue; 0 if none was ever created.
     pub(super) last_queue: u32,
+    pub(super) security: Arc<Security>,
 }
 
 /// ID and version of the cluster.
@@ -84,6 +86,7 @@ impl MetadataState {
             next_producer_id: ProducerId::new(0),
             queues: Arc::default(),
             last_queue: 0,
+            security: Arc::default(),
         }
     }
 
@@ -114,10 +117,14 @@ impl MetadataState {
         self.cluster.map(|cluster| known.min().unwrap_or(cluster.version).min(ClusterVersion::NEWEST))
     }
 
-    /// Checks whether the cluster is unused: no topics, no consumer groups, and never more than one broker.
+    /// Checks whether the cluster is unused: no topics, consumer groups or users, and never more than one broker.
     #[must_use]
     pub fn holds_nothing(&self) -> bool {
-        self.brokers.len() <= 1 && self.removed.is_empty() && self.topics.is_empty() && self.deleted.is_empty()
+        self.brokers.len() <= 1
+            && self.security.version == 0
+            && self.removed.is_empty()
+            && self.topics.is_empty()
+            && self.deleted.is_empty()
     }
 
     /// Returns a registered broker.
@@ -219,6 +226,12 @@ impl MetadataState {
     /// Lists the queues, ordered by name.
     pub fn queues(&self) -> impl ExactSizeIterator<Item = &Arc<Queue>> {
         self.queues.values()
+    }
+
+    /// Returns the users, roles, tokens and access settings.
+    #[must_use]
+    pub fn security(&self) -> &Arc<Security> {
+        &self.security
     }
 
     /// Returns the first producer ID that is not allocated.

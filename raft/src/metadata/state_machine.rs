@@ -10,6 +10,7 @@ use tidelog_proto::ids::RaftIndex;
 use tokio::sync::watch;
 
 use crate::consensus::apply_result::{Outcome, foreign_entry};
+use crate::metadata::security::Security;
 use crate::metadata::{MetadataCommand, MetadataError, MetadataOutcome, MetadataState};
 use crate::snapshot::format::StateContent;
 
@@ -22,6 +23,9 @@ const OUTCOMES_MAX: usize = 1024;
 pub(crate) struct MetadataView {
     /// The latest applied metadata. The state machine publishes it.
     pub(crate) state: watch::Sender<MetadataState>,
+    /// The security settings of `state`. Every open stream watches them, so they have a channel that other changes of
+    /// the metadata do not wake.
+    pub(crate) security: watch::Sender<Arc<Security>>,
     /// Index of the last entry applied to `state`. Published by the state machine, after the state.
     pub(crate) applied: watch::Sender<RaftIndex>,
     /// Outcomes of the latest commands, oldest first.
@@ -31,7 +35,8 @@ pub(crate) struct MetadataView {
 impl MetadataView {
     pub(crate) fn new(state: MetadataState) -> Arc<Self> {
         let applied = watch::Sender::new(RaftIndex::ZERO);
-        Arc::new(Self { state: watch::Sender::new(state), applied, outcomes: Mutex::default() })
+        let security = watch::Sender::new(Arc::clone(state.security()));
+        Arc::new(Self { state: watch::Sender::new(state), security, applied, outcomes: Mutex::default() })
     }
 
     /// Returns the outcome of an applied command; `None` if it is no longer kept.
@@ -74,6 +79,13 @@ impl MetadataMachine {
 
     pub(crate) fn publish(&mut self, applied: RaftIndex) {
         let state = &self.state;
+        self.view.security.send_if_modified(|published| {
+            let is_newer = published.version < state.security().version;
+            if is_newer {
+                *published = Arc::clone(state.security());
+            }
+            is_newer
+        });
         self.view.state.send_if_modified(|published| {
             let is_newer = published.metadata_version() < state.metadata_version();
             if is_newer {

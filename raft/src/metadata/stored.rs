@@ -7,6 +7,7 @@ pub(crate) mod command;
 #[cfg(test)]
 mod command_tests;
 pub(crate) mod contradiction;
+mod security;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod snapshot_tests;

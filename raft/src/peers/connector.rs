@@ -5,14 +5,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, ready};
+use futures_util::{FutureExt, TryFutureExt};
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::peer_client::PeerClient;
 use tidelog_proto::ids::BrokerId;
 use tokio::time::timeout;
-use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Error};
+use tonic::{Code, Status};
 
 use crate::metadata::{Address, ClusterId};
 
@@ -33,11 +33,11 @@ const FRAME_BYTES_MAX: u32 = 512 * 1024;
 /// one message.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-type Connecting = BoxFuture<'static, Result<Channel, Error>>;
+type Connecting<E> = BoxFuture<'static, Result<Channel, E>>;
 
 /// Opens connections to other brokers, over TCP by default.
 #[derive(Clone)]
-pub struct Connector(Arc<dyn Fn(Endpoint) -> Connecting + Send + Sync>);
+pub struct Connector(Arc<dyn Fn(Endpoint, Option<BrokerId>) -> Connecting<Status> + Send + Sync>);
 
 /// A broker that answered at an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +48,8 @@ pub struct Found {
     pub broker_id: BrokerId,
     /// The members of the cluster, as known to the broker that answered. Empty if it does not report them.
     pub brokers: Vec<KnownBroker>,
+    /// Whether the broker requires the cluster secret, and the caller has failed to prove that it knows it.
+    pub requires_authentication: bool,
 }
 
 /// One of the brokers that a peer reports as members of its cluster.
@@ -63,8 +65,24 @@ pub struct KnownBroker {
 
 impl Connector {
     /// Creates a connector that opens connections with `connect`.
-    pub fn new(connect: impl Fn(Endpoint) -> Connecting + Send + Sync + 'static) -> Self {
+    pub fn new(connect: impl Fn(Endpoint) -> Connecting<Error> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(move |endpoint, _| {
+            connect(endpoint).map_err(|error| Status::from_error(Box::new(error))).boxed()
+        }))
+    }
+
+    /// Creates a connector that may authenticate each connection. `connect` also receives the ID of the broker that is
+    /// expected at the endpoint, if it is known.
+    pub fn authenticating(
+        connect: impl Fn(Endpoint, Option<BrokerId>) -> Connecting<Status> + Send + Sync + 'static,
+    ) -> Self {
         Self(Arc::new(connect))
+    }
+
+    /// Connects to an endpoint, at which the broker `to` is expected.
+    #[must_use]
+    pub fn open(&self, endpoint: Endpoint, to: Option<BrokerId>) -> Connecting<Status> {
+        (self.0)(endpoint, to)
     }
 
     /// Asks which broker listens at an address.
@@ -72,39 +90,56 @@ impl Connector {
     /// # Errors
     /// Fails if nothing answers, or if the answer does not come from a Tidelog broker.
     pub async fn ask_who_is_at(&self, address: &Address) -> Result<Found, String> {
-        self.describe(address, peer::DescribeRequest::default()).await
+        let found = self.describe(address, None, peer::DescribeRequest::default()).await?;
+        if !found.requires_authentication {
+            return Ok(found);
+        }
+        // Only now is the broker's ID known, without which a connection cannot be authenticated.
+        match self.connect(address, Some(found.broker_id)).await {
+            Err(status) if status.code() == Code::Unauthenticated => Ok(found),
+            connected => described(ready(connected), peer::DescribeRequest::default()).await,
+        }
     }
 
     /// Sends a describe request, with or without a handshake.
-    pub(super) async fn describe(&self, address: &Address, request: peer::DescribeRequest) -> Result<Found, String> {
-        let described = async { self.connect(address).await?.describe(request).await };
-        let described = timeout(CONNECT_TIMEOUT * 2, described).await.map_err(|_| "no answer".to_owned())?;
-        let described = described.map_err(|status| status.message().to_owned())?.into_inner();
-        let id = <[u8; 16]>::try_from(described.cluster_id.as_ref()).map_err(|_| "a cluster id must have 16 bytes")?;
-        let known = |known: peer::KnownBroker| {
-            let address = Address::new(known.address).ok()?;
-            Some(KnownBroker { broker_id: BrokerId::new(known.broker_id), address, is_registered: known.registered })
-        };
-        Ok(Found {
-            cluster_id: ClusterId::new(id),
-            broker_id: BrokerId::new(described.broker_id),
-            brokers: described.brokers.into_iter().filter_map(known).collect(),
-        })
+    pub(super) async fn describe(
+        &self,
+        address: &Address,
+        to: Option<BrokerId>,
+        request: peer::DescribeRequest,
+    ) -> Result<Found, String> {
+        described(self.connect(address, to), request).await
     }
 
     /// Connects to the peer API of the broker at an address.
-    pub(super) async fn connect(&self, address: &Address) -> Result<PeerClient<Channel>, Status> {
-        Ok(PeerClient::new(self.channel(address).await?)
+    pub(super) async fn connect(&self, address: &Address, to: Option<BrokerId>) -> Result<PeerClient<Channel>, Status> {
+        Ok(PeerClient::new(self.channel_to(address, to).await?)
             .max_decoding_message_size(ANSWER_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
     }
 
-    /// Connects to the broker at an address.
+    /// Connects to the broker at an address, without authenticating the connection.
     ///
     /// # Errors
     /// The broker is unreachable.
     pub async fn channel(&self, address: &Address) -> Result<Channel, Status> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))
+        self.channel_to(address, None).await
+    }
+
+    /// Connects to the broker `to` at an address.
+    ///
+    /// # Errors
+    /// The broker is unreachable, or the authentication fails.
+    pub async fn channel_to(&self, address: &Address, to: Option<BrokerId>) -> Result<Channel, Status> {
+        self.open(Self::endpoint(address)?, to).await
+    }
+
+    /// Returns the endpoint of the broker at an address, with the settings for connections between brokers.
+    ///
+    /// # Errors
+    /// The address cannot be part of a URI.
+    pub fn endpoint(address: &Address) -> Result<Endpoint, Status> {
+        Ok(Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| Status::invalid_argument(format!("{address}: {error}")))?
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
@@ -112,9 +147,29 @@ impl Connector {
             .keep_alive_timeout(KEEP_ALIVE.1)
             .keep_alive_while_idle(true)
             .http2_adaptive_window(false)
-            .max_frame_size(FRAME_BYTES_MAX);
-        (self.0)(endpoint).await.map_err(|error| Status::from_error(Box::new(error)))
+            .max_frame_size(FRAME_BYTES_MAX))
     }
+}
+
+/// Sends a describe request once `client` has connected.
+async fn described(
+    client: impl Future<Output = Result<PeerClient<Channel>, Status>>,
+    request: peer::DescribeRequest,
+) -> Result<Found, String> {
+    let described = async { client.await?.describe(request).await };
+    let described = timeout(CONNECT_TIMEOUT * 2, described).await.map_err(|_| "no answer".to_owned())?;
+    let described = described.map_err(|status| status.message().to_owned())?.into_inner();
+    let id = <[u8; 16]>::try_from(described.cluster_id.as_ref()).map_err(|_| "a cluster id must have 16 bytes")?;
+    let known = |known: peer::KnownBroker| {
+        let address = Address::new(known.address).ok()?;
+        Some(KnownBroker { broker_id: BrokerId::new(known.broker_id), address, is_registered: known.registered })
+    };
+    Ok(Found {
+        cluster_id: ClusterId::new(id),
+        broker_id: BrokerId::new(described.broker_id),
+        brokers: described.brokers.into_iter().filter_map(known).collect(),
+        requires_authentication: described.requires_authentication,
+    })
 }
 
 impl Default for Connector {

@@ -75,7 +75,7 @@ impl Peers {
         let introduction = Some(self.introduction(found.broker_id));
         let request = peer::DescribeRequest { introduction, address: me.to_string() };
         // Ignore a rejected handshake here: this broker learns the reason when it tries to register.
-        Some(self.0.connector.describe(address, request).await.unwrap_or(found))
+        Some(self.0.connector.describe(address, Some(found.broker_id), request).await.unwrap_or(found))
     }
 
     /// Updates the address of a broker that announces a new one.
@@ -110,6 +110,7 @@ impl Peers {
             cluster_id: Bytes::copy_from_slice(&me.cluster_id.get()),
             broker_id: me.broker_id.get(),
             brokers: self.addresses().all().into_iter().map(known).collect(),
+            requires_authentication: false,
         }
     }
 }

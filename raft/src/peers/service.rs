@@ -45,6 +45,11 @@ const AT_WORK_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The maximum size of a snapshot received from a leader, including its headers.
 const STATE_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX as u64 + 1024 * 1024;
 
+/// Marks a request, in its extensions, whose caller must authenticate and has not. Such a caller learns only the IDs of
+/// the cluster and the broker. The server must not pass its other calls to [`PeerService`].
+#[derive(Clone, Copy, Debug)]
+pub struct Untrusted;
+
 /// Answers the other brokers of the cluster.
 #[derive(Clone, Debug)]
 pub struct PeerService {
@@ -78,6 +83,14 @@ impl Peer for PeerService {
         &self,
         request: Request<peer::DescribeRequest>,
     ) -> Result<Response<peer::DescribeResponse>, Status> {
+        if request.extensions().get::<Untrusted>().is_some() {
+            let (brokers, requires_authentication) = (Vec::new(), true);
+            return Ok(Response::new(peer::DescribeResponse {
+                brokers,
+                requires_authentication,
+                ..self.peers.description()
+            }));
+        }
         let request = request.into_inner();
         if request.introduction.is_some() {
             let caller = self.peers.judge(request.introduction.as_ref())?;

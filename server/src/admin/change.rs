@@ -5,19 +5,30 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_raft::metadata::MetadataCommand;
 use tidelog_raft::{ProduceError, ProposeError};
 
+use crate::access::permission::Permission;
+use crate::access::permit::Permit;
 use crate::replicas::Node;
 use crate::reply_error;
 
-/// Proposes a change, and waits until it is committed.
-pub(crate) async fn propose(node: &Node, command: &MetadataCommand) -> Result<(), v1::Error> {
+/// Proposes a change for a caller with a permit, and waits until it is committed.
+pub(crate) async fn propose(
+    node: &Node,
+    _: &Permit<impl Permission>,
+    command: &MetadataCommand,
+) -> Result<(), v1::Error> {
     node.metadata.propose(command).await.map(drop).map_err(|error| propose_error(&error))
 }
 
 /// Validates a change, and proposes it unless `validate_only`.
-pub(crate) async fn apply(node: &Node, command: &MetadataCommand, validate_only: bool) -> Result<(), v1::Error> {
+pub(crate) async fn apply(
+    node: &Node,
+    permit: &Permit<impl Permission>,
+    command: &MetadataCommand,
+    validate_only: bool,
+) -> Result<(), v1::Error> {
     // Rejects most invalid requests before they are appended to the metadata log.
     node.metadata.state().borrow().validate(command).map_err(|error| v1::Error::from(&error))?;
-    if validate_only { Ok(()) } else { propose(node, command).await }
+    if validate_only { Ok(()) } else { propose(node, permit, command).await }
 }
 
 /// Converts the error of a failed metadata change.

@@ -11,6 +11,9 @@ use tidelog_raft::metadata::{MetadataState, Topic};
 use tonic::Status;
 
 use super::describe;
+use crate::access::Access;
+use crate::access::permission::{AlterCluster, NamedTopic, Permission};
+use crate::access::permit::Permit;
 use crate::replicas::Node;
 use crate::reply_error;
 
@@ -34,17 +37,29 @@ pub(super) fn check_distinct<T: Eq + Hash>(field: &str, items: impl Iterator<Ite
     Ok(())
 }
 
-/// Resolves a topic's name or ID to its ID; `None` if the topic does not exist. The duplicate check compares these IDs,
-/// so it also catches a topic listed once by ID and once by name.
-pub(super) fn known_id(state: &MetadataState, topic: Option<&v1::TopicRef>) -> Option<TopicId> {
+/// Resolves a topic's name or ID to its ID; `None` if the caller cannot see the topic. The duplicate check compares
+/// these IDs, so it also catches a topic listed once by ID and once by name.
+pub(super) fn known_id(state: &MetadataState, access: &Access, topic: Option<&v1::TopicRef>) -> Option<TopicId> {
     let selector = TopicSelector::from_field(topic).ok()?;
-    state.select(&selector).map(|topic| topic.id)
+    describe::visible(state, access, &selector).map(|topic| topic.id)
 }
 
-/// Finds the topic that one item of a request refers to. `path` is the item's field path, for error messages.
-pub(super) fn find_topic(node: &Node, topic: Option<&v1::TopicRef>, path: &str) -> Result<Arc<Topic>, v1::Error> {
+/// Authorizes an operation on the topic that one item of a request refers to, and finds the topic. `path` is the item's
+/// field path, for error messages.
+pub(super) fn find_topic<P: Permission<Target = NamedTopic>>(
+    node: &Node,
+    access: &Access,
+    topic: Option<&v1::TopicRef>,
+    path: &str,
+) -> Result<(Arc<Topic>, Permit<P>), v1::Error> {
     let selector = TopicSelector::from_field(topic).map_err(|error| error.into_error(path))?;
-    describe::topic(&node.metadata.state().borrow(), &selector).cloned()
+    let state = node.metadata.state().borrow().clone();
+    describe::topic(&state, access, &selector).map(|(topic, permit)| (Arc::clone(topic), permit))
+}
+
+/// Returns the access with which an operator finds topics: the placement of replicas needs no rule for their topics.
+pub(super) fn for_placement(node: &Node, _: &Permit<AlterCluster>) -> Access {
+    Access::own(&node.path.gate)
 }
 
 pub(super) fn invalid(field: String, message: impl Into<String>) -> v1::Error {

@@ -12,6 +12,9 @@ use tidelog_raft::metadata::{Broker, MetadataState, Partition, Topic};
 
 use tonic::Status;
 
+use crate::access::Access;
+use crate::access::permission::{NamedTopic, Permission};
+use crate::access::permit::Permit;
 use crate::replicas::Node;
 use crate::reply_error;
 
@@ -39,17 +42,29 @@ pub(crate) fn id_bytes(topic_id: TopicId) -> Bytes {
     Bytes::copy_from_slice(topic_id.as_bytes())
 }
 
-/// Finds a topic by ID or name.
+/// Authorizes an operation on a topic, and finds the topic by its ID or name.
 ///
 /// # Errors
-/// The topic does not exist.
-pub(crate) fn topic<'a>(state: &'a MetadataState, selector: &TopicSelector) -> Result<&'a Arc<Topic>, v1::Error> {
-    state.select(selector).ok_or_else(|| match selector {
-        TopicSelector::Id(id) => v1::Error::new(ErrorCode::UnknownTopicId, format!("no topic has the id {id}")),
-        TopicSelector::Name(name) => {
-            v1::Error::new(ErrorCode::UnknownTopicOrPartition, format!("no topic is named {name}"))
-        }
-    })
+/// The caller lacks the permission, or the topic does not exist.
+pub(crate) fn topic<'a, P: Permission<Target = NamedTopic>>(
+    state: &'a MetadataState,
+    access: &Access,
+    selector: &TopicSelector,
+) -> Result<(&'a Arc<Topic>, Permit<P>), v1::Error> {
+    let topic = state.select(selector);
+    let permit = access.topic::<P>(selector, topic.map(|topic| &topic.name))?;
+    let unknown =
+        || v1::Error::new(ErrorCode::UnknownTopicOrPartition, format!("no topic is named {}", permit.target().name));
+    Ok((topic.ok_or_else(unknown)?, permit))
+}
+
+/// Returns a topic if it exists and the caller may describe it.
+pub(crate) fn visible<'a>(
+    state: &'a MetadataState,
+    access: &Access,
+    selector: &TopicSelector,
+) -> Option<&'a Arc<Topic>> {
+    state.select(selector).filter(|topic| access.sees_topic(topic.name.as_str()))
 }
 
 /// Maximum number of partitions in a response. A cluster cannot have more than this, so a request exceeds the limit
@@ -59,9 +74,10 @@ const PARTITIONS_MAX: usize = 100_000;
 /// Rejects a request whose response would have too many partitions.
 pub(crate) fn check_partitions(
     state: &MetadataState,
+    access: &Access,
     selectors: impl Iterator<Item = TopicSelector>,
 ) -> Result<(), Status> {
-    let count = |selector: TopicSelector| state.select(&selector).map_or(0, |topic| topic.partitions.len());
+    let count = |selector: TopicSelector| visible(state, access, &selector).map_or(0, |topic| topic.partitions.len());
     let partitions = selectors.map(count).fold(0, usize::saturating_add);
     let message = || format!("the response would have {partitions} partitions");
     reply_error::check_limit("partitions_max", PARTITIONS_MAX, partitions, message)

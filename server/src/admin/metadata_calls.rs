@@ -4,9 +4,12 @@ use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::ids::TopicName;
+use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::MetadataState;
 use tonic::Status;
 
+use crate::access::Access;
+use crate::access::permission::DescribeTopic;
 use crate::admin::{change, describe, topics};
 use crate::broker_service::ClusterCalls;
 use crate::consumer_groups::coordinator_topic;
@@ -19,8 +22,13 @@ const TOPICS_MAX: usize = 10_000;
 #[tonic::async_trait]
 impl ClusterCalls for Node {
     async fn metadata(&self, request: v1::MetadataRequest) -> Result<v1::MetadataResponse, Status> {
+        self.metadata_for(Access::own(&self.path.gate), request).await
+    }
+
+    async fn metadata_for(&self, access: Access, request: v1::MetadataRequest) -> Result<v1::MetadataResponse, Status> {
         self.joined().await;
-        metadata(self, request).await
+        access.authenticated()?;
+        metadata(self, &access, request).await
     }
 
     async fn init_producer_id(&self) -> Result<v1::InitProducerIdResponse, Status> {
@@ -36,7 +44,7 @@ impl ClusterCalls for Node {
     }
 }
 
-async fn metadata(node: &Node, request: v1::MetadataRequest) -> Result<v1::MetadataResponse, Status> {
+async fn metadata(node: &Node, access: &Access, request: v1::MetadataRequest) -> Result<v1::MetadataResponse, Status> {
     let count = request.topics.len();
     reply_error::check_limit("topics_max", TOPICS_MAX, count, || format!("request names {count} topics"))?;
     if request.all_topics && count > 0 {
@@ -49,15 +57,23 @@ async fn metadata(node: &Node, request: v1::MetadataRequest) -> Result<v1::Metad
     });
     let selectors: Vec<Result<TopicSelector, v1::Error>> = selectors.collect();
     if request.allow_auto_topic_creation && node.config.auto_create_topics {
-        create_missing(node, &selectors).await;
+        create_missing(node, access, &selectors).await;
     }
     create_coordinator(node, &selectors).await;
     let state = node.metadata.state().borrow().clone();
-    describe::check_partitions(&state, selectors.iter().filter_map(|selector| selector.as_ref().ok().cloned()))?;
+    describe::check_partitions(
+        &state,
+        access,
+        selectors.iter().filter_map(|selector| selector.as_ref().ok().cloned()),
+    )?;
     let topics = if request.all_topics {
-        state.topics().map(|topic| describe::topic_metadata(node, topic)).collect()
+        state
+            .topics()
+            .filter(|topic| access.sees_topic(topic.name.as_str()))
+            .map(|topic| describe::topic_metadata(node, topic))
+            .collect()
     } else {
-        selectors.into_iter().map(|selector| topic_or_error(node, &state, selector)).collect()
+        selectors.into_iter().map(|selector| topic_or_error(node, access, &state, selector)).collect()
     };
     Ok(v1::MetadataResponse {
         cluster_id: describe::cluster_id(&state),
@@ -68,16 +84,19 @@ async fn metadata(node: &Node, request: v1::MetadataRequest) -> Result<v1::Metad
     })
 }
 
-fn topic_or_error(node: &Node, state: &MetadataState, selector: Result<TopicSelector, v1::Error>) -> v1::TopicMetadata {
+fn topic_or_error(
+    node: &Node,
+    access: &Access,
+    state: &MetadataState,
+    selector: Result<TopicSelector, v1::Error>,
+) -> v1::TopicMetadata {
     let (name, id) = match &selector {
         Ok(TopicSelector::Name(name)) => (name.as_str().to_owned(), bytes::Bytes::new()),
         Ok(TopicSelector::Id(id)) => (String::new(), describe::id_bytes(*id)),
         Err(_) => Default::default(),
     };
-    match selector
-        .and_then(|selector| describe::topic(state, &selector).map(|topic| describe::topic_metadata(node, topic)))
-    {
-        Ok(topic) => topic,
+    match selector.and_then(|selector| describe::topic::<DescribeTopic>(state, access, &selector)) {
+        Ok((topic, _)) => describe::topic_metadata(node, topic),
         Err(error) => v1::TopicMetadata { name, topic_id: id, error: Some(error), ..Default::default() },
     }
 }
@@ -99,7 +118,7 @@ async fn create_coordinator(node: &Node, selectors: &[Result<TopicSelector, v1::
 }
 
 /// Creates the requested topics that do not exist. If a topic cannot be created, the client sees it as unknown.
-async fn create_missing(node: &Node, selectors: &[Result<TopicSelector, v1::Error>]) {
+async fn create_missing(node: &Node, access: &Access, selectors: &[Result<TopicSelector, v1::Error>]) {
     let is_missing = |name: &&TopicName| node.metadata.state().borrow().topic_by_name(name).is_none();
     let names: Vec<TopicName> = selectors
         .iter()
@@ -109,11 +128,12 @@ async fn create_missing(node: &Node, selectors: &[Result<TopicSelector, v1::Erro
             _ => None,
         })
         .filter(is_missing)
+        .filter(|name| access.may(Operation::Create, Resource::Topic(name.as_str())))
         .cloned()
         .collect();
     for name in &names {
         let topic = v1::NewTopic { name: name.as_str().to_owned(), ..Default::default() };
-        if let Err(error) = topics::create::create(node, &topic, false).await
+        if let Err(error) = topics::create::create(node, access, &topic, false).await
             && error.known_code() != Some(ErrorCode::TopicAlreadyExists)
         {
             tracing::warn!(topic = %name, error = %error.message, "failed to create topic automatically");

@@ -3,9 +3,11 @@
 /// A condition that the broker checks periodically. Each rule raises its own kind of alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum AlertRule {
+    Certificate,
     ClockSkew,
     DiskSpace,
     GroupLag,
+    OpenAccess,
     OpenFiles,
     QueueDeadLetters,
     QueueDeadLettersStuck,
@@ -21,15 +23,17 @@ impl AlertRule {
     /// Returns whether the rule's alert fires as soon as one check finds a violation. That is the case for problems
     /// that do not disappear by themselves.
     pub(super) const fn fires_at_once(self) -> bool {
-        matches!(self, Self::ClockSkew | Self::OpenFiles)
+        matches!(self, Self::Certificate | Self::ClockSkew | Self::OpenFiles)
     }
 
     /// Returns the rule's name as used in metrics, logs and the API.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
+            Self::Certificate => "certificate",
             Self::ClockSkew => "clock-skew",
             Self::DiskSpace => "disk-space",
             Self::GroupLag => "group-lag",
+            Self::OpenAccess => "open-access",
             Self::OpenFiles => "open-files",
             Self::QueueDeadLetters => "queue-dead-letters",
             Self::QueueDeadLettersStuck => "queue-dead-letters-stuck",

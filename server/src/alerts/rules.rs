@@ -14,7 +14,7 @@ use crate::admin::describe;
 use crate::alerts::{AlertChange, AlertRule, CHANGES_WAITING_MAX, Finding, Webhook};
 use crate::broker::clock_skew;
 use crate::broker::open_files::OpenFiles;
-use crate::data_plane::now_ms;
+use crate::clock::now_ms;
 use crate::replicas::Node;
 use crate::replicas::health::{PartitionHealth, metadata_is_led};
 use crate::replicas::maintenance;
@@ -22,10 +22,14 @@ use crate::replicas::maintenance;
 /// The longest interval between two checks.
 const INTERVAL: Duration = Duration::from_secs(5);
 
+/// An alert fires when the certificate is valid for fewer days than this.
+const CERTIFICATE_DAYS_MIN: i64 = 14;
+
 /// Checks all rules periodically, and reports fired and resolved alerts to the webhook.
 pub(crate) async fn run(node: Arc<Node>) {
     let webhook = node.config.alert_webhook.clone().map(|url| Webhook {
         url,
+        token_file: node.config.alert_webhook_token_file.clone(),
         cluster_id: describe::cluster_id(&node.metadata.state().borrow()),
         broker_id: node.config.node_id,
         delivered: node.path.metrics.alerts_delivered.clone(),
@@ -73,6 +77,18 @@ fn check_rules(node: &Node) -> Vec<Finding> {
             let limit = config.alert_disk_free_percent;
             wrong(AlertRule::DiskSpace, format!("{free_percent} % of the disk is free, less than {limit} %"));
         }
+    }
+
+    if let Some(warning) = node.path.gate.exposure() {
+        wrong(AlertRule::OpenAccess, warning);
+    }
+
+    let days_left = node.path.tls.get().map(|tls| tls.expires_ms().saturating_sub(now_ms()) / 86_400_000);
+    if let Some(days) = days_left.filter(|days| *days < CERTIFICATE_DAYS_MIN) {
+        wrong(
+            AlertRule::Certificate,
+            format!("the certificate has {} days left: replace tls_cert_file and tls_key_file", days.max(0)),
+        );
     }
 
     if let Some(ahead_ms) = clock_skew::deviation_ms(node) {

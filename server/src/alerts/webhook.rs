@@ -1,27 +1,24 @@
 //! Reports alerts to a webhook. Each request carries one JSON object with the alerts that have fired or resolved since
 //! the previous request.
-//!
-//! TLS is not supported: the mature cryptography providers of `rustls` contain C code, and those in pure Rust are not
-//! recommended for production yet.
 
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Request, StatusCode, Uri, header};
 use http_body_util::Full;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use prometheus_client::metrics::counter::Counter;
 use serde_json::{Value, json};
 use tidelog_proto::ids::BrokerId;
-use tokio::net::TcpStream;
+use tidelog_proto::security::SecretFileError;
+use tidelog_raft::blocking;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::alert_book::AlertChange;
+use crate::access::read_secret_file;
+use crate::tls::web;
 
 /// Capacity of the delivery queue: enough for every possible alert to fire or resolve several times.
 pub(crate) const CHANGES_WAITING_MAX: usize = 1000;
@@ -40,34 +37,27 @@ const BACKOFF: Duration = Duration::from_secs(1);
 
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// The URL that receives alerts: `http://host:port/path`. It may hold a secret and is never shown.
+/// The URL that receives alerts: HTTP or HTTPS. It may hold a secret and is never shown.
 #[derive(Clone, PartialEq, Eq)]
-pub struct WebhookUrl {
-    authority: Authority,
-    path: PathAndQuery,
-}
+pub struct WebhookUrl(Uri);
 
 impl WebhookUrl {
     /// Parses a URL.
     ///
     /// # Errors
-    /// The text is not a URL, requires TLS, or contains a user name.
+    /// The text is not a URL, or contains a user name.
     pub fn parse(text: &str) -> Result<Self, WebhookError> {
-        let parts = text.parse::<Uri>().map_err(|_| WebhookError::Form)?.into_parts();
-        match (parts.scheme, parts.authority, parts.path_and_query) {
-            (Some(scheme), ..) if scheme == Scheme::HTTPS => Err(WebhookError::Tls),
-            (Some(scheme), Some(authority), Some(path)) if scheme == Scheme::HTTP && !authority.host().is_empty() => {
-                let (_, port) = authority.as_str().rsplit_once(':').unwrap_or_default();
-                let has_port = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
-                if authority.as_str().contains('@') {
-                    Err(WebhookError::User)
-                } else if has_port && authority.port_u16().is_none_or(|port| port == 0) {
-                    Err(WebhookError::Port)
-                } else {
-                    Ok(Self { authority, path })
-                }
-            }
-            _ => Err(WebhookError::Form),
+        let uri = text.parse::<Uri>().map_err(|_| WebhookError::Form)?;
+        let is_web = matches!(uri.scheme_str(), Some("http" | "https"));
+        let authority = uri.authority().filter(|it| is_web && !it.host().is_empty()).ok_or(WebhookError::Form)?;
+        let (_, port) = authority.as_str().rsplit_once(':').unwrap_or_default();
+        let has_port = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
+        if authority.as_str().contains('@') {
+            Err(WebhookError::User)
+        } else if has_port && authority.port_u16().is_none_or(|port| port == 0) {
+            Err(WebhookError::Port)
+        } else {
+            Ok(Self(uri))
         }
     }
 }
@@ -78,14 +68,12 @@ pub enum WebhookError {
     /// The text is not an HTTP URL.
     #[error("it must be an address such as http://127.0.0.1:8080/alerts")]
     Form,
-    /// The URL uses `https`, which brokers do not support.
-    #[error(
-        "brokers do not support https; write the address of a proxy on this machine that adds TLS, such as \
-         http://127.0.0.1:8080/alerts"
-    )]
+    /// Never returned: brokers support `https`.
+    #[deprecated = "brokers support https"]
+    #[error("https is not supported")]
     Tls,
     /// The URL contains a user name.
-    #[error("it must not hold a user name or a password; put a token into its path or query")]
+    #[error("it must not hold a user name or a password; put a token into its path, or into alert_webhook_token_file")]
     User,
     /// The port is out of range.
     #[error("a port is a number from 1 to 65535")]
@@ -96,6 +84,8 @@ pub enum WebhookError {
 #[derive(Debug)]
 pub(crate) struct Webhook {
     pub(crate) url: WebhookUrl,
+    /// Read for each request, so that the token can be replaced.
+    pub(crate) token_file: Option<PathBuf>,
     pub(crate) cluster_id: String,
     pub(crate) broker_id: BrokerId,
     /// Counts the alert changes (fired or resolved) that were delivered.
@@ -140,20 +130,14 @@ impl Webhook {
 
     /// Sends one request. Opens a new connection each time, because requests are rare.
     async fn post(&self, body: Bytes) -> Result<StatusCode, DeliveryError> {
-        let WebhookUrl { authority, path } = &self.url;
-        let host = authority.host().trim_matches(['[', ']']);
-        let stream =
-            TcpStream::connect((host, authority.port_u16().unwrap_or(80))).await.map_err(DeliveryError::Connect)?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(DeliveryError::Http)?;
-        // Dropping the `JoinSet` aborts the connection's task when this function returns.
-        let mut connections = JoinSet::new();
-        connections.spawn(connection);
-        let request = Request::post(path.as_str())
-            .header(header::HOST, authority.as_str())
-            .header(header::CONTENT_TYPE, "application/json")
-            .body(Full::new(body))
-            .map_err(DeliveryError::Request)?;
-        sender.send_request(request).await.map(|response| response.status()).map_err(DeliveryError::Http)
+        let mut request = Request::post(self.url.0.clone()).header(header::CONTENT_TYPE, "application/json");
+        if let Some(path) = self.token_file.clone() {
+            let token = blocking(move || read_secret_file(&path)).await.map_err(DeliveryError::Connect)?;
+            request = request
+                .header(header::AUTHORIZATION, format!("Bearer {}", token.map_err(DeliveryError::Token)?.expose()));
+        }
+        let request = request.body(Full::new(body)).map_err(DeliveryError::Request)?;
+        web::send(request, 0).await.map(|(status, _)| status).map_err(DeliveryError::Connect)
     }
 
     /// Encodes changes as JSON, with a `text` field for chat services.
@@ -184,10 +168,10 @@ impl Webhook {
 enum DeliveryError {
     #[error("connection to alert_webhook failed: {0}")]
     Connect(io::Error),
-    #[error("URL of alert_webhook is invalid: {0}")]
+    #[error("URL or token of alert_webhook is invalid: {0}")]
     Request(http::Error),
-    #[error("alert_webhook does not speak HTTP: {0}")]
-    Http(hyper::Error),
+    #[error("alert_webhook_token_file: {0}")]
+    Token(SecretFileError),
     #[error("alert_webhook replied {0}")]
     Status(StatusCode),
     #[error("alert_webhook did not reply within {} s", ANSWER_TIMEOUT.as_secs())]
@@ -215,7 +199,7 @@ mod tests {
             assert_eq!(format!("{url:?}"), "WebhookUrl { .. }");
         }
         for (text, error) in [
-            ("https://monitor/alerts", WebhookError::Tls),
+            ("https://ana:secret@monitor/alerts", WebhookError::User),
             ("monitor:8080", WebhookError::Form),
             ("/alerts", WebhookError::Form),
             ("http://", WebhookError::Form),
@@ -234,6 +218,7 @@ mod tests {
         let url = format!("http://{}/hook?token=secret", listener.local_addr().unwrap());
         let (delivered, undelivered) = (Counter::default(), Counter::default());
         let webhook = Webhook {
+            token_file: None,
             url: WebhookUrl::parse(&url).unwrap(),
             cluster_id: "c".to_owned(),
             broker_id: BrokerId::new(2),

@@ -86,8 +86,11 @@ pub(crate) async fn find_cluster(
     Ok(HostConfig { cluster_id: Some(found.cluster_id), known_brokers, ..host_config })
 }
 
-/// Checks that this broker's ID is free in the cluster of the broker at `address`.
+/// Checks that this broker has the secret of, and a free ID in, the cluster of the broker at `address`.
 fn check_id(broker_id: BrokerId, address: &Address, found: &Found) -> Result<(), StartError> {
+    if found.requires_authentication {
+        return Err(StartError::NeedsSecret { broker_id: found.broker_id });
+    }
     let registered = found.brokers.iter().find(|known| known.broker_id == broker_id && known.is_registered);
     let taken_by = registered.map(|known| &known.address).or((found.broker_id == broker_id).then_some(address));
     taken_by.map_or(Ok(()), |address| Err(StartError::NumberTaken { broker_id, address: address.clone() }))

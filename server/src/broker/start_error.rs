@@ -48,6 +48,16 @@ pub enum StartError {
         /// The cluster that the broker at `address` belongs to.
         found: ClusterId,
     },
+    /// The cluster to join requires a secret that this broker does not have.
+    #[error(
+        "broker {broker_id} requires authentication by the cluster secret: copy its cluster.key into the data \
+         directory, or run \"tidelog cluster join-token\" and start with --join-token-file, after deleting any \
+         cluster.key from an earlier start"
+    )]
+    NeedsSecret {
+        /// The broker that has answered.
+        broker_id: BrokerId,
+    },
     /// The metadata group rejects the broker.
     #[error("the cluster rejected this broker: {0}")]
     Register(ProposeError),

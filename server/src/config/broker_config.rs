@@ -4,6 +4,7 @@ use super::error::ConfigError;
 use super::parse::GRPC_PORT;
 use super::settings::Settings;
 use super::table::{BrokerConfig, BrokerConfigKey as Key};
+use super::tls_mode::TlsMode;
 use super::value::{ValueProblem, advertised_address};
 
 impl BrokerConfig {
@@ -25,7 +26,27 @@ impl BrokerConfig {
             let (low, high) = (Key::InFlightBytesMax, Key::ConnectionInFlightBytesMax);
             return Err(ConfigError::Contradiction { low, high });
         }
-        Ok(config)
+        config.check_security().map(|()| config)
+    }
+
+    /// Rejects a config of security that would have no effect without another.
+    fn check_security(&self) -> Result<(), ConfigError> {
+        let (certificate, key) =
+            ((Key::TlsCertFile, self.tls_cert_file.is_some()), (Key::TlsKeyFile, self.tls_key_file.is_some()));
+        let (issuer, audience) =
+            ((Key::JwtIssuer, self.jwt_issuer.is_some()), (Key::JwtAudience, self.jwt_audience.is_some()));
+        let (tls, keys) = ((Key::Tls, self.tls != TlsMode::Off), (Key::JwtKeys, self.jwt_keys.is_some()));
+        let needs = [
+            (certificate, key),
+            (key, certificate),
+            (certificate, tls),
+            ((Key::TlsClientCaFile, self.tls_client_ca_file.is_some()), tls),
+            (issuer, audience),
+            (audience, keys),
+            (keys, issuer),
+        ];
+        let lacking = needs.into_iter().find(|((_, is_set), (_, has_other))| *is_set && !has_other);
+        lacking.map_or(Ok(()), |((key, _), (needs, _))| Err(ConfigError::Incomplete { key, needs }))
     }
 }
 
@@ -227,8 +248,8 @@ mod tests {
             ("data_dir = 'd'\nadvertise = '0.0.0.0:7420'", "it stands for all interfaces"),
             ("data_dir = 'd'\nrack = 'eu west 1'", "rack = \"eu west 1\" is not allowed: a rack is 1 to 64"),
             (
-                "data_dir = 'd'\nalert_webhook = 'https://x/secret'",
-                "alert_webhook = \"https://...\" is not allowed: brokers",
+                "data_dir = 'd'\nalert_webhook = 'https://ana@x/secret'",
+                "alert_webhook = \"https://...\" is not allowed: it must not",
             ),
             ("data_dir = 'd'\nalert_webhook = 'secret'", "alert_webhook = \"...\" is not allowed"),
             (

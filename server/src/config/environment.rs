@@ -6,8 +6,19 @@ use std::fmt;
 pub(super) const PREFIX: &str = "TIDELOG_";
 
 /// Variables that start with `TIDELOG_` but configure the command line tool, not the broker.
-const OTHER_VARIABLES: [&str; 5] =
-    ["TIDELOG_BOOTSTRAP", "TIDELOG_CONTEXT", "TIDELOG_CONFIG", "TIDELOG_LOG", "TIDELOG_LOG_FORMAT"];
+const OTHER_VARIABLES: [&str; 11] = [
+    "TIDELOG_BOOTSTRAP",
+    "TIDELOG_CA_FILE",
+    "TIDELOG_CERT_FILE",
+    "TIDELOG_CONFIG",
+    "TIDELOG_CONTEXT",
+    "TIDELOG_KEY_FILE",
+    "TIDELOG_LOG",
+    "TIDELOG_LOG_FORMAT",
+    "TIDELOG_TOKEN",
+    "TIDELOG_TOKEN_FILE",
+    "TIDELOG_USER",
+];
 
 /// OpenTelemetry's variables for the collector's address, highest precedence first.
 pub(super) const OTLP_ENDPOINTS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];

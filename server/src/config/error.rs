@@ -77,6 +77,13 @@ pub enum ConfigError {
         /// The limit that must fit into `low`.
         high: BrokerConfigKey,
     },
+    /// A config has no effect without another one.
+    Incomplete {
+        /// The config that is set.
+        key: BrokerConfigKey,
+        /// The config that is missing.
+        needs: BrokerConfigKey,
+    },
 }
 
 impl fmt::Display for ConfigError {
@@ -112,6 +119,7 @@ impl fmt::Display for ConfigError {
                 "--data-dir DIR is required: where the broker stores its data; the config data_dir sets it too",
             ),
             Self::Missing { key } => write!(f, "{key} is not set: {}", key.description()),
+            Self::Incomplete { key, needs } => write!(f, "{key} has no effect unless {needs} is set too"),
             Self::Contradiction { low, high } => write!(f, "{low} is below {high}; raise it to at least that value"),
         }
     }

@@ -28,8 +28,14 @@ pub enum Kind {
     HostNames,
     /// A word of at most 64 characters.
     Word,
-    /// The URL that receives alerts, `http://host:port/path`. It may hold a secret and is never shown.
+    /// The URL that receives alerts, over HTTP or HTTPS. It may hold a secret and is never shown.
     WebhookUrl,
+    /// The path of a file.
+    File,
+    /// Any text.
+    Text,
+    /// `off`, `optional` or `required`.
+    TlsMode,
 }
 
 impl fmt::Display for Kind {
@@ -46,7 +52,10 @@ impl fmt::Display for Kind {
             Self::HostPorts => f.write_str("addresses such as broker-1:7420,broker-2:7420"),
             Self::HostNames => f.write_str("host names without ports, such as console.example.org,tidelog.example.org"),
             Self::Word => f.write_str("a word of at most 64 characters"),
-            Self::WebhookUrl => f.write_str("an http address such as http://monitor:8080/alerts"),
+            Self::WebhookUrl => f.write_str("an address such as https://monitor/alerts"),
+            Self::File => f.write_str("the path of a file"),
+            Self::Text => f.write_str("a text"),
+            Self::TlsMode => f.write_str("off, optional or required"),
         }
     }
 }

@@ -9,6 +9,7 @@ use tidelog_raft::metadata::{Address, Rack, parse_quantity};
 
 use super::home_dir::expanded_path;
 use super::kind::{Kind, Row};
+use super::tls_mode::TlsMode;
 use super::value::{self, ValueProblem};
 use crate::alerts::WebhookUrl;
 
@@ -61,10 +62,11 @@ parsed! {
         Some("minutes") => Self::from_secs(60 * number),
         _ => Self::from_millis(number),
     });
-    // Only the advertised address is kept as a string. It is parsed later, because its default port depends on
+    // The advertised address is kept as a string too. It is parsed later, because its default port depends on
     // `listen`.
     String = |text, _| Ok(text.to_owned());
     PathBuf = |text, _| expanded_path(text);
+    TlsMode = |text, _| Self::from_name(text).ok_or(ValueProblem::Kind);
     Rack = |text, _| Self::new(text).map_err(|_| ValueProblem::Rack);
     SocketAddr = |text, row| value::listen_address(text, default_port(row));
     Address = |text, _| value::collector_address(text);

@@ -10,6 +10,7 @@ use tidelog_raft::metadata::{Address, Rack, TopicConfigs};
 
 use super::kind::{Kind, Row};
 use super::parse::Parsed;
+use super::tls_mode::TlsMode;
 use super::value::ValueProblem;
 use crate::alerts::WebhookUrl;
 
@@ -92,6 +93,41 @@ broker_configs! {
          broker of a new cluster starts without this config and creates the cluster.";
     HttpListen http_listen: SocketAddr = "http_listen", (Kind::SocketAddress, None), Some("127.0.0.1:7421"),
         "Address of the HTTP port, which serves the console, metrics and health checks.";
+    AdminPasswordFile admin_password_file: Option<PathBuf> = "admin_password_file", (Kind::File, None), None,
+        "File with the password of the user admin. A broker that creates a cluster then requires logins from the \
+         start. Other brokers ignore it.";
+    AllowAnonymous allow_anonymous: bool = "allow_anonymous", (Kind::Flag, None), Some("false"),
+        "Do not warn that other hosts can use the broker without a login.";
+    ClusterSecretFile cluster_secret_file: Option<PathBuf> = "cluster_secret_file", (Kind::File, None), None,
+        "File with the secret that all brokers share. Defaults to cluster.key in the data directory.";
+    JoinTokenFile join_token_file: Option<PathBuf> = "join_token_file", (Kind::File, None), None,
+        "File with a token from `tidelog cluster join-token`, for which a new broker gets the cluster secret.";
+    SessionLifetimeMs session_lifetime: Duration =
+        "session_lifetime_ms", milliseconds(SECOND_MS, 30 * 24 * 60 * MINUTE_MS), Some("43200000"),
+        "How long a login with a password lasts.";
+    Tls tls: TlsMode = "tls", (Kind::TlsMode, None), Some("off"),
+        "Whether both ports use TLS. With optional, they serve TLS and plaintext. Health checks never need TLS.";
+    TlsCertFile tls_cert_file: Option<PathBuf> = "tls_cert_file", (Kind::File, None), None,
+        "PEM file with the broker's certificate and its chain, read again every 30 s and at SIGHUP. Without it, the \
+         broker issues its own, which clients verify with the output of `tidelog cluster ca`.";
+    TlsKeyFile tls_key_file: Option<PathBuf> = "tls_key_file", (Kind::File, None), None,
+        "PEM file with the private key for tls_cert_file.";
+    TlsClientCaFile tls_client_ca_file: Option<PathBuf> = "tls_client_ca_file", (Kind::File, None), None,
+        "PEM file with the authorities whose client certificates identify users on the gRPC port.";
+    JwtIssuer jwt_issuer: Option<String> = "jwt_issuer", (Kind::Text, None), None,
+        "Accept JSON Web Tokens with this claim iss. Needs jwt_audience and jwt_keys.";
+    JwtAudience jwt_audience: Option<String> = "jwt_audience", (Kind::Text, None), None,
+        "Value that the claim aud of a JWT must have or contain.";
+    JwtKeys jwt_keys: Option<String> = "jwt_keys", (Kind::Text, None), None,
+        "File or https address with the issuer's public keys, as a JSON Web Key Set for RS256, ES256 or EdDSA.";
+    JwtUserClaim jwt_user_claim: String = "jwt_user_claim", (Kind::Text, None), Some("sub"),
+        "Claim of a JWT that holds the name of the user.";
+    JwtRolesClaim jwt_roles_claim: Option<String> = "jwt_roles_claim", (Kind::Text, None), None,
+        "Claim of a JWT that lists further roles, such as realm_access.roles. A user with such roles need not exist.";
+    MetricsOpen metrics_open: bool = "metrics_open", (Kind::Flag, None), Some("false"),
+        "Serve /metrics without a login. Its labels name topics, groups and users.";
+    AuditReads audit_reads: bool = "audit_reads", (Kind::Flag, None), Some("false"),
+        "Also record in the audit log which users read which topics.";
     RequestTimeoutMs request_timeout: Duration = "request_timeout_ms", milliseconds(100, 10 * MINUTE_MS), Some("30000"),
         "How long a request may take before it fails, for example because too few replicas are online.";
     ShutdownTimeoutMs shutdown_timeout: Duration =
@@ -108,18 +144,23 @@ broker_configs! {
     AllowLinkCuts allow_link_cuts: bool = "allow_link_cuts", (Kind::Flag, None), Some("false"),
         "Allow administrators to cut the links between brokers, to test how the cluster handles network partitions.";
     Console console: bool = "console", (Kind::Flag, None), Some("true"),
-        "Serve the web console on the HTTP port. It shows everything, including records.";
+        "Serve the web console on the HTTP port. Unless logins are required, it shows everything, including records.";
     ConsoleChanges console_changes: bool = "console_changes", (Kind::Flag, None), Some("false"),
         "Allow the console to write and delete records, create, change and delete topics, and reset offsets of \
-         consumer groups, for every client that reaches the HTTP port.";
+         consumer groups, for every client that reaches the HTTP port. While logins are required, the rules \
+         decide instead.";
     ConsoleAllowedHosts console_allowed_hosts: Vec<String> = "console_allowed_hosts", (Kind::HostNames, None), None,
         "Host names under which the console can be opened. IP addresses, localhost and names without a dot always \
-         work. A name with a dot, such as that of a reverse proxy, must be listed here.";
+         work. A name with a dot, such as that of a reverse proxy, must be listed here. The broker's own \
+         certificate is also valid for these names.";
     DiskReserveBytes disk_reserve_bytes: u64 = "disk_reserve_bytes", bytes(0, 1024 * GIB), Some("1073741824"),
         "The broker rejects records when the disk has less free space than this.";
     AlertWebhook alert_webhook: Option<WebhookUrl> = "alert_webhook", (Kind::WebhookUrl, None), None,
         "URL that receives alerts as JSON when they fire and when they resolve. Without it, alerts are only listed \
          and logged.";
+    AlertWebhookTokenFile alert_webhook_token_file: Option<PathBuf> =
+        "alert_webhook_token_file", (Kind::File, None), None,
+        "File with a token that is sent to alert_webhook in the header Authorization: Bearer.";
     AlertAfterMs alert_after: Duration = "alert_after_ms", milliseconds(SECOND_MS, 60 * MINUTE_MS), Some("60000"),
         "How long a problem must last before its alert fires, and be gone before the alert resolves.";
     AlertGroupLagSeconds alert_group_lag_seconds: u64 =

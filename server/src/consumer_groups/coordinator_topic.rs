@@ -5,14 +5,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidelog_log::LogIdentity;
-use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::groups_client::GroupsClient;
+use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, TopicName};
 use tidelog_raft::metadata::{Assignment, MetadataCommand, MetadataState, Topic};
 use tidelog_raft::{Leadership, ProduceError, ReplicatedLog as _};
 
+use crate::access::Access;
+use crate::access::permission::{DescribeGroup, Permission};
+use crate::access::permit::Permit;
 use crate::admin::topics::create::{TopicPlan, create_planned};
 use crate::consumer_groups::Groups;
 use crate::replicas::Node;
@@ -34,7 +37,7 @@ pub(crate) async fn create(node: &Node) -> Result<(), v1::Error> {
     let brokers = u32::try_from(node.metadata.state().borrow().brokers().len()).unwrap_or(u32::MAX);
     let configs = vec![v1::NewConfig { key: "segment_bytes".to_owned(), value: SEGMENT_BYTES.to_string() }];
     let plan = TopicPlan {
-        name,
+        permit: &Access::own(&node.path.gate).topic(&TopicSelector::Name(name), None)?,
         internal: true,
         partition_count: PARTITIONS,
         replication_factor: REPLICAS.min(brokers),
@@ -79,7 +82,11 @@ impl Node {
     ///
     /// # Errors
     /// Another broker coordinates the group, or none does now.
-    pub(crate) fn groups_of(&self, group_id: &GroupId) -> Result<Arc<Groups>, v1::Error> {
+    pub(crate) fn groups_of(
+        &self,
+        permit: &Permit<impl Permission<Target = GroupId>>,
+    ) -> Result<Arc<Groups>, v1::Error> {
+        let group_id = permit.target();
         let state = self.metadata.state().borrow().clone();
         let missing = || v1::Error::new(ErrorCode::CoordinatorNotAvailable, "there are no consumer groups yet");
         let topic = topic(&state).ok_or_else(missing)?;
@@ -107,7 +114,7 @@ impl Node {
         }
         let unavailable =
             || v1::Error::new(ErrorCode::CoordinatorNotAvailable, "the group coordinator is not available");
-        let leader = match self.groups_of(group_id) {
+        let leader = match self.groups_of(&Access::own(&self.path.gate).permit::<DescribeGroup>(group_id.clone())?) {
             Ok(groups) => return Ok(groups.coordinator.look(|state| state.group(group_id).is_some())),
             Err(error) => BrokerId::new(error.leader.ok_or_else(unavailable)?.broker_id),
         };

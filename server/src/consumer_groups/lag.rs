@@ -15,7 +15,7 @@ use tidelog_raft::coordinator::ConsumerGroup;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::group_lags::{GroupLag, LagResult};
-use crate::data_plane::now_ms;
+use crate::clock::now_ms;
 use crate::fetch::list_offsets::list_offsets;
 use crate::replicas::Node;
 

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_proto::api::{Assignor, FieldError, v1};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tidelog_proto::api::{Assignor, FieldError, TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{GroupId, InstanceId, MemberId};
 use tidelog_proto::ids::{RaftIndex, TopicName};
@@ -17,8 +19,12 @@ use tonic::{Status, Streaming};
 use super::Groups;
 use super::offsets::{committed, group_id, id_bytes, partitions, refused_name, topic_partitions};
 use super::sessions::{AssignmentReceiver, SentAssignment};
+use crate::access::Access;
+use crate::access::permission::{ReadGroup, ReadTopic};
+use crate::access::permit::{Denied, Permit};
+use crate::clock::now_ms;
 use crate::consumer_groups::rebalance::pattern;
-use crate::data_plane::{ended, now_ms};
+use crate::data_plane::ended;
 use crate::reply_error;
 
 /// Allowed session and rebalance timeouts, in milliseconds.
@@ -40,14 +46,17 @@ pub(crate) type Answers = mpsc::Sender<Result<v1::JoinResponse, Status>>;
 /// The validated subscription of a member.
 pub(crate) struct Subscription {
     pub(crate) group_id: GroupId,
+    pub(crate) permit: Permit<ReadGroup>,
+    /// The permits for the topics that the member names.
+    topics: Vec<Permit<ReadTopic>>,
     member_id: MemberId,
     member: Member,
     is_rejoin: bool,
 }
 
 impl Subscription {
-    /// Validates the first request of a stream.
-    pub(crate) fn read(request: &v1::JoinRequest) -> Result<Self, v1::Error> {
+    /// Validates and authorizes the first request of a stream.
+    pub(crate) fn read(request: &v1::JoinRequest, access: &Access) -> Result<Self, v1::Error> {
         let Some(v1::join_request::Step::Subscribe(wanted)) = &request.step else {
             return Err(v1::Error::new(ErrorCode::InvalidRequest, "the first request of a member must be subscribe"));
         };
@@ -88,18 +97,33 @@ impl Subscription {
             session_timeout_ms: wanted.session_timeout_ms,
             rebalance_timeout_ms: wanted.rebalance_timeout_ms,
         };
+        let group_id = group_id(&wanted.group_id)?;
+        let readable = |topic: &TopicName| access.topic(&TopicSelector::Name(topic.clone()), None);
         Ok(Self {
-            group_id: group_id(&wanted.group_id)?,
+            permit: access.permit(group_id.clone())?,
+            topics: member.topics.iter().map(readable).collect::<Result<_, _>>()?,
+            group_id,
             member_id: MemberId::new(wanted.member_id.as_str()).map_err(name("subscribe.member_id"))?,
             member,
             is_rejoin: wanted.rejoin,
         })
+    }
+
+    /// Waits until the member loses one of its permits.
+    fn revoked(&self, access: &Access) -> BoxFuture<'static, Denied> {
+        let (mut group, mut topics) = (self.permit.clone(), self.topics.clone());
+        let renew = move |access: &Access| {
+            access.renew(&mut group)?;
+            topics.iter_mut().try_for_each(|topic| access.renew(topic))
+        };
+        access.until(renew).boxed()
     }
 }
 
 /// A member that has joined its group, and the state of its stream.
 pub(crate) struct Membership {
     groups: Arc<Groups>,
+    access: Access,
     subscription: Subscription,
     /// Identifies this stream. Each time the member reconnects, its stream gets a new number.
     stream: u64,
@@ -112,18 +136,23 @@ pub(crate) struct Membership {
 
 impl Membership {
     /// Joins or rejoins the group.
-    pub(crate) async fn join(groups: Arc<Groups>, subscription: Subscription) -> Result<Self, v1::Error> {
-        let Subscription { group_id, member_id, member, is_rejoin } = &subscription;
+    pub(crate) async fn join(
+        groups: Arc<Groups>,
+        access: Access,
+        subscription: Subscription,
+    ) -> Result<Self, v1::Error> {
+        let Subscription { group_id, member_id, member, is_rejoin, .. } = &subscription;
         let is_late = groups.sessions.lock().as_ref().is_some_and(|sessions| sessions.is_late(group_id, member_id));
         if is_late || *is_rejoin && !groups.has_member(group_id, member_id) {
             return Err(groups.not_member(&subscription));
         }
         let join = GroupChange::Join { member_id: member_id.clone(), member: member.clone() };
         groups.change(group_id, join).await.map_err(|error| coordinate_error(&error))?;
-        let opened = groups.with_sessions(|sessions| sessions.open(group_id, member_id, member, Instant::now()));
+        let opened = groups
+            .with_sessions(|sessions| sessions.open(group_id, member_id, (member, access.clone()), Instant::now()));
         let (stream, assignments) = opened.ok_or_else(|| not_leader(&groups))?;
         let confirmed = groups.confirmed.subscribe();
-        Ok(Self { groups, subscription, stream, assignments, confirmed, has_left: false, unanswered: None })
+        Ok(Self { groups, access, subscription, stream, assignments, confirmed, has_left: false, unanswered: None })
     }
 
     /// Serves the member until it leaves, its stream ends, or another broker coordinates the group.
@@ -133,14 +162,19 @@ impl Membership {
         answers: &Answers,
         mut ending: watch::Receiver<bool>,
     ) -> Result<(), Status> {
+        let mut revoked = self.subscription.revoked(&self.access);
         loop {
             tokio::select! {
+                denied = &mut revoked => return Err(denied.into()),
                 request = requests.message() => match request? {
                     Some(request) => {
+                        let subscribes = matches!(request.step, Some(v1::join_request::Step::Subscribe(_)));
                         if let Some(answer) = self.take(request).await? {
                             send(answers, answer).await;
                         } else if self.has_left {
                             return Ok(());
+                        } else if subscribes {
+                            revoked = self.subscription.revoked(&self.access);
                         }
                     }
                     // The stream has ended, but the member stays in the group, because it may reconnect.
@@ -179,7 +213,7 @@ impl Membership {
                 Ok(Some(v1::join_response::Event::Committed(Box::new(committed))))
             }
             Some(v1::join_request::Step::Subscribe(_)) => {
-                let wanted = Subscription::read(&request).map_err(|error| reply_error::status(&error))?;
+                let wanted = Subscription::read(&request, &self.access).map_err(|error| reply_error::status(&error))?;
                 self.subscribe(wanted).await.map(|()| None)
             }
             Some(v1::join_request::Step::Leave(v1::MemberLeave {})) => {
@@ -249,7 +283,7 @@ impl Membership {
     /// Commits offsets. Invalid offsets are reported in the response; other errors end the stream.
     async fn commit(&self, commit: v1::MemberCommit) -> Result<v1::MemberCommitted, Status> {
         let answer = |refused, error| v1::MemberCommitted { sequence: commit.sequence, refused, error };
-        let offsets = committed(&commit.offsets, &self.groups.metadata.borrow().clone(), now_ms());
+        let offsets = committed(&commit.offsets, &self.groups.metadata.borrow().clone(), &self.access, now_ms());
         let offsets = match offsets {
             Ok(offsets) => offsets,
             Err(error) => return Ok(answer(Vec::new(), Some(error))),

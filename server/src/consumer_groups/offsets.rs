@@ -12,6 +12,10 @@ use tidelog_proto::text::Counted;
 use tidelog_raft::coordinator::CommittedOffset;
 use tidelog_raft::metadata::MetadataState;
 
+use crate::access::Access;
+use crate::access::permission::ReadTopic;
+use crate::access::permit::Denied;
+
 /// Validates a group ID.
 pub(crate) fn group_id(group_id: &str) -> Result<GroupId, v1::Error> {
     GroupId::new(group_id).map_err(|error| refused_name(ErrorCode::InvalidGroupId, "group_id", error))
@@ -52,6 +56,7 @@ pub(crate) fn id_bytes(topic_id: TopicId) -> Bytes {
 pub(crate) fn committed(
     offsets: &[v1::GroupOffset],
     metadata: &MetadataState,
+    access: &Access,
     time_ms: i64,
 ) -> Result<BTreeMap<LogIdentity, CommittedOffset>, v1::Error> {
     let mut committed = BTreeMap::new();
@@ -59,6 +64,7 @@ pub(crate) fn committed(
         let path = format!("offsets[{place}]");
         let refused = |error: FieldError| error.into_error(&path);
         let selector = TopicSelector::from_field(offset.topic.as_ref()).map_err(refused)?;
+        check_readable(metadata, access, &selector)?;
         let topic_id = match (&selector, metadata.select(&selector)) {
             (_, Some(topic)) if topic.partition_count() <= offset.partition => {
                 let partitions = Counted(topic.partition_count().into(), "partition", "partitions");
@@ -81,6 +87,18 @@ pub(crate) fn committed(
         committed.insert(LogIdentity { topic_id, partition: PartitionId::new(offset.partition) }, value);
     }
     Ok(committed)
+}
+
+/// Checks that the caller may read a topic. An unknown ID passes: an offset in a deleted topic grants nothing.
+pub(crate) fn check_readable(
+    metadata: &MetadataState,
+    access: &Access,
+    selector: &TopicSelector,
+) -> Result<(), Denied> {
+    match (selector, metadata.select(selector)) {
+        (TopicSelector::Id(_), None) => Ok(()),
+        (_, topic) => access.topic::<ReadTopic>(selector, topic.map(|topic| &topic.name)).map(drop),
+    }
 }
 
 /// Encodes a committed offset.

@@ -63,16 +63,18 @@ impl Patterns {
 }
 
 /// Plans the next step of a rebalance. `given_up` lists the revoked partitions that their owners have already released.
+/// `may_read` decides which of the topics that match a member's pattern it gets.
 pub(crate) fn plan(
     group: &ConsumerGroup,
     metadata: &MetadataState,
     patterns: &mut Patterns,
     given_up: &BTreeSet<LogIdentity>,
+    may_read: &dyn Fn(&MemberId, &str) -> bool,
 ) -> Plan {
     // Sort by instance ID first, so that a static member keeps its position when it restarts with a new member ID.
     let mut members: Vec<(&MemberId, &Member)> = group.members().collect();
     members.sort_by_key(|(member_id, member)| (member.instance_id.as_ref(), *member_id));
-    let shares = shares(group, metadata, patterns, &members);
+    let shares = shares(group, metadata, patterns, &members, may_read);
     let readers = shares.assign(assignor(group));
 
     let mut plan = Plan::default();
@@ -123,9 +125,10 @@ fn shares<'a>(
     metadata: &'a MetadataState,
     patterns: &mut Patterns,
     members: &[(&'a MemberId, &'a Member)],
+    may_read: &dyn Fn(&MemberId, &str) -> bool,
 ) -> AssignmentInput<'a> {
-    let readers = members.iter().map(|(_, member)| Reader {
-        topics: topics_of(member, metadata, patterns),
+    let readers = members.iter().map(|(member_id, member)| Reader {
+        topics: topics_of(member, metadata, patterns, |topic| may_read(member_id, topic)),
         rack: member.rack.as_ref().map(Rack::as_str),
     });
     let readers: Vec<Reader<'a>> = readers.collect();
@@ -151,12 +154,17 @@ fn shares<'a>(
 }
 
 /// Returns the existing topics that a member subscribes to.
-fn topics_of(member: &Member, metadata: &MetadataState, patterns: &mut Patterns) -> BTreeSet<TopicId> {
+fn topics_of(
+    member: &Member,
+    metadata: &MetadataState,
+    patterns: &mut Patterns,
+    may_read: impl Fn(&str) -> bool,
+) -> BTreeSet<TopicId> {
     let named = member.topics.iter().filter_map(|name| metadata.topic_by_name(name));
     let mut topics: BTreeSet<TopicId> = named.map(|topic| topic.id).collect();
     if let Some(pattern) = member.pattern.as_deref().and_then(|text| patterns.get(text)) {
         let matching = metadata.topics().filter(|topic| !topic.internal && pattern.is_match(topic.name.as_str()));
-        topics.extend(matching.map(|topic| topic.id));
+        topics.extend(matching.filter(|topic| may_read(topic.name.as_str())).map(|topic| topic.id));
     }
     topics
 }

@@ -7,8 +7,9 @@ use futures_util::Stream;
 use futures_util::future::{Either, select};
 use futures_util::stream::poll_fn;
 use tidelog_log::LogIdentity;
-use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::groups_server::{Groups as GroupsApi, GroupsServer};
+use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::TopicName;
 use tidelog_raft::CoordinateError;
 use tidelog_raft::coordinator::{ConsumerGroup, GroupChange, GroupError, GroupOutcome, Member};
@@ -17,9 +18,11 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Groups;
 use super::member::{Answers, Membership, Subscription, coordinate_error};
-use super::offsets::{committed, described, group_id, id_bytes, partitions, topic_partitions};
+use super::offsets::{check_readable, committed, described, group_id, id_bytes, partitions, topic_partitions};
+use crate::access::Access;
+use crate::access::permission::{DeleteGroup, DescribeGroup, Permission, SeekGroup};
+use crate::clock::now_ms;
 use crate::consumer_groups::rebalance::assignor;
-use crate::data_plane::now_ms;
 use crate::replicas::Node;
 use crate::reply_error::{refused_field, status};
 use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
@@ -44,14 +47,22 @@ impl GroupsService {
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Returns the coordinator of a group, after confirming that this broker still leads the group's partition of
-    /// `__coordinator`.
-    async fn groups(&self, name: &str) -> Result<(Arc<Groups>, tidelog_proto::group::GroupId), Status> {
+    /// Authorizes an operation on a group, and returns its coordinator. Confirms first that this broker still leads the
+    /// group's partition of `__coordinator`.
+    async fn groups<P: Permission<Target = GroupId>>(
+        &self,
+        access: &Access,
+        name: &str,
+    ) -> Result<(Arc<Groups>, GroupId), Status> {
         self.node.joined().await;
-        let group_id = group_id(name).map_err(|error| status(&error))?;
-        let groups = self.node.groups_of(&group_id).map_err(|error| status(&error))?;
+        let permit = access.permit::<P>(group_id(name).map_err(|error| status(&error))?)?;
+        let groups = self.node.groups_of(&permit).map_err(|error| status(&error))?;
         groups.coordinator.confirm().await.map_err(|error| status(&self.node.coordination_error(&error)))?;
-        Ok((groups, group_id))
+        Ok((groups, permit.target().clone()))
+    }
+
+    fn access<T>(&self, request: &Request<T>) -> Access {
+        Access::of(&self.node.path.gate, request)
     }
 }
 
@@ -61,10 +72,10 @@ impl GroupsApi for GroupsService {
 
     async fn join(&self, request: Request<Streaming<v1::JoinRequest>>) -> Result<Response<Self::JoinStream>, Status> {
         let (answers, mut receiver) = mpsc::channel(ANSWERS_MAX);
-        let (node, requests) = (Arc::clone(&self.node), request.into_inner());
+        let (node, access, requests) = (Arc::clone(&self.node), self.access(&request), request.into_inner());
         // Serve the member in a separate task, so that a cancelled stream cannot interrupt a join halfway.
         tokio::spawn(async move {
-            if let Err(status) = serve(node, requests, &answers).await {
+            if let Err(status) = serve(node, access, requests, &answers).await {
                 drop(answers.send(Err(status)).await);
             }
         });
@@ -75,10 +86,10 @@ impl GroupsApi for GroupsService {
         &self,
         request: Request<v1::CommitOffsetsRequest>,
     ) -> Result<Response<v1::CommitOffsetsResponse>, Status> {
-        let request = request.into_inner();
-        let (groups, group_id) = self.groups(&request.group_id).await?;
+        let (access, request) = (self.access(&request), request.into_inner());
+        let (groups, group_id) = self.groups::<SeekGroup>(&access, &request.group_id).await?;
         self.node.check_not_queue(&groups, &group_id).map_err(|error| status(&error))?;
-        let offsets = committed(&request.offsets, &groups.metadata.borrow().clone(), now_ms());
+        let offsets = committed(&request.offsets, &groups.metadata.borrow().clone(), &access, now_ms());
         let offsets = offsets.map_err(|error| status(&error))?;
         let outcome = groups.change(&group_id, GroupChange::Commit { by: None, offsets }).await;
         outcome.map_err(|error| status(&coordinate_error(&error)))?;
@@ -89,20 +100,26 @@ impl GroupsApi for GroupsService {
         &self,
         request: Request<v1::DescribeGroupRequest>,
     ) -> Result<Response<v1::DescribeGroupResponse>, Status> {
-        let (groups, group_id) = self.groups(&request.get_ref().group_id).await?;
+        let access = self.access(&request);
+        let (groups, group_id) = self.groups::<DescribeGroup>(&access, &request.get_ref().group_id).await?;
         let earlier = groups.earlier.lock().front().cloned();
         let earlier = earlier.as_ref().and_then(|(time_ms, state)| Some((*time_ms, state.group(&group_id)?)));
-        let described =
-            groups.coordinator.look(|state| state.group(&group_id).map(|group| describe(&groups, group, earlier)));
+        let described = groups
+            .coordinator
+            .look(|state| state.group(&group_id).map(|group| describe(&groups, &access, group, earlier)));
         let described = described
             .map(|group| v1::DescribeGroupResponse { coordinator_id: self.node.config.node_id.get(), ..group });
         let unknown = || CoordinateError::Refused(GroupError::UnknownGroup { group_id });
         described.map(Response::new).ok_or_else(|| status(&coordinate_error(&unknown())))
     }
 
-    async fn list_groups(&self, _: Request<v1::ListGroupsRequest>) -> Result<Response<v1::ListGroupsResponse>, Status> {
+    async fn list_groups(
+        &self,
+        request: Request<v1::ListGroupsRequest>,
+    ) -> Result<Response<v1::ListGroupsResponse>, Status> {
         self.node.joined().await;
-        let mut listed = Vec::new();
+        let (access, mut listed) = (self.access(&request), Vec::new());
+        access.authenticated()?;
         for groups in self.node.all_groups() {
             if groups.coordinator.confirm().await.is_err() {
                 continue;
@@ -119,6 +136,7 @@ impl GroupsApi for GroupsService {
                 }));
             });
         }
+        listed.retain(|group| access.sees_group(&group.group_id));
         listed.sort_by(|a, b| a.group_id.cmp(&b.group_id));
         Ok(Response::new(v1::ListGroupsResponse { groups: listed }))
     }
@@ -127,9 +145,11 @@ impl GroupsApi for GroupsService {
         &self,
         request: Request<v1::DeleteOffsetsRequest>,
     ) -> Result<Response<v1::DeleteOffsetsResponse>, Status> {
-        let request = request.into_inner();
-        let (groups, group_id) = self.groups(&request.group_id).await?;
+        let (access, request) = (self.access(&request).about(request.get_ref()), request.into_inner());
+        let (groups, group_id) = self.groups::<DeleteGroup>(&access, &request.group_id).await?;
         let partitions = partitions(&request.partitions).map_err(|error| refused_field(error, ""))?;
+        let metadata = groups.metadata.borrow().clone();
+        partitions.iter().try_for_each(|it| check_readable(&metadata, &access, &TopicSelector::Id(it.topic_id)))?;
         let change = GroupChange::DeleteOffsets { partitions: partitions.into_iter().collect() };
         let outcome = groups.change(&group_id, change).await.map_err(|error| status(&coordinate_error(&error)))?;
         let refused = match outcome {
@@ -143,7 +163,9 @@ impl GroupsApi for GroupsService {
         &self,
         request: Request<v1::DeleteGroupRequest>,
     ) -> Result<Response<v1::DeleteGroupResponse>, Status> {
-        let (groups, group_id) = self.groups(&request.get_ref().group_id).await?;
+        let (groups, group_id) = self
+            .groups::<DeleteGroup>(&self.access(&request).about(request.get_ref()), &request.get_ref().group_id)
+            .await?;
         let outcome = groups.change(&group_id, GroupChange::Delete { inactive_since_ms: None }).await;
         outcome.map_err(|error| status(&coordinate_error(&error)))?;
         Ok(Response::new(v1::DeleteGroupResponse {}))
@@ -151,15 +173,20 @@ impl GroupsApi for GroupsService {
 }
 
 /// Serves one member, starting with its first request.
-async fn serve(node: Arc<Node>, mut requests: Streaming<v1::JoinRequest>, answers: &Answers) -> Result<(), Status> {
+async fn serve(
+    node: Arc<Node>,
+    access: Access,
+    mut requests: Streaming<v1::JoinRequest>,
+    answers: &Answers,
+) -> Result<(), Status> {
     let mut ending = node.path.ending();
     let membership = async {
         node.joined().await;
         let Some(first) = requests.message().await? else { return Ok(None) };
-        let subscription = Subscription::read(&first).map_err(|error| status(&error))?;
-        let groups = node.groups_of(&subscription.group_id).map_err(|error| status(&error))?;
+        let subscription = Subscription::read(&first, &access).map_err(|error| status(&error))?;
+        let groups = node.groups_of(&subscription.permit).map_err(|error| status(&error))?;
         node.check_not_queue(&groups, &subscription.group_id).map_err(|error| status(&error))?;
-        Membership::join(groups, subscription).await.map(Some).map_err(|error| status(&error))
+        Membership::join(groups, access, subscription).await.map(Some).map_err(|error| status(&error))
     };
     let membership = match select(Box::pin(membership), Box::pin(crate::data_plane::ended(&mut ending))).await {
         Either::Left((membership, _)) => membership?,
@@ -177,6 +204,7 @@ async fn serve(node: Arc<Node>, mut requests: Streaming<v1::JoinRequest>, answer
 /// Builds the description of a group. The caller fills in the coordinating broker.
 fn describe(
     groups: &Groups,
+    access: &Access,
     group: &ConsumerGroup,
     earlier: Option<(i64, &ConsumerGroup)>,
 ) -> v1::DescribeGroupResponse {
@@ -186,7 +214,12 @@ fn describe(
         instance_id: member.instance_id.as_ref().map(ToString::to_string),
         client_id: member.client_id.clone(),
         rack: member.rack.as_ref().map(ToString::to_string),
-        topics: member.topics.iter().map(TopicName::to_string).collect(),
+        topics: member
+            .topics
+            .iter()
+            .filter(|topic| access.sees_topic(topic.as_str()))
+            .map(TopicName::to_string)
+            .collect(),
         topic_pattern: member.pattern.clone(),
     };
     let partitions: std::collections::BTreeSet<LogIdentity> =
@@ -202,6 +235,7 @@ fn describe(
         }),
     };
     let mut partitions: Vec<v1::GroupPartition> = partitions.into_iter().map(partition).collect();
+    partitions.retain(|partition| partition.topic.is_empty() || access.sees_topic(&partition.topic));
     partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
     v1::DescribeGroupResponse {
         coordinator_id: 0,

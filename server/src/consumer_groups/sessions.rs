@@ -9,6 +9,8 @@ use tidelog_raft::coordinator::{GroupEpoch, Member};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::access::Access;
+
 /// The assignment sent to a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SentAssignment {
@@ -52,6 +54,8 @@ struct Session {
     /// Whether the member failed to release revoked partitions within its rebalance timeout. The coordinator then ends
     /// the member's stream. The member may still be reading, so its partitions move only when its session expires.
     is_late: bool,
+    /// The caller of the member's newest stream; `None` until the member connects to this coordinator.
+    access: Option<Access>,
 }
 
 impl Sessions {
@@ -77,14 +81,15 @@ impl Sessions {
         &mut self,
         group_id: &GroupId,
         member_id: &MemberId,
-        member: &Member,
+        (member, access): (&Member, Access),
         now: Instant,
     ) -> (u64, AssignmentReceiver) {
         let members = self.groups.entry(group_id.clone()).or_default();
         let session = members.entry(member_id.clone()).or_insert_with(|| Session::new(member, now));
         let assignment = watch::Sender::new(None);
         let receiver = assignment.subscribe();
-        *session = Session { stream: session.stream + 1, assignment, ..Session::new(member, now) };
+        *session =
+            Session { stream: session.stream + 1, assignment, access: Some(access), ..Session::new(member, now) };
         self.changed.insert(group_id.clone());
         (session.stream, receiver)
     }
@@ -171,6 +176,12 @@ impl Sessions {
                 is_new
             });
         }
+    }
+
+    /// Returns the callers of a group's members, as far as they are known.
+    pub(crate) fn callers(&self, group_id: &GroupId) -> BTreeMap<MemberId, Access> {
+        let members = self.groups.get(group_id).into_iter().flatten();
+        members.filter_map(|(member_id, session)| Some((member_id.clone(), session.access.clone()?))).collect()
     }
 
     /// Returns whether a member missed its rebalance timeout.
@@ -264,6 +275,7 @@ impl Session {
             reads: None,
             asked: None,
             is_late: false,
+            access: None,
         }
     }
 

@@ -67,7 +67,7 @@ impl Group {
         let (mut patterns, mut given_up) = (Patterns::default(), BTreeSet::new());
         for _ in 0..100 {
             let Some(group) = self.state.snapshot(&GroupId::new("g").unwrap()) else { return BTreeMap::new() };
-            let plan = plan(&group, &self.metadata, &mut patterns, &given_up);
+            let plan = plan(&group, &self.metadata, &mut patterns, &given_up, &|_, _| true);
             let is_given_up = |(partition, member_id): &(LogIdentity, &MemberId)| {
                 !plan.reading[*member_id].contains(partition) && !stubborn.contains(member_id)
             };
@@ -152,7 +152,7 @@ fn first_assignment_counts_all_topics_in_its_first_step() {
     group.join(0, Member { pattern: Some("orders-.*".to_owned()), ..Member::of([]) });
     let state = group.state.snapshot(&GroupId::new("g").unwrap()).unwrap();
     let Plan { transfers, partition_counts, .. } =
-        plan(&state, &group.metadata, &mut Patterns::default(), &BTreeSet::new());
+        plan(&state, &group.metadata, &mut Patterns::default(), &BTreeSet::new(), &|_, _| true);
     assert!(transfers.len() < 1800);
     assert_eq!(partition_counts, (1..=3).map(|topic| (TopicId::new([topic; 16]), 600)).collect());
 }

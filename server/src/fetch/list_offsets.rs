@@ -12,6 +12,8 @@ use tidelog_proto::ids::{Offset, PartitionId};
 use tokio::sync::OnceCell;
 use tonic::Status;
 
+use crate::access::Access;
+use crate::access::permission::DescribeTopic;
 use crate::data_plane::DataPlane;
 use crate::fetch::locate::{find, find_append_time, find_timestamp, in_time, latest};
 use crate::partitions::hosted::HostedPartition;
@@ -23,7 +25,7 @@ const QUERIES_MAX: usize = 10_000;
 /// How many of a call's queries run concurrently. A query may have to wait while an index is read from disk.
 const QUERIES_AT_ONCE: usize = 8;
 
-/// Serves one call. Only the partitions' leaders answer.
+/// Serves one call of the broker itself, which needs no permission. Only the partitions' leaders answer.
 ///
 /// # Errors
 /// The request as a whole is malformed.
@@ -31,11 +33,20 @@ pub async fn list_offsets(
     path: &DataPlane,
     request: v1::ListOffsetsRequest,
 ) -> Result<v1::ListOffsetsResponse, Status> {
+    list_offsets_for(path, &Access::own(&path.gate), request).await
+}
+
+/// Serves one call of a client.
+pub(crate) async fn list_offsets_for(
+    path: &DataPlane,
+    access: &Access,
+    request: v1::ListOffsetsRequest,
+) -> Result<v1::ListOffsetsResponse, Status> {
     IsolationLevel::from_field(request.isolation_level).map_err(|error| reply_error::refused_field(error, ""))?;
     let count = request.queries.len();
     reply_error::check_limit("queries_max", QUERIES_MAX, count, || format!("request has {count} queries"))?;
     let asked: Vec<_> =
-        request.queries.into_iter().enumerate().map(|(place, query)| read(path, place, query)).collect();
+        request.queries.into_iter().enumerate().map(|(place, query)| read(path, access, place, query)).collect();
     let confirmed: Confirmed =
         asked.iter().flatten().map(|asked| (asked.partition.log().identity(), OnceCell::new())).collect();
     let lookups = asked.into_iter().map(|asked| async {
@@ -61,14 +72,18 @@ struct Asked {
     reader: Option<Offset>,
 }
 
-fn read(path: &DataPlane, place: usize, query: v1::ListOffsetsQuery) -> Result<Asked, Box<v1::Error>> {
+fn read(path: &DataPlane, access: &Access, place: usize, query: v1::ListOffsetsQuery) -> Result<Asked, Box<v1::Error>> {
     let fields = || -> Result<_, FieldError> {
         let reader = query.reader_offset.map(|reader| offset("reader_offset", reader)).transpose()?;
         Ok((TopicSelector::from_field(query.topic.as_ref())?, Position::try_from(query.place)?, reader))
     };
     let (topic, position, reader) =
         fields().map_err(|error| Box::new(error.into_error(&format!("queries[{place}]"))))?;
-    Ok(Asked { partition: find(path, &topic, PartitionId::new(query.partition))?, position, reader })
+    Ok(Asked {
+        partition: find::<DescribeTopic>(path, access, &topic, PartitionId::new(query.partition))?.0,
+        position,
+        reader,
+    })
 }
 
 async fn list(path: &DataPlane, asked: &Asked, confirmed: &Confirmed) -> Result<v1::ListedOffset, Box<v1::Error>> {

@@ -10,19 +10,24 @@ use tidelog_raft::ProduceError;
 use tokio::time::timeout;
 
 use super::state::Located;
+use crate::access::Access;
+use crate::access::permission::{NamedTopic, Permission};
+use crate::access::permit::Permit;
 use crate::data_plane::DataPlane;
 use crate::partitions::hosted::HostedPartition;
 use crate::reply_error;
 
-/// Returns the replica of a partition on this broker.
-pub(crate) fn find(
+/// Authorizes an operation on a topic, and returns the replica of one of its partitions on this broker.
+pub(crate) fn find<P: Permission<Target = NamedTopic>>(
     path: &DataPlane,
+    access: &Access,
     topic: &TopicSelector,
     partition: PartitionId,
-) -> Result<Arc<HostedPartition>, Box<v1::Error>> {
+) -> Result<(Arc<HostedPartition>, Permit<P>), Box<v1::Error>> {
     let topology = path.table.load();
+    let permit = access.topic(topic, topology.topic(topic).ok().map(|topic| &topic.name))?;
     match topology.partition(topic, partition) {
-        Ok(hosted) => Ok(Arc::clone(hosted)),
+        Ok(hosted) => Ok((Arc::clone(hosted), permit)),
         Err(error) => Err(Box::new(reply_error::lookup_error(&topology, &error))),
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use futures_util::future::Either;
-use futures_util::{Stream, stream};
+use futures_util::future::{BoxFuture, Either};
+use futures_util::{FutureExt, Stream, stream};
 use prost::Message;
 use tidelog_log::ReadBatches;
 use tidelog_proto::api::{FieldError, IsolationLevel, Position, TopicSelector, offset, v1};
@@ -16,6 +16,9 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::locate;
+use crate::access::Access;
+use crate::access::permission::ReadTopic;
+use crate::access::permit::Denied;
 use crate::data_plane::{DataPlane, ended};
 use crate::metrics::OpenStream;
 use crate::partitions::hosted::HostedPartition;
@@ -65,12 +68,22 @@ struct Rest {
 /// A response, and the session that produces the next one. The session is `None` if the call ends.
 type Step = (Result<v1::FetchRecordsResponse, Status>, Option<Box<RecordsSession>>);
 
-/// Serves one `FetchRecords` call.
+/// Serves one `FetchRecords` call of the broker itself, which needs no permission.
 ///
 /// # Errors
 /// The request is malformed.
 pub async fn serve_records(
     path: Arc<DataPlane>,
+    request: v1::FetchRecordsRequest,
+) -> Result<impl Stream<Item = Result<v1::FetchRecordsResponse, Status>> + Send + use<>, Status> {
+    let access = Access::own(&path.gate);
+    serve_records_for(path, access, request).await
+}
+
+/// Serves one `FetchRecords` call of a client.
+pub(crate) async fn serve_records_for(
+    path: Arc<DataPlane>,
+    access: Access,
     request: v1::FetchRecordsRequest,
 ) -> Result<impl Stream<Item = Result<v1::FetchRecordsResponse, Status>> + Send + use<>, Status> {
     let read = || -> Result<_, FieldError> {
@@ -95,11 +108,12 @@ pub async fn serve_records(
         }
     };
     let started = async {
-        let partition = locate::find(&path, &topic, PartitionId::new(request.partition))?;
+        let (partition, permit) =
+            locate::find::<ReadTopic>(&path, &access, &topic, PartitionId::new(request.partition))?;
         let located = locate::locate(&path, &partition, position).await?;
-        Ok::<_, Box<v1::Error>>((partition, located.position))
+        Ok::<_, Box<v1::Error>>((partition, located.position, access.revoked(&permit).boxed()))
     };
-    let (partition, position) = match started.await {
+    let (partition, position, revoked) = match started.await {
         Ok(started) => started,
         Err(error) => return Ok(Either::Left(stream::iter([Ok(failure(error))]))),
     };
@@ -117,7 +131,16 @@ pub async fn serve_records(
         held: None,
         failed: None,
     };
-    Ok(Either::Right(stream::unfold(Some(Box::new(session)), |session| async move { session?.next_response().await })))
+    let next = |(session, mut revoked): (Option<Box<RecordsSession>>, BoxFuture<'static, Denied>)| async move {
+        let session = session?;
+        let (response, session) = tokio::select! {
+            biased;
+            denied = &mut revoked => (Ok(failure(denied.into())), None),
+            step = session.next_response() => step?,
+        };
+        Some((response, (session, revoked)))
+    };
+    Ok(Either::Right(stream::unfold((Some(Box::new(session)), revoked), next)))
 }
 
 impl RecordsSession {

@@ -31,6 +31,9 @@ use super::command::command;
 use super::locate;
 use super::state::{Decisions, FetchState, Found, Locate, Located, Read, Token, Watch};
 use super::stream_error::{COMMANDS_MAX, StreamError};
+use crate::access::Access;
+use crate::access::permission::ReadTopic;
+use crate::access::permit::Permit;
 use crate::data_plane::{DataPlane, ended};
 use crate::metrics::OpenStream;
 use crate::partitions::hosted::HostedPartition;
@@ -45,6 +48,7 @@ const ITEMS_MAX: usize = 1024;
 /// The state of one stream.
 pub(super) struct FetchSession<R> {
     path: Arc<DataPlane>,
+    access: Access,
     requests: R,
     state: FetchState,
     open: HashMap<u32, OpenPartition>,
@@ -59,6 +63,7 @@ pub(super) struct FetchSession<R> {
 /// An open partition, with handles to cancel the futures that watch it for changes.
 struct OpenPartition {
     partition: Arc<HostedPartition>,
+    permit: Permit<ReadTopic>,
     /// Selects which batches are sent; `None` sends all of them.
     filter: Option<Arc<Filter>>,
     /// Where the last read ended; `None` before the first read and during a read.
@@ -79,6 +84,7 @@ enum Event {
 /// A partition and the resolved position.
 struct LocatedPartition {
     partition: Arc<HostedPartition>,
+    permit: Permit<ReadTopic>,
     located: Located,
     from_follower: bool,
     filter: Option<Arc<Filter>>,
@@ -95,11 +101,12 @@ impl<R> FetchSession<R>
 where
     R: Stream<Item = Result<v1::FetchRequest, Status>> + Send + Unpin + 'static,
 {
-    pub(super) fn new(path: Arc<DataPlane>, requests: R) -> Self {
+    pub(super) fn new(path: Arc<DataPlane>, access: Access, requests: R) -> Self {
         let counted = path.metrics.stream("Fetch");
         let (state, ending) = (FetchState::new(path.config.fetch_partitions_max), path.ending());
         Self {
             path,
+            access,
             requests,
             state,
             open: HashMap::new(),
@@ -187,8 +194,8 @@ where
             None => {}
             Some(Event::Located { fetch_id, token, .. }) if !self.state.is_locating(fetch_id, token) => {}
             Some(Event::Located { fetch_id, token, outcome }) => {
-                let located = outcome.map(|LocatedPartition { partition, located, from_follower, filter }| {
-                    self.opened(fetch_id, partition, from_follower, filter);
+                let located = outcome.map(|LocatedPartition { partition, permit, located, from_follower, filter }| {
+                    self.opened(fetch_id, (partition, permit), from_follower, filter);
                     located
                 });
                 self.state.located(fetch_id, token, located, &mut out)?;
@@ -225,19 +232,19 @@ where
 
     fn locate(&mut self, locate: Locate) {
         let Locate { fetch_id, token, target } = locate;
-        let path = Arc::clone(&self.path);
-        let open = self.open.get(&fetch_id).map(|open| Arc::clone(&open.partition));
+        let (path, access) = (Arc::clone(&self.path), self.access.clone());
+        let open = self.open.get(&fetch_id).map(|open| (Arc::clone(&open.partition), open.permit.clone()));
         let lookup = async move {
             let found = match (target.partition, open) {
-                (Some((topic, partition)), _) => locate::find(&path, &topic, partition),
+                (Some((topic, partition)), _) => locate::find(&path, &access, &topic, partition),
                 (None, Some(open)) => Ok(open),
                 (None, None) => Err(locate::ending()),
             };
             let outcome = match found {
-                Ok(partition) => {
+                Ok((partition, permit)) => {
                     let located = locate::locate(&path, &partition, target.position).await;
                     let (from_follower, filter) = (target.from_follower, target.filter);
-                    located.map(|located| LocatedPartition { partition, located, from_follower, filter })
+                    located.map(|located| LocatedPartition { partition, permit, located, from_follower, filter })
                 }
                 Err(error) => Err(error),
             };
@@ -246,11 +253,11 @@ where
         self.events.push(lookup.boxed());
     }
 
-    /// Registers an open partition, and watches for its removal or a change of leadership.
+    /// Registers an open partition, and watches for its removal, a change of leadership, and the end of the permit.
     fn opened(
         &mut self,
         fetch_id: u32,
-        partition: Arc<HostedPartition>,
+        (partition, permit): (Arc<HostedPartition>, Permit<ReadTopic>),
         from_follower: bool,
         filter: Option<Arc<Filter>>,
     ) {
@@ -260,12 +267,14 @@ where
         self.forget(fetch_id);
         let (removed, elsewhere) = (partition.removal(), partition.log().read_elsewhere(from_follower));
         let (path, number) = (Arc::clone(&self.path), partition.log().identity().partition);
+        let revoked = self.access.revoked(&permit);
         let (ended, removal) = abortable(async move {
             let error = tokio::select! {
                 () = removed => {
                     let message = format!("this broker no longer has a replica of partition {number} of the topic");
                     v1::Error::new(ErrorCode::UnknownTopicOrPartition, message)
                 }
+                denied = revoked => denied.into(),
                 leadership = elsewhere => {
                     let error = ProduceError::NotLeader(leadership);
                     reply_error::produce_error(&path.table.load(), leadership, None, &error)
@@ -274,7 +283,7 @@ where
             Event::Ended { fetch_id, error: Box::new(error) }
         });
         self.events.push(ended.map(Result::ok).boxed());
-        self.open.insert(fetch_id, OpenPartition { partition, filter, place: None, removal, rise: None });
+        self.open.insert(fetch_id, OpenPartition { partition, permit, filter, place: None, removal, rise: None });
     }
 
     fn watch(&mut self, watch: Watch) {

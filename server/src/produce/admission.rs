@@ -12,7 +12,8 @@ use tidelog_raft::{BatchObserver, Pending, ProduceError};
 use tonic::metadata::MetadataMap;
 
 use crate::blocking_pool::BlockingPool;
-use crate::data_plane::{DataPlane, DiskShortage, now_ms};
+use crate::clock::now_ms;
+use crate::data_plane::{DataPlane, DiskShortage};
 use crate::partitions::hosted::HostedPartition;
 use crate::reply_error;
 use crate::transport::request_limits::sizes::BATCH_BYTES_CEILING;

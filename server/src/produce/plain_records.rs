@@ -18,7 +18,11 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Status};
 
-use crate::data_plane::{DataPlane, now_ms};
+use crate::access::Access;
+use crate::access::permission::WriteTopic;
+use crate::access::permit::Permit;
+use crate::clock::now_ms;
+use crate::data_plane::DataPlane;
 use crate::partitions::hosted::HostedPartition;
 use crate::partitions::table::{ClusterSnapshot, Placement, Topic};
 use crate::produce::admission::{self, Encoder, Refusal};
@@ -51,7 +55,7 @@ pub async fn produce_records(
         request.extensions().get::<Caller>().map_or_else(|| path.in_flight_budget(), |caller| caller.budget.clone());
     let forwards = if forwarding::is_forwarded(request.metadata()) { 0 } else { FORWARDED_AT_ONCE_MAX };
     let given_up_at = request.extensions().get::<CallDeadline>().map(|CallDeadline(deadline)| *deadline);
-    let request = request.into_inner();
+    let (access, request) = (Access::of(&path.gate, &request), request.into_inner());
     let acks = Acks::from_field(request.acks).map_err(|error| reply_error::refused_field(error, ""))?;
     if acks == Acks::None {
         let field = Some("acks".to_owned());
@@ -64,6 +68,10 @@ pub async fn produce_records(
     }
     let count = request.records.len();
     reply_error::check_limit("records_max", RECORDS_MAX, count, || format!("request has {count} records"))?;
+    let permit = match access.topic(&topic, path.table.load().topic(&topic).ok().map(|topic| &topic.name)) {
+        Ok(permit) => permit,
+        Err(denied) => return Ok(all(&request, None, &denied.into())),
+    };
     // The batches are not built yet, so reserve the size of the encoded request. The batches are rarely larger.
     let bytes = batch_cost(prost::Message::encoded_len(&request));
     let own_deadline = Instant::now() + path.config.request_timeout;
@@ -74,7 +82,7 @@ pub async fn produce_records(
     };
     let forwarder = path.forwarder.get().filter(|_| forwards > 0);
     let forwarding = forwarder.map(|forwarder| Forwarding { forwarder, places: Semaphore::new(forwards) });
-    Ok(answer(&path, &topic, &request, forwarding.as_ref(), deadline).await)
+    Ok(answer(&path, &permit, &request, forwarding.as_ref(), deadline).await)
 }
 
 /// Forwards records of one call to other brokers.
@@ -85,13 +93,13 @@ struct Forwarding<'a> {
 
 async fn answer(
     path: &Arc<DataPlane>,
-    topic: &TopicSelector,
+    permit: &Permit<WriteTopic>,
     request: &v1::ProduceRecordsRequest,
     forwarding: Option<&Forwarding<'_>>,
     deadline: Instant,
 ) -> v1::ProduceRecordsResponse {
     let topology = path.table.snapshot();
-    let topic = match topology.topic(topic) {
+    let topic = match topology.topic(&permit.target().selector) {
         Ok(topic) => topic,
         Err(error) => return all(request, None, &reply_error::lookup_error(&topology, &error)),
     };

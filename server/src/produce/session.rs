@@ -15,6 +15,7 @@ use tidelog_proto::api::{Acks, TopicSelector, TraceContext, v1};
 use tidelog_proto::batch::TimestampType;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::PartitionId;
+use tidelog_proto::security::AUDIT_TOPIC;
 use tidelog_raft::{AppendedBatch, BatchObserver, Pending, ProduceError};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -22,9 +23,14 @@ use tonic::Status;
 
 use super::admission::{self, Encoder, Refusal};
 use super::failed_producers::{FailedProducers, TooManyProducers};
+use crate::access::Access;
+use crate::access::identity::Identity;
+use crate::access::permission::WriteTopic;
+use crate::access::permit::Permit;
 use crate::data_plane::{DataPlane, ended};
 use crate::metrics::OpenStream;
 use crate::partitions::hosted::HostedPartition;
+use crate::partitions::table::ClusterSnapshot;
 use crate::produce::in_flight::{BytesInFlight, InFlightBudget, batch_cost};
 use crate::produce::partition_queue::{BatchInfo, PartitionQueue, PendingBatch};
 use crate::reply_error;
@@ -36,6 +42,9 @@ const ACKS_PER_RESPONSE_MAX: usize = 1024;
 /// The state of one stream: its unacknowledged batches.
 pub(super) struct ProduceSession<R> {
     path: Arc<DataPlane>,
+    access: Access,
+    /// The permit of the previous batch, which is usually for the same topic.
+    permit: Option<Permit<WriteTopic>>,
     budget: InFlightBudget,
     encoder: Encoder,
     requests: R,
@@ -66,10 +75,18 @@ impl<R> ProduceSession<R>
 where
     R: Stream<Item = Result<v1::ProduceRequest, Status>> + Send + Unpin + 'static,
 {
-    pub(super) fn new(path: Arc<DataPlane>, budget: InFlightBudget, encoder: Encoder, requests: R) -> Self {
+    pub(super) fn new(
+        path: Arc<DataPlane>,
+        access: Access,
+        budget: InFlightBudget,
+        encoder: Encoder,
+        requests: R,
+    ) -> Self {
         let (ending, counted) = (path.ending(), path.metrics.stream("Produce"));
         Self {
             path,
+            access,
+            permit: None,
             budget,
             encoder,
             requests,
@@ -183,16 +200,9 @@ where
             TracedBatch::begin(context, self.path.spans.get(), BatchLabels { topic, partition, stamp, records: size.0 })
         });
         let info = BatchInfo { correlation_id, acks, deadline, topic, partition, stamp, arrived_at, size, trace };
-        let found = topology.topic(&info.topic).and_then(|topic| {
-            let hosted = topology.partition(&info.topic, partition)?;
-            Ok((topic.is_internal, Arc::clone(hosted)))
-        });
-        let (is_internal, hosted) = match found {
+        let (is_internal, hosted) = match self.find(&topology, &info.topic, partition) {
             Ok(found) => found,
-            Err(error) => {
-                let error = reply_error::lookup_error(&topology, &error);
-                return self.refuse(info, error, bytes);
-            }
+            Err(error) => return self.refuse(info, error, bytes),
         };
         let content = match parsed {
             _ if is_internal => {
@@ -209,8 +219,30 @@ where
         self.start_next(key)
     }
 
-    /// Rejects a batch whose partition is not on this broker. If the stream has unacknowledged batches of the
-    /// partition, the error is queued after them.
+    /// Authorizes a batch and finds its partition. Also returns whether the topic is closed to the caller as internal.
+    fn find(
+        &mut self,
+        topology: &ClusterSnapshot,
+        selector: &TopicSelector,
+        partition: PartitionId,
+    ) -> Result<(bool, Arc<HostedPartition>), v1::Error> {
+        let topic = topology.topic(selector);
+        if !self
+            .permit
+            .as_ref()
+            .is_some_and(|permit| permit.target().selector == *selector && self.access.holds(permit))
+        {
+            self.permit = Some(self.access.topic(selector, topic.as_ref().ok().map(|topic| &topic.name))?);
+        }
+        let found = topic.and_then(|topic| Ok((topic, topology.partition(selector, partition)?)));
+        let (topic, hosted) = found.map_err(|error| reply_error::lookup_error(topology, &error))?;
+        // Brokers send their records of the audit log to its leader.
+        let is_audit = || *self.access.identity() == Identity::Broker && topic.name.as_str() == AUDIT_TOPIC;
+        Ok((topic.is_internal && !is_audit(), Arc::clone(hosted)))
+    }
+
+    /// Rejects a batch that is not authorized, or whose partition is not on this broker. If the stream has
+    /// unacknowledged batches of the partition, the error is queued after them.
     fn refuse(&mut self, info: BatchInfo, error: v1::Error, bytes: BytesInFlight) -> Result<(), Status> {
         let mut queues = self.queues.iter_mut();
         if let Some((key, queue)) = queues.find(|(_, queue)| queue.is_of(&info.topic, info.partition)) {

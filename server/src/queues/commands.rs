@@ -77,7 +77,7 @@ pub(super) async fn report(task: &mpsc::Sender<Command>, pool: &BlockingPool) ->
     let (reply, report) = oneshot::channel();
     task.send(Command::Report(reply)).await.ok()?;
     let mut report: Report = report.await.ok()?;
-    let (oldest, now_ms) = (std::mem::take(&mut report.oldest), crate::data_plane::now_ms());
+    let (oldest, now_ms) = (std::mem::take(&mut report.oldest), crate::clock::now_ms());
     if report.described.partitions.iter().all(|partition| partition.first_unsettled_offset >= partition.end_offset) {
         return Some(report);
     }

@@ -20,7 +20,7 @@ const LATER_EPOCHS_MAX: u64 = 1024;
 
 /// Returns the current time.
 pub(super) fn now() -> Now {
-    Now { instant: tokio::time::Instant::now(), ms: crate::data_plane::now_ms() }
+    Now { instant: tokio::time::Instant::now(), ms: crate::clock::now_ms() }
 }
 
 /// The state of one queue in a partition that this broker leads.

@@ -14,7 +14,7 @@ use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::FailureCause;
 
 use super::record::{QueuedRecord, Terms};
-use crate::data_plane::now_ms;
+use crate::clock::now_ms;
 use crate::partitions::hosted::HostedPartition;
 use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
 

@@ -3,6 +3,7 @@
 mod definition;
 mod records;
 
+use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,10 +17,12 @@ use tidelog_proto::group::MemberId;
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Response, Status, Streaming};
 
-use self::definition::{delete_queue, list_queues, put_queue, task, unknown};
+use self::definition::{delete_queue, list_queues, put_queue, readable, task, unknown};
 use super::commands::{Command, report};
 use super::members::{Answers, StreamId};
-use crate::admin::noted;
+use crate::access::Access;
+use crate::access::permission::{DescribeGroup, ReadGroup, ReadTopic};
+use crate::access::permit::Denied;
 use crate::data_plane::ended;
 use crate::replicas::Node;
 use crate::reply_error::{self, invalid_request, status};
@@ -53,10 +56,10 @@ impl QueuesService {
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Waits until the node has joined its cluster, then returns it.
-    async fn node(&self) -> &Arc<Node> {
+    /// Waits until the node has joined its cluster, then returns it with the caller of a request.
+    async fn node<T: fmt::Debug>(&self, request: Request<T>) -> (&Node, Access, T) {
         self.node.joined().await;
-        &self.node
+        (&self.node, Access::of(&self.node.path.gate, &request).about(request.get_ref()), request.into_inner())
     }
 
     /// Runs a call that may take long, and abandons it if the broker shuts down.
@@ -81,11 +84,12 @@ impl Queues for QueuesService {
     ) -> Result<Response<Self::ConsumeStream>, Status> {
         let (answers, mut receiver) = mpsc::unbounded_channel();
         let stream = StreamId(self.last_stream.fetch_add(1, Ordering::Relaxed) + 1);
+        let access = Access::of(&self.node.path.gate, &request);
         let (node, requests) = (Arc::clone(&self.node), request.into_inner());
         // Serve the stream in a separate task, which outlives the call and so can report that the client has
         // disconnected.
         tokio::spawn(async move {
-            if let Err(status) = serve(node, requests, stream, &answers).await {
+            if let Err(status) = serve(node, access, requests, stream, &answers).await {
                 drop(answers.send(Err(status)));
             }
         });
@@ -95,8 +99,8 @@ impl Queues for QueuesService {
     }
 
     async fn put_queue(&self, request: Request<v1::PutQueueRequest>) -> Result<Response<v1::PutQueueResponse>, Status> {
-        let (node, request) = (self.node().await, noted(request));
-        let put = put_queue(node, request).await;
+        let (node, access, request) = self.node(request).await;
+        let put = put_queue(node, &access, request).await;
         put.map(Response::new).map_err(|error| status(&error))
     }
 
@@ -104,20 +108,26 @@ impl Queues for QueuesService {
         &self,
         request: Request<v1::DeleteQueueRequest>,
     ) -> Result<Response<v1::DeleteQueueResponse>, Status> {
-        let deleted = delete_queue(self.node().await, &noted(request).name).await;
+        let (node, access, request) = self.node(request).await;
+        let deleted = delete_queue(node, &access, &request.name).await;
         deleted.map(|()| Response::new(v1::DeleteQueueResponse {})).map_err(|error| status(&error))
     }
 
-    async fn list_queues(&self, _: Request<v1::ListQueuesRequest>) -> Result<Response<v1::ListQueuesResponse>, Status> {
-        Ok(Response::new(list_queues(self.node().await)))
+    async fn list_queues(
+        &self,
+        request: Request<v1::ListQueuesRequest>,
+    ) -> Result<Response<v1::ListQueuesResponse>, Status> {
+        let (node, access, _) = self.node(request).await;
+        access.authenticated()?;
+        Ok(Response::new(list_queues(node, &access)))
     }
 
     async fn describe_queue(
         &self,
         request: Request<v1::DescribeQueueRequest>,
     ) -> Result<Response<v1::DescribeQueueResponse>, Status> {
-        let (node, name) = (self.node().await, &request.get_ref().name);
-        let report = report(&task(node, name).await?.1, &node.path.blocking).await;
+        let (node, access, request) = self.node(request).await;
+        let report = report(&task::<DescribeGroup>(node, &access, &request.name).await?.1, &node.path.blocking).await;
         report.map(|report| Response::new(report.described)).ok_or_else(reply_error::shutting_down)
     }
 
@@ -125,34 +135,39 @@ impl Queues for QueuesService {
         &self,
         request: Request<v1::ListRecordsRequest>,
     ) -> Result<Response<v1::ListRecordsResponse>, Status> {
-        self.respond(records::list(self.node().await, request.into_inner())).await
+        let (node, access, request) = self.node(request).await;
+        self.respond(records::list(node, &access, request)).await
     }
 
     async fn change_records(
         &self,
         request: Request<v1::ChangeRecordsRequest>,
     ) -> Result<Response<v1::ChangeRecordsResponse>, Status> {
-        self.respond(records::change(self.node().await, request.into_inner())).await
+        let (node, access, request) = self.node(request).await;
+        self.respond(records::change(node, &access, request)).await
     }
 
     async fn seek_queue(
         &self,
         request: Request<v1::SeekQueueRequest>,
     ) -> Result<Response<v1::SeekQueueResponse>, Status> {
-        self.respond(records::seek(self.node().await, request.into_inner())).await
+        let (node, access, request) = self.node(request).await;
+        self.respond(records::seek(node, &access, request)).await
     }
 
     async fn await_record(
         &self,
         request: Request<v1::AwaitRecordRequest>,
     ) -> Result<Response<v1::AwaitRecordResponse>, Status> {
-        self.respond(records::wait(self.node().await, request.into_inner())).await
+        let (node, access, request) = self.node(request).await;
+        self.respond(records::wait(node, &access, request)).await
     }
 }
 
 /// Serves one stream of a member.
 async fn serve(
     node: Arc<Node>,
+    access: Access,
     mut requests: Streaming<v1::ConsumeRequest>,
     stream: StreamId,
     answers: &Answers,
@@ -171,20 +186,25 @@ async fn serve(
             format!("client_id has {bytes} bytes")
         })?;
         check_count(open.acquired.iter().map(|acquired| acquired.count))?;
-        let (_, task) = task(&node, &open.queue).await?;
+        let (found, task, mut permit) = task::<ReadGroup>(&node, &access, &open.queue).await?;
+        let mut topic = readable::<ReadTopic>(&node, &access, &found)?;
+        let revoked = access.until(move |access| {
+            access.renew(&mut permit)?;
+            topic.iter_mut().try_for_each(|topic| access.renew(topic))
+        });
         let queue = open.queue.clone();
         let join = Command::Join(stream, open, answers.clone());
         task.send(join).await.map_err(|_| status(&unknown(&queue)))?;
-        Ok((task, queue))
+        Ok((task, queue, revoked))
     };
-    let (task, queue) = tokio::select! {
+    let (task, queue, revoked) = tokio::select! {
         joined = joined => joined?,
         () = ended(&mut ending) => return Err(reply_error::shutting_down()),
     };
     // Release the node before the long-lived stream is served: the broker cannot shut down while a stream holds a
     // reference to it.
     drop(node);
-    let outcome = forward(requests, stream, &task, &mut ending).await;
+    let outcome = forward(requests, stream, &task, &mut ending, revoked).await;
     match outcome {
         Ok(true) => drop(task.send(Command::Leave(stream)).await),
         _ => drop(task.send(Command::Lost(stream)).await),
@@ -199,9 +219,12 @@ async fn forward(
     stream: StreamId,
     task: &mpsc::Sender<Command>,
     ending: &mut watch::Receiver<bool>,
+    revoked: impl Future<Output = Denied>,
 ) -> Result<bool, Status> {
+    let mut revoked = std::pin::pin!(revoked);
     loop {
         let request = tokio::select! {
+            denied = &mut revoked => return Err(denied.into()),
             request = requests.message() => request?,
             () = ended(ending) => return Err(reply_error::shutting_down()),
             // The queue's task has ended, because the queue was deleted.

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use tidelog_log::environment::Environment;
 use tidelog_proto::api::v1;
+use tidelog_proto::security::scram::Verifier;
+use tidelog_raft::metadata::security::SecurityCommand;
 use tidelog_raft::metadata::{Address, ClusterVersion, MetadataCommand, MetadataError};
 use tidelog_raft::peers::Connector;
 use tidelog_raft::{Host, ProposeError, blocking};
@@ -18,6 +20,7 @@ use crate::consumer_groups::lag;
 use crate::data_plane::DataPlane;
 use crate::metrics::cluster;
 use crate::queues;
+use crate::security::{audit_topic, upkeep};
 
 /// How often a broker logs that it is still waiting for its cluster.
 const JOIN_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -40,6 +43,11 @@ impl Node {
         let host_config = find_cluster(&environment, connector, &config, &address).await?;
         let open = move || Host::open(environment, &config.data_dir, broker_id, host_config);
         let host = blocking(open).await.map_err(|_| StartError::Stopped)?.map_err(StartError::Host)?;
+        match host.environment().restrict_to_owner(host.path()) {
+            Ok(false) => {}
+            Ok(true) => tracing::info!("permissions of the data directory restricted to its owner"),
+            Err(error) => tracing::warn!(%error, "other users can access the data directory; failed to restrict it"),
+        }
         let metadata = host.open_metadata().await.map_err(|error| match error.is_lost() {
             true => StartError::MetadataLost { broker_id, error },
             false => StartError::Host(error),
@@ -54,11 +62,20 @@ impl Node {
     /// # Errors
     /// The cluster rejects the broker.
     pub async fn join(self: &Arc<Self>) -> Result<(), StartError> {
+        self.join_or_found(None).await
+    }
+
+    /// Like [`Node::join`]. With `first_admin`, the broker creates a cluster that requires logins.
+    pub(crate) async fn join_or_found(self: &Arc<Self>, first_admin: Option<Vec<Verifier>>) -> Result<(), StartError> {
         // Start these tasks before registering. The registration may not commit until this broker has voted in the
         // metadata group and added other brokers to that group.
         self.spawn(metadata_voters::follow(Arc::clone(self)));
         self.spawn(look_for_others(Arc::clone(self)));
+        if let Some(verifiers) = first_admin {
+            self.found(verifiers).await?;
+        }
         self.register().await?;
+        self.path.gate.set_current();
         self.registered.send_replace(true);
         // This task ends by itself instead of being cancelled, because a replica must not be dropped halfway through
         // opening or closing.
@@ -68,6 +85,8 @@ impl Node {
         self.tasks.lock().push(tokio::spawn(queues::supervisor::run(Arc::clone(self))));
         self.spawn(maintenance::run(Arc::clone(self)));
         self.spawn(maintenance::watch_disk(Arc::clone(self)));
+        self.spawn(upkeep::run(Arc::clone(self)));
+        self.spawn(audit_topic::run(Arc::clone(self)));
         self.spawn(scrub::run(Arc::clone(self)));
         self.spawn(preferred_leaders::run(Arc::clone(self)));
         self.spawn(lag::run(Arc::clone(self)));
@@ -87,6 +106,21 @@ impl Node {
             }
         };
         self.tasks.lock().push(tokio::spawn(task));
+    }
+
+    /// Creates the cluster and its first admin. Both steps may be repeated after a crash.
+    async fn found(&self, verifiers: Vec<Verifier>) -> Result<(), StartError> {
+        let (cluster_id, cluster_version) = (self.host.me().identity.cluster_id, ClusterVersion::NEWEST);
+        let initialize = MetadataCommand::Security(SecurityCommand::Initialize { verifiers });
+        for command in [MetadataCommand::FormatCluster { cluster_id, cluster_version }, initialize] {
+            while let Err(error) = self.metadata.propose(&command).await {
+                if !error.is_retriable() {
+                    return Err(StartError::Register(error));
+                }
+                tokio::time::sleep(JOIN_RETRY).await;
+            }
+        }
+        Ok(())
     }
 
     /// Registers the broker, retrying until the cluster accepts or rejects it.

@@ -13,8 +13,8 @@ use super::Node;
 use super::open_partition::OpenPartition;
 use crate::broker::clock_skew;
 use crate::broker::clock_skew::DeletionClock;
+use crate::clock::now_ms;
 use crate::consumer_groups::coordinator_topic;
-use crate::data_plane::now_ms;
 use crate::queues::retention;
 use crate::replicas::rebuild::replace;
 

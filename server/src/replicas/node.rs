@@ -19,9 +19,10 @@ use super::missing_replicas::GrowingTopics;
 use super::open_partition::OpenPartition;
 use crate::admin::producer_ids::ProducerIds;
 use crate::alerts::AlertBook;
+use crate::clock::now_ms;
 use crate::config::BrokerConfig;
 use crate::consumer_groups::group_lags::GroupLags;
-use crate::data_plane::{DataPlane, now_ms};
+use crate::data_plane::DataPlane;
 use crate::partitions::table::ClusterSnapshot;
 use crate::queues::QueueTasks;
 
@@ -56,6 +57,8 @@ pub struct Node {
     pub(crate) registered: watch::Sender<bool>,
     /// Becomes `true` once the broker is registered and its partitions are open.
     pub(super) joined: watch::Sender<bool>,
+    /// Makes the broker read its certificates and keys again.
+    pub(crate) reloads: watch::Sender<()>,
     /// Becomes `true` once the background tasks must end.
     pub(crate) stopping: watch::Sender<bool>,
     pub(super) tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -79,6 +82,7 @@ impl Node {
         host: Host,
         metadata: MetadataGroup,
     ) -> Self {
+        path.gate.follow(metadata.security());
         Self {
             alerts: Mutex::new(AlertBook::new(path.config.alert_after)),
             config: Arc::clone(&path.config),
@@ -95,6 +99,7 @@ impl Node {
             reconcile_again: Notify::new(),
             registered: watch::Sender::new(false),
             joined: watch::Sender::new(false),
+            reloads: watch::Sender::new(()),
             stopping: watch::Sender::new(false),
             tasks: Mutex::default(),
             lags: Mutex::default(),

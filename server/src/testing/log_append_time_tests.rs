@@ -6,7 +6,7 @@ use tidelog_proto::batch::{DecodeLimits, TimestampType};
 use tidelog_proto::ids::Offset;
 use tidelog_raft::ReplicatedLog as _;
 
-use crate::data_plane::now_ms;
+use crate::clock::now_ms;
 use crate::testing::logs::{batch_of, settings};
 use crate::testing::server::{TestServer, topic_ref};
 use crate::testing::streams::{acks, appended_of, entry, produce_request};

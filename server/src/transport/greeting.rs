@@ -1,5 +1,5 @@
 //! Detects a client's protocol by its first bytes. The gRPC port serves only HTTP/2. To help users find their mistake,
-//! it points HTTP/1 clients to the HTTP port, and writes a log line when a Kafka or TLS client connects.
+//! it points HTTP/1 clients to the HTTP port, and writes a log line when a Kafka client connects or TLS fails.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -92,11 +92,18 @@ impl Strangers {
             Protocol::Kafka => {
                 (&self.kafka, "Kafka client disconnected: Tidelog serves gRPC and does not support Kafka's protocol")
             }
-            Protocol::Tls => (&self.tls, "TLS client disconnected: this port serves gRPC without TLS"),
+            Protocol::Tls => (&self.tls, "TLS client disconnected: the config tls of this broker is off"),
             Protocol::Http1 | Protocol::Http2 => return,
         };
         if let Some(attempts) = count(attempts) {
             tracing::warn!(%client, attempts, "{message}");
+        }
+    }
+
+    /// Logs a client whose TLS handshake has failed.
+    pub(crate) fn note_failed_handshake(&self, error: &std::io::Error, client: SocketAddr) {
+        if let Some(attempts) = count(&self.tls) {
+            tracing::warn!(%client, attempts, %error, "TLS handshake failed");
         }
     }
 }

@@ -14,6 +14,7 @@ use tonic::transport::Server;
 use tonic_health::pb::health_server::HealthServer;
 use tower::util::{MapRequestLayer, MapResponseLayer};
 
+use crate::access::layer::AccessLayer;
 use crate::broker::platform::Port;
 use crate::data_plane::DataPlane;
 use crate::transport::call_deadline::DeadlineLayer;
@@ -104,8 +105,9 @@ pub async fn serve(
         .http2_max_local_error_reset_streams(Some(LOCAL_RESETS_MAX))
         .http2_keepalive_interval(Some(config.keepalive_interval))
         .http2_keepalive_timeout(Some(config.keepalive_timeout))
-        .layer(MapRequestLayer::new(scan_requests()))
         .layer(MapResponseLayer::new(count))
+        .layer(AccessLayer(Arc::clone(&path.gate)))
+        .layer(MapRequestLayer::new(scan_requests()))
         // The deadline applies only until the response starts, so streams may stay open indefinitely.
         .layer(DeadlineLayer { limit: config.request_timeout.saturating_add(DEADLINE_MARGIN) })
         .serve_with_incoming_shutdown(routes.prepare(), connections(port, path, http_address), stop)

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -9,19 +10,31 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 pub use http::StatusCode;
-use http::{Method, Request, Response, header};
+use http::{HeaderMap, Method, Request, Response, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tidelog_proto::api::v1;
+use tidelog_proto::error_code::ErrorCode;
+use tokio::io::AsyncReadExt as _;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::access::audit::Kind;
+use crate::access::gate::Gate;
+use crate::access::origin::Origin;
+use crate::access::permission::DescribeCluster;
 use crate::broker::platform::{ByteStream, Port};
+use crate::config::TlsMode;
 use crate::data_plane::DataPlane;
+use crate::tls::acceptor::Service;
 use crate::transport::health::Readiness;
+use crate::transport::rewound::Rewound;
+use crate::transport::visitors;
+pub use crate::transport::visitors::Visitor;
 
 /// How long a client may take to send its request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,6 +56,12 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The paths that this module serves. Requests for any other path go to the web console.
 const OWN_PATHS: [&str; 3] = ["/metrics", "/health/live", "/health/ready"];
+
+/// The files of the console that the login form uses. They need no login.
+const PUBLIC_FILES: [&str; 2] = ["/console.css", "/icon.svg"];
+
+/// The first byte of a TLS handshake.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 /// A request for a page of the console.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,6 +102,12 @@ pub struct Page {
 pub trait Pages: fmt::Debug + Send + Sync + 'static {
     /// Responds to a request. Only form submissions change state.
     fn answer(&self, request: PageRequest) -> BoxFuture<'static, Page>;
+
+    /// Responds to the request of a visitor. If the cluster requires logins, the visitor has logged in, and the page
+    /// must call the cluster with its token. A form of such a visitor comes from a page of this host.
+    fn answer_visitor(&self, request: PageRequest, _visitor: Visitor) -> BoxFuture<'static, Page> {
+        self.answer(request)
+    }
 }
 
 /// A shared slot for the web console. It is empty until the console is installed.
@@ -103,9 +128,9 @@ pub(crate) async fn serve(port: Box<dyn Port>, observed: Observed, stop: impl Fu
     let mut connections = JoinSet::new();
     let mut stop = std::pin::pin!(stop);
     loop {
-        let stream = tokio::select! {
+        let (stream, peer) = tokio::select! {
             accepted = port.accept() => match accepted {
-                Ok((stream, _)) => stream,
+                Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::error!(%error, "failed to accept connection to the HTTP port");
                     sleep(ACCEPT_PAUSE).await;
@@ -119,7 +144,7 @@ pub(crate) async fn serve(port: Box<dyn Port>, observed: Observed, stop: impl Fu
         if let Ok(place) = Arc::clone(&places).try_acquire_owned() {
             let observed = observed.clone();
             connections.spawn(async move {
-                serve_connection(stream, observed).await;
+                serve_connection(stream, peer.ip(), observed).await;
                 drop(place);
             });
         }
@@ -127,10 +152,22 @@ pub(crate) async fn serve(port: Box<dyn Port>, observed: Observed, stop: impl Fu
     connections.shutdown().await;
 }
 
-async fn serve_connection(stream: Box<dyn ByteStream>, observed: Observed) {
+async fn serve_connection(mut stream: Box<dyn ByteStream>, address: IpAddr, observed: Observed) {
+    let greeting = async {
+        let Some(tls) = observed.path.tls.get() else { return Ok((stream, Origin::new(address, false, None))) };
+        let first = stream.read_u8().await?;
+        let stream = Rewound::boxed(&[first], stream);
+        if first == TLS_HANDSHAKE {
+            tls.accept(Service::Http, stream, address).await
+        } else {
+            Ok((stream, Origin::new(address, false, None)))
+        }
+    };
+    let Ok(Ok((stream, origin))) = timeout(HEADER_TIMEOUT, greeting).await else { return };
+    let origin = Arc::new(origin);
     let answer = service_fn(move |request: Request<Incoming>| {
-        let observed = observed.clone();
-        async move { Ok::<_, Infallible>(answer(request, &observed).await) }
+        let (observed, origin) = (observed.clone(), Arc::clone(&origin));
+        async move { Ok::<_, Infallible>(answer(request, &origin, &observed).await) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -145,7 +182,7 @@ async fn serve_connection(stream: Box<dyn ByteStream>, observed: Observed) {
 }
 
 /// Responds to one request.
-async fn answer(request: Request<Incoming>, observed: &Observed) -> Response<Full<Bytes>> {
+async fn answer(request: Request<Incoming>, origin: &Origin, observed: &Observed) -> Response<Full<Bytes>> {
     let pages = observed.pages.get().filter(|_| !OWN_PATHS.contains(&request.uri().path()));
     let is_form = *request.method() == Method::POST && pages.is_some();
     if !is_form && *request.method() != Method::GET && *request.method() != Method::HEAD {
@@ -154,26 +191,120 @@ async fn answer(request: Request<Incoming>, observed: &Observed) -> Response<Ful
         response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static(allowed));
         return response;
     }
-    match request.uri().path() {
-        "/metrics" => {
-            let mut response = text(StatusCode::OK, observed.path.metrics_text());
-            let open_metrics = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-            response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(open_metrics));
-            response
-        }
-        "/health/live" => text(StatusCode::OK, "live\n"),
-        "/health/ready" => match observed.readiness.borrow().unready_reason() {
+    let gate = &observed.path.gate;
+    match (request.uri().path(), pages) {
+        ("/health/live", _) => text(StatusCode::OK, "live\n"),
+        ("/health/ready", _) => match observed.readiness.borrow().unready_reason() {
             None => text(StatusCode::OK, "ready\n"),
             Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
         },
-        _ => match (pages, page_request(request, is_form).await) {
-            (Some(pages), Some(request)) => page(pages.answer(request).await),
-            (Some(_), None) => {
-                text(StatusCode::PAYLOAD_TOO_LARGE, format!("the form is invalid or exceeds {FORM_BYTES_MAX} bytes\n"))
+        _ if gate.config.tls == TlsMode::Required && !origin.is_encrypted => {
+            gate.record_login(Kind::Unauthenticated, None, origin.address, "(http)", "no TLS");
+            text(StatusCode::FORBIDDEN, "this broker requires TLS: write https:// before its address\n")
+        }
+        ("/metrics", _) => metrics(request.headers(), origin, &observed.path).unwrap_or_else(|error| refusal(&error)),
+        (_, Some(pages)) => console(request, is_form, origin, gate, pages.as_ref()).await,
+        (_, None) => text(StatusCode::NOT_FOUND, "there are /metrics, /health/live and /health/ready\n"),
+    }
+}
+
+fn metrics(headers: &HeaderMap, origin: &Origin, path: &DataPlane) -> Result<Response<Full<Bytes>>, v1::Error> {
+    if !path.config.metrics_open {
+        Visitor::of(&path.gate, headers, origin, "/metrics")?.access.permit::<DescribeCluster>(())?;
+    }
+    let mut response = text(StatusCode::OK, path.metrics_text());
+    let open_metrics = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(open_metrics));
+    Ok(response)
+}
+
+/// Responds to a request for the console, or sends its visitor to the login form.
+async fn console(
+    request: Request<Incoming>,
+    is_form: bool,
+    origin: &Origin,
+    gate: &Arc<Gate>,
+    pages: &dyn Pages,
+) -> Response<Full<Bytes>> {
+    let path = request.uri().path();
+    let is_about_login = matches!(path, "/login" | "/logout");
+    let visitor = if is_about_login || (!is_form && PUBLIC_FILES.contains(&path)) {
+        None
+    } else {
+        match Visitor::of(gate, request.headers(), origin, "(console)") {
+            Ok(visitor) => Some(visitor),
+            Err(error)
+                if error.retriable
+                    || request.headers().contains_key(header::AUTHORIZATION) && !is_basic(request.headers()) =>
+            {
+                return refusal(&error);
             }
-            (None, _) => text(StatusCode::NOT_FOUND, "there are /metrics, /health/live and /health/ready\n"),
+            Err(_) => return redirect("/login", None),
+        }
+    };
+    let has_session = is_about_login || visitor.as_ref().is_some_and(|visitor| visitor.token.is_some());
+    if is_form && has_session && !visitors::is_own_form(request.headers(), origin) {
+        return text(
+            StatusCode::FORBIDDEN,
+            "the form comes from another origin; a proxy must forward the header Host\n",
+        );
+    }
+    let Some(request) = page_request(request, is_form).await else {
+        return text(StatusCode::PAYLOAD_TOO_LARGE, format!("the form is invalid or exceeds {FORM_BYTES_MAX} bytes\n"));
+    };
+    match visitor {
+        Some(visitor) => page(pages.answer_visitor(request, visitor).await),
+        None if is_about_login => login(request, origin, gate).await,
+        None => page(pages.answer(request).await),
+    }
+}
+
+/// Checks whether the header `Authorization` holds the credentials of a proxy in front of the console.
+fn is_basic(headers: &HeaderMap) -> bool {
+    headers.get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Basic "))
+}
+
+/// Shows the login form, or begins or ends a session.
+async fn login(request: PageRequest, origin: &Origin, gate: &Gate) -> Response<Full<Bytes>> {
+    let form = |status, problem, has_form| {
+        let body = visitors::login_page(problem, has_form).into();
+        page(Page { status, content_type: "text/html; charset=utf-8", body, location: None })
+    };
+    if !visitors::is_private(origin) {
+        let problem = "A login needs HTTPS, or a browser on the broker's machine. Set the broker's config tls, \
+                       and write https:// before this address.";
+        return form(StatusCode::FORBIDDEN, Some(problem), false);
+    }
+    match (request.path.as_str(), request.form) {
+        (_, None) => form(StatusCode::OK, None, true),
+        ("/logout", Some(_)) => redirect("/login", visitors::set_cookie(origin, None)),
+        (_, Some(sent)) => match visitors::log_in(gate, origin, &sent.fields).await {
+            Ok(token) => redirect("/", visitors::set_cookie(origin, Some(&token))),
+            Err(error) => form(refusal(&error).status(), Some(&error.message), true),
         },
     }
+}
+
+fn redirect(location: &str, cookie: Option<header::HeaderValue>) -> Response<Full<Bytes>> {
+    let (status, location) = (StatusCode::SEE_OTHER, Some(location.to_owned()));
+    let mut response = page(Page { status, content_type: "text/plain", body: Bytes::new(), location });
+    response.headers_mut().extend(cookie.map(|cookie| (header::SET_COOKIE, cookie)));
+    response
+}
+
+/// Returns the response for a caller that lacks credentials or a permission.
+fn refusal(error: &v1::Error) -> Response<Full<Bytes>> {
+    let status = match error.known_code() {
+        Some(ErrorCode::AuthenticationFailed | ErrorCode::SessionEnded) => StatusCode::UNAUTHORIZED,
+        Some(ErrorCode::ThrottlingQuotaExceeded) => StatusCode::TOO_MANY_REQUESTS,
+        _ if error.retriable => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::FORBIDDEN,
+    };
+    let mut response = text(status, format!("{}\n", error.message));
+    if status == StatusCode::UNAUTHORIZED {
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, header::HeaderValue::from_static("Bearer"));
+    }
+    response
 }
 
 /// Reads a request for a console page. Returns `None` if the submitted form is too large or incomplete.
@@ -196,7 +327,10 @@ fn page(page: Page) -> Response<Full<Bytes>> {
     *response.status_mut() = page.status;
     let headers = [
         (header::CONTENT_TYPE, page.content_type),
-        (header::CONTENT_SECURITY_POLICY, "default-src 'self'; form-action 'self'; frame-ancestors 'none'"),
+        (
+            header::CONTENT_SECURITY_POLICY,
+            "default-src 'self'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'",
+        ),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         // The stricter `no-referrer` would make browsers hide the `Origin` of submitted forms, which the console
         // checks.

@@ -4,24 +4,25 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::io::AsyncReadExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 use tonic::transport::server::Connected;
 
+use crate::access::origin::Origin;
 use crate::broker::platform::{ByteStream, Port};
 use crate::data_plane::DataPlane;
 use crate::produce::in_flight::InFlightBudget;
+use crate::tls::acceptor::Service;
 use crate::transport::greeting::{HEAD_BYTES, Protocol, Strangers, point_to_http_port};
 use crate::transport::request_limits::receive_budget::ReceiveBudget;
+use crate::transport::rewound::Rewound;
 
 /// The bytes that every HTTP/2 client sends first.
 const HTTP2_PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -29,17 +30,18 @@ const HTTP2_PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// How long to pause after `accept` fails, for example because no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// An accepted connection.
+/// A connection of an HTTP/2 client. Its preface is read again.
+pub(crate) type Connection = Rewound<Established>;
+
+/// What belongs to a [`Connection`].
 #[derive(Debug)]
-pub(crate) struct Connection {
-    stream: Box<dyn ByteStream>,
-    /// The bytes that were already read to detect the protocol. They are replayed to the HTTP/2 server.
-    head: Bytes,
+pub(crate) struct Established {
     caller: Caller,
-    path: Arc<DataPlane>,
-    /// Counts the connection towards the connection limits until it ends.
     _place: Place,
 }
+
+/// An accepted connection, its address, and its place within the limits.
+type Accepted = (Box<dyn ByteStream>, SocketAddr, Place);
 
 /// The number of open connections, in total and by IP address.
 #[derive(Debug)]
@@ -47,13 +49,15 @@ struct Places {
     all: Arc<Semaphore>,
     per_ip_max: usize,
     by_ip: Mutex<HashMap<IpAddr, usize>>,
+    /// The metric of all open connections.
+    open: Gauge,
 }
 
-/// Describes the connection that a request arrived on: its client address and its memory limits. Stored in the
+/// Describes the connection that a request arrived on: its other end and its memory limits. Stored in the
 /// request's extensions.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    pub(crate) address: SocketAddr,
+    pub(crate) origin: Arc<Origin>,
     /// Limits the unacknowledged batches that the client may have in flight.
     pub(crate) budget: InFlightBudget,
     /// Limits the memory of messages that are received and not processed yet.
@@ -79,12 +83,14 @@ impl Places {
         }
         *count += 1;
         drop(by_ip);
+        self.open.inc();
         Ok(Place { places: Arc::clone(self), ip, _of_all: of_all })
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
+        self.places.open.dec();
         if let Entry::Occupied(mut count) = self.places.by_ip.lock().entry(self.ip) {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
@@ -105,50 +111,62 @@ pub(crate) fn connections(
 ) -> impl Stream<Item = io::Result<Connection>> + Send {
     let connections_max = path.config.connections_max.max(1);
     let strangers = Arc::new(Strangers::default());
-    accepted(port, path)
-        .map(move |connection| recognise(connection, Arc::clone(&strangers), http_address))
+    accepted(port, Arc::clone(&path))
+        .map(move |accepted| recognise(accepted, Arc::clone(&path), Arc::clone(&strangers), http_address))
         .buffer_unordered(connections_max)
         .filter_map(|connection| async { connection.map(Ok) })
 }
 
-/// Reads the preface of a connection, and returns the connection if its protocol is HTTP/2.
+/// Reads the preface of a connection, after the TLS handshake if there is one. Returns the connection if its protocol
+/// is HTTP/2.
 async fn recognise(
-    mut connection: Connection,
+    (mut stream, peer, place): Accepted,
+    path: Arc<DataPlane>,
     strangers: Arc<Strangers>,
     http_address: Option<SocketAddr>,
 ) -> Option<Connection> {
-    let handshake_timeout = connection.path.config.handshake_timeout;
-    let mut preface = [0; HTTP2_PREFACE.len()];
-    let (head, rest) = preface.split_first_chunk_mut::<HEAD_BYTES>()?;
     let greeting = async {
-        connection.read_exact(head).await.ok()?;
-        let protocol = Protocol::of(*head);
+        let (mut head, mut origin) = ([0; HEAD_BYTES], Origin::new(peer.ip(), false, None));
+        stream.read_exact(&mut head).await.ok()?;
+        if let (Protocol::Tls, Some(tls)) = (Protocol::of(head), path.tls.get()) {
+            let accepted = tls.accept(Service::Grpc, Rewound::boxed(&head, stream), peer.ip()).await;
+            (stream, origin) = accepted.inspect_err(|error| strangers.note_failed_handshake(error, peer)).ok()?;
+            stream.read_exact(&mut head).await.ok()?;
+        }
+        let (protocol, mut head) = (Protocol::of(head), head.to_vec());
         if protocol == Protocol::Http2 {
             // If these bytes do not start the HTTP/2 preface, close the connection without waiting for more.
-            if !HTTP2_PREFACE.starts_with(head) {
+            if !HTTP2_PREFACE.starts_with(&head) {
                 return None;
             }
-            connection.read_exact(rest).await.ok()?;
+            head.resize(HTTP2_PREFACE.len(), 0);
+            stream.read_exact(&mut head[HEAD_BYTES..]).await.ok()?;
         }
-        Some(protocol)
+        Some((protocol, head, stream, origin))
     };
     // The connection closes if the client disconnects or stays silent.
-    let protocol = timeout(handshake_timeout, greeting).await.ok()??;
-    connection.head =
-        Bytes::copy_from_slice(if protocol == Protocol::Http2 { &preface } else { &preface[..HEAD_BYTES] });
+    let (protocol, head, stream, origin) = timeout(path.config.handshake_timeout, greeting).await.ok()??;
     match protocol {
-        Protocol::Http2 => return Some(connection),
-        Protocol::Http1 => point_to_http_port(connection, http_address).await,
-        Protocol::Kafka | Protocol::Tls => strangers.refuse(protocol, connection.caller.address),
+        Protocol::Http2 => {
+            let caller = Caller {
+                origin: Arc::new(origin),
+                budget: path.in_flight_budget(),
+                receive_budget: ReceiveBudget::new(),
+            };
+            return Some(Rewound { head: head.into(), stream, attached: Established { caller, _place: place } });
+        }
+        Protocol::Http1 => point_to_http_port(Rewound::boxed(&head, stream), http_address).await,
+        Protocol::Kafka | Protocol::Tls => strangers.refuse(protocol, peer),
     }
     None
 }
 
-fn accepted(port: Box<dyn Port>, path: Arc<DataPlane>) -> impl Stream<Item = Connection> + Send {
+fn accepted(port: Box<dyn Port>, path: Arc<DataPlane>) -> impl Stream<Item = Accepted> + Send {
     let places = Arc::new(Places {
         all: Arc::new(Semaphore::new(path.config.connections_max.clamp(1, Semaphore::MAX_PERMITS))),
         per_ip_max: path.config.connections_per_ip_max.max(1),
         by_ip: Mutex::default(),
+        open: path.metrics.connections.clone(),
     });
     stream::unfold((port, path, places), move |(port, path, places)| async move {
         let connection = accept(port.as_ref(), &path, &places).await;
@@ -156,14 +174,16 @@ fn accepted(port: Box<dyn Port>, path: Arc<DataPlane>) -> impl Stream<Item = Con
     })
 }
 
-async fn accept(port: &dyn Port, path: &Arc<DataPlane>, places: &Arc<Places>) -> Connection {
+async fn accept(port: &dyn Port, path: &Arc<DataPlane>, places: &Arc<Places>) -> Accepted {
     loop {
         match port.accept().await {
-            Ok((stream, peer)) => {
-                if let Some(connection) = admit(stream, peer, path, places) {
-                    return connection;
+            Ok((stream, peer)) => match places.take(peer.ip()) {
+                Ok(place) => return (stream, peer, place),
+                Err(config) => {
+                    path.metrics.connection_refused(config);
+                    tracing::warn!(%peer, "connection closed: limit {config} reached");
                 }
-            }
+            },
             Err(error) if is_about_one_connection(&error) => {}
             Err(error) => {
                 tracing::error!(%error, "failed to accept connection");
@@ -173,30 +193,6 @@ async fn accept(port: &dyn Port, path: &Arc<DataPlane>, places: &Arc<Places>) ->
     }
 }
 
-fn admit(
-    stream: Box<dyn ByteStream>,
-    peer: SocketAddr,
-    path: &Arc<DataPlane>,
-    places: &Arc<Places>,
-) -> Option<Connection> {
-    let place = match places.take(peer.ip()) {
-        Ok(place) => place,
-        Err(config) => {
-            path.metrics.connection_refused(config);
-            tracing::warn!(%peer, "connection closed: limit {config} reached");
-            return None;
-        }
-    };
-    path.metrics.connections.inc();
-    Some(Connection {
-        stream,
-        head: Bytes::new(),
-        caller: Caller { address: peer, budget: path.in_flight_budget(), receive_budget: ReceiveBudget::new() },
-        path: Arc::clone(path),
-        _place: place,
-    })
-}
-
 /// Returns whether an error from `accept` affects only one connection. Other errors, such as a lack of file
 /// descriptors, affect all connections.
 fn is_about_one_connection(error: &io::Error) -> bool {
@@ -204,58 +200,11 @@ fn is_about_one_connection(error: &io::Error) -> bool {
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }
 
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.path.metrics.connections.dec();
-    }
-}
-
 impl Connected for Connection {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
-        self.caller.clone()
-    }
-}
-
-impl AsyncRead for Connection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if !self.head.is_empty() {
-            let count = self.head.len().min(buffer.remaining());
-            buffer.put_slice(&self.head.split_to(count));
-            return Poll::Ready(Ok(()));
-        }
-        Pin::new(&mut self.stream).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for Connection {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        self.attached.caller.clone()
     }
 }
 
@@ -328,7 +277,12 @@ mod tests {
 
     #[test]
     fn counters_of_disconnected_addresses_are_removed() {
-        let places = Arc::new(Places { all: Arc::new(Semaphore::new(3)), per_ip_max: 2, by_ip: Mutex::default() });
+        let places = Arc::new(Places {
+            all: Arc::new(Semaphore::new(3)),
+            per_ip_max: 2,
+            by_ip: Mutex::default(),
+            open: Gauge::default(),
+        });
         let (near, far) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([10, 0, 0, 1]));
         let taken = [places.take(near).unwrap(), places.take(near).unwrap()];
         assert_eq!(places.take(near).unwrap_err(), "connections_per_ip_max");

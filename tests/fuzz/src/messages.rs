@@ -32,6 +32,14 @@ pub const CHECKS: &[fn(Bytes)] = checks! {
         DeleteQueueRequest DeleteQueueResponse ListQueuesRequest ListQueuesResponse DescribeQueueRequest
         DescribeQueueResponse ListRecordsRequest ListRecordsResponse ChangeRecordsRequest ChangeRecordsResponse
         SeekQueueRequest SeekQueueResponse AwaitRecordRequest AwaitRecordResponse;
+    v1: LoginRequest LoginResponse DescribeCallerRequest DescribeCallerResponse CreateUserRequest AlterUserRequest
+        DeleteUserRequest ListUsersRequest ListUsersResponse CreateRoleRequest DeleteRoleRequest ListRolesRequest
+        ListRolesResponse ChangeRulesRequest CheckAccessRequest CheckAccessResponse CreateTokenRequest
+        CreateTokenResponse DeleteTokenRequest ListTokensRequest ListTokensResponse CreateJoinTokenRequest
+        CreateJoinTokenResponse SetAccessRequest DescribeAccessRequest DescribeAccessResponse SetQuotaRequest
+        SecurityChanged;
+    peer: ChallengeRequest ChallengeResponse ProveRequest ProveResponse RedeemRequest RedeemResponse ConfirmRequest
+        ConfirmResponse;
 };
 
 /// Checks that a decoded message stays the same when it is encoded and decoded again.

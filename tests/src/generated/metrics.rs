@@ -18,10 +18,13 @@ use super::{cell, check, dashboard};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Metrics that this test does not change reliably. They have their own tests.
-const BY_CHANCE: [&str; 11] = [
+const BY_CHANCE: [&str; 15] = [
+    "tidelog_access_refused",
     "tidelog_alerts_delivered",
     "tidelog_alerts_left_out",
     "tidelog_alerts_undelivered",
+    "tidelog_audit_events_dropped",
+    "tidelog_certificate_expires_seconds",
     "tidelog_cleanups_failed",
     "tidelog_connections_refused",
     "tidelog_damaged_segments",
@@ -30,6 +33,7 @@ const BY_CHANCE: [&str; 11] = [
     "tidelog_spans_dropped",
     "tidelog_spans_exported",
     "tidelog_tail_cache_bytes",
+    "tidelog_throttled_seconds",
 ];
 
 /// Metrics that the test changes by killing a broker.

@@ -5,12 +5,12 @@ use super::source::Source;
 /// Maximum number of lines in a file, not counting its tests.
 const FILE_LINES_MAX: usize = 500;
 
-/// The folder of generated code, which is exempt from the size limit.
-pub(super) const GENERATED: &str = "proto/src/generated/";
+/// The folders of generated code, which is exempt from the size limit.
+pub(super) const GENERATED: [&str; 2] = ["proto/src/generated/", "raft/src/generated/"];
 
 /// Finds files above the limit.
 pub(super) fn complaints(sources: &[Source]) -> Vec<String> {
-    let written = sources.iter().filter(|source| !source.path.starts_with(GENERATED));
+    let written = sources.iter().filter(|source| !GENERATED.iter().any(|folder| source.path.starts_with(folder)));
     let counted = written.map(|source| (&source.path, source.lines_outside_tests().count()));
     let long = counted.filter(|(_, lines)| *lines > FILE_LINES_MAX);
     long.map(|(path, lines)| format!("{path}: {lines} lines without tests, at most {FILE_LINES_MAX} are allowed"))

@@ -4,7 +4,7 @@ use super::size::GENERATED;
 use super::source::Source;
 
 /// The paths that are exempt from this check: generated code, released examples, and this file.
-const LEFT_OUT: [&str; 3] = [GENERATED, "tests/compat/examples/", "tests/src/tidy/wording.rs"];
+const LEFT_OUT: [&str; 3] = [GENERATED[0], "tests/compat/examples/", "tests/src/tidy/wording.rs"];
 
 /// Forbidden words and two-word phrases.
 const WORDS: &str = "who|whoever|whom|somebody|nobody|anybody|everybody|anew|mend|mended|goes on|is told";

@@ -16,6 +16,7 @@ mod produce;
 mod queues;
 mod scale;
 mod scaling;
+mod security;
 mod shape;
 mod tidelog;
 mod values;
@@ -73,6 +74,8 @@ enum Part {
     Life,
     /// How throughput and latency change with partition count, record size, produce rate and broker count.
     Scaling,
+    /// Throughput with permissions, and with TLS.
+    Security,
     /// Comparison with Redis, NATS, RabbitMQ, Kafka and Iggy, if they are installed.
     Peers,
     /// Throughput and latency of queues, compared with Redis, NATS, RabbitMQ and Kafka, if they are installed.
@@ -106,6 +109,7 @@ impl Arguments {
                     report.add(latency::by_rate(&tidelog, scale)?);
                     report.add(scaling::three_brokers(dir, &tidelog, scale)?);
                 }
+                Part::Security => report.add(security::measure(dir, &tidelog, scale)?),
                 Part::Peers => peers::measure(dir, scale, &self.peers, report)?,
                 Part::Queues => queues::comparison::measure(dir, scale, &self.peers, report)?,
                 Part::QueueTargets => report.add(queues::targets::measure(dir, scale)?),

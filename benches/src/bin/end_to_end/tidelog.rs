@@ -63,11 +63,19 @@ pub(crate) enum Reading {
 impl Tidelog {
     /// Starts a broker in a folder below `dir`, and connects to it.
     pub(crate) fn start(dir: &Path) -> Outcome<Self> {
-        let data_dir = dir.join("broker");
-        let broker = BrokerProcess::start(&data_dir, &[])?;
+        Self::start_with(dir.join("broker"), &[], async |address| Ok(Client::connect(address).await?))
+    }
+
+    /// Starts a broker with these configs, and calls `connect` with its address.
+    pub(crate) fn start_with(
+        data_dir: PathBuf,
+        configs: &[(&str, &str)],
+        connect: impl AsyncFnOnce(&str) -> Outcome<Client>,
+    ) -> Outcome<Self> {
+        let broker = BrokerProcess::start(&data_dir, configs)?;
         // Use Tokio's multi-threaded runtime, as a typical application does.
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-        let client = runtime.block_on(Client::connect(broker.address()))?;
+        let client = runtime.block_on(connect(broker.address()))?;
         Ok(Self { runtime, client, broker, data_dir, topics: Cell::new(0) })
     }
 

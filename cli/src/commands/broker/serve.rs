@@ -10,7 +10,8 @@ use clap::Args;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tidelog_server::Broker;
-use tidelog_server::config::{BrokerConfig, Settings};
+use tidelog_server::config::{BrokerConfig, Settings, TlsMode};
+use tokio::signal::unix::{SignalKind, signal};
 use tracing::dispatcher::{Dispatch, set_global_default};
 use tracing_subscriber::EnvFilter;
 
@@ -52,6 +53,18 @@ pub(crate) struct Serve {
     /// of a new cluster starts without this flag: it creates the cluster.
     #[arg(long, value_name = "HOST:PORT,...")]
     join: Option<String>,
+    /// File with a token from `tidelog cluster join-token`, to join a cluster that requires its secret.
+    #[arg(long, value_name = "FILE")]
+    join_token_file: Option<PathBuf>,
+    /// File with the password of the user admin. A new cluster then requires logins from the start.
+    #[arg(long, value_name = "FILE")]
+    admin_password_file: Option<PathBuf>,
+    /// Whether both ports use TLS: off, optional or required [default: off].
+    #[arg(long, value_name = "MODE")]
+    tls: Option<String>,
+    /// Do not warn that other hosts can use the broker without a login.
+    #[arg(long)]
+    allow_anonymous: bool,
 }
 
 /// The config file of a broker.
@@ -95,6 +108,10 @@ impl Serve {
             ("advertise", self.advertise.clone()),
             ("http_listen", self.http.clone()),
             ("join", self.join.clone()),
+            ("join_token_file", self.join_token_file.as_ref().map(|path| path.display().to_string())),
+            ("admin_password_file", self.admin_password_file.as_ref().map(|path| path.display().to_string())),
+            ("tls", self.tls.clone()),
+            ("allow_anonymous", self.allow_anonymous.then(|| "true".to_owned())),
         ];
         for (key, value) in flags.into_iter().filter_map(|(key, value)| Some((key, value?))) {
             settings.set_flag(key, &value)?;
@@ -110,6 +127,9 @@ async fn serve(
     options: Options,
 ) -> Result<Outcome, CommandError> {
     let node_id = config.node_id.get();
+    // Without anything to reload, SIGHUP keeps its usual effect.
+    let reloads = config.tls != TlsMode::Off || config.jwt_keys.is_some();
+    let mut hangups = reloads.then(|| signal(SignalKind::hangup())).transpose().map_err(CommandError::Runtime)?;
     let start = Broker::start(&settings);
     let broker = tokio::select! {
         // Startup can safely be cancelled at any point, because all acknowledged data is already on disk.
@@ -117,19 +137,28 @@ async fn serve(
         broker = start => broker.map_err(|error| CommandError::Broker(Box::new(error)))?,
     };
     let (address, http_address) = (broker.address(), broker.http_address());
-    broker.set_pages(Arc::new(Console::new(&config, address, broker.metrics())));
+    broker.set_pages(Arc::new(Console::new(&config, address, broker.local_link(), broker.metrics())));
     tracing::info!(node_id, %address, %http_address, "broker started");
     let mut output = Output::new(options.output);
-    output.line(format_args!("broker {node_id} serves gRPC at {address}, HTTP at http://{http_address}"), || {
-        json!({
-            "type": "ready",
-            "node_id": node_id,
-            "address": address.to_string(),
-            "http_address": http_address.to_string(),
-        })
-    })?;
+    let scheme = if config.tls == TlsMode::Required { "https" } else { "http" };
+    output.line(
+        format_args!("broker {node_id} serves gRPC at {address}, HTTP at {scheme}://{http_address}"),
+        || {
+            json!({
+                "type": "ready",
+                "node_id": node_id,
+                "address": address.to_string(),
+                "http_address": http_address.to_string(),
+            })
+        },
+    )?;
     output.finish()?;
-    interrupt.asked().await;
+    loop {
+        tokio::select! {
+            () = interrupt.asked() => break,
+            Some(()) = async { hangups.as_mut()?.recv().await } => broker.reload(),
+        }
+    }
     tracing::info!("clean shutdown started; a second signal stops the broker at once");
     broker.stop().await.map_err(|error| CommandError::Broker(Box::new(error)))?;
     tracing::info!("clean shutdown completed");

@@ -48,8 +48,11 @@ impl Bundle {
         let io_error = CommandError::at(&path);
 
         let set = |builder: ClientBuilder| builder.request_timeout(ANSWER_TIMEOUT).retries_max(1);
-        let client = self.connection.connect_with(set).await?;
-        let snapshot = Snapshot::take(&client, taken_ms).await;
+        // The client shares these credentials, so the requests for metrics can send the token that it has read.
+        let trust = self.connection.trust(&self.connection.cluster()?)?;
+        let client =
+            self.connection.connect_with(|builder| set(builder.credentials(trust.credentials.clone()))).await?;
+        let snapshot = Snapshot::take(&client, &trust, taken_ms).await;
 
         let mut archive = Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
         let mut table = Table::new(&["FILE", "SIZE", "CONTENT"]);

@@ -6,19 +6,26 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tidelog_client::{Admin, BrokerDescription, BrokerId, BrokerStatus, Client, ClusterDescription, TroubledPartition};
+use tidelog_client::{
+    AccessDescription, Admin, AdminError, BrokerDescription, BrokerId, BrokerStatus, Client, ClusterDescription,
+    ErrorCode, TroubledPartition,
+};
 use tokio::time::{Instant, sleep};
 
 use super::outage::{Reachable, missing_majority};
 use super::targets::is_led;
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
+use crate::ranges::timestamp::Timestamp;
 use crate::records::output::closed;
 use crate::session::{Connection, POLL_INTERVAL};
 use crate::terminal::{ByteCount, Counted, Output};
 
 /// Partitions reported as offline are checked a second time, but at most this many of them.
 const DOUBTS_MAX: usize = 100;
+
+/// How long the reset of a password is shown: a week.
+const RECOVERY_SHOWN_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Health {
@@ -44,6 +51,8 @@ pub(crate) struct Findings {
     pub(crate) problems: Vec<(String, Value)>,
     /// Advice, as a line of text and as a JSON object. A hint does not make the cluster unhealthy.
     pub(crate) hint: Option<(String, Value)>,
+    /// Warnings about security. They do not make the cluster unhealthy either.
+    pub(crate) warnings: BTreeSet<String>,
 }
 
 impl Health {
@@ -96,6 +105,9 @@ impl Findings {
         output.line(text, || object)?;
         if let Some((text, object)) = &self.hint {
             output.line(text, || object.clone())?;
+        }
+        for text in &self.warnings {
+            output.line(format_args!("warning: {text}"), || json!({ "type": "warning", "warning": text }))?;
         }
         output.flush()?;
         Ok(output.is_closed())
@@ -152,6 +164,14 @@ impl Findings {
             let more = Counted(more.into(), "more partition", "more partitions");
             self.problem("broker", format!("broker {id} reports {more} with problems"));
         }
+    }
+
+    /// Warns of a broker that is open to other hosts, and of a recent reset of a password.
+    fn access(&mut self, broker: BrokerId, access: AccessDescription) {
+        self.warnings.extend(access.exposure.map(|warning| format!("broker {broker}: {warning}")));
+        let since_ms = chrono::Utc::now().timestamp_millis() - RECOVERY_SHOWN_MS;
+        let reset = |ms| format!("the password of an admin was reset with the cluster secret at {}", Timestamp(ms));
+        self.warnings.extend(access.recovered_ms.filter(|ms| *ms > since_ms).map(reset));
     }
 
     fn problem(&mut self, about: &str, text: String) {
@@ -267,12 +287,20 @@ pub(crate) async fn look_at(client: &Client) -> Findings {
                 trouble.lacks_files |= status.exhausted_descriptors_max.is_some();
                 trouble.add(status.troubled_partitions);
             }
+            Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::ClusterAuthorizationFailed) => {
+                findings.problem("cluster", format!("the health cannot be checked: {}", error.message));
+                return findings;
+            }
             Err(error) => {
                 let BrokerDescription { id, address, .. } = broker;
                 let remedy = "restart it, or see tidelog cluster replace --help if its disk is lost";
                 findings.problem("broker", format!("broker {id} at {address} does not answer ({error}): {remedy}"));
             }
         }
+    }
+    // Brokers of the first release do not know this call.
+    for (broker, access) in held.keys().zip(join_all(held.keys().map(|broker| admin.describe_access(*broker))).await) {
+        access.into_iter().for_each(|access| findings.access(*broker, access));
     }
     if let Some(text) = missing_majority(&cluster, &held.keys().copied().collect()) {
         findings.problem("cluster", text);

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tidelog_client::{BrokerId, CallError, Client, ClusterDescription};
 
 use crate::error::CommandError;
-use crate::session::{ANSWER_TIMEOUT, Connection};
+use crate::session::{ANSWER_TIMEOUT, Connection, Trust};
 use crate::terminal::{Counted, listed};
 
 /// The addresses of a cluster, split into those that answer and those that do not.
@@ -23,14 +23,17 @@ impl Reachable {
     /// # Errors
     /// An address is invalid, or the addresses belong to different clusters.
     pub(super) async fn ask(connection: &Connection) -> Result<Self, CommandError> {
-        let addresses = connection.cluster()?.addresses;
+        let cluster = connection.cluster()?;
+        let (trust, addresses) = (connection.trust(&cluster)?, cluster.addresses);
         let each = addresses.split(',').map(str::trim).filter(|address| !address.is_empty());
-        let asked = join_all(each.map(async |address| (address.to_owned(), connect(address.to_owned()).await))).await;
+        let asked =
+            join_all(each.map(async |address| (address.to_owned(), connect(&trust, address.to_owned()).await))).await;
         let (mut answering, mut silent) = (Vec::new(), Vec::new());
         for (address, connected) in asked {
             match connected {
                 Ok(client) => answering.push((address, client)),
                 Err(error) if error.is_retriable() => silent.push((address, error)),
+                Err(error) if let Some(refused) = CommandError::unauthenticated(&error) => return Err(refused),
                 // An error that a retry cannot solve, such as an invalid address.
                 Err(error) => return Err(CommandError::Connect { addresses: address, error }),
             }
@@ -45,7 +48,7 @@ impl Reachable {
             several => {
                 let addresses: Vec<&str> = several.iter().map(|(address, _)| address.as_str()).collect();
                 let addresses = addresses.join(",");
-                let connected = connect(addresses.clone()).await;
+                let connected = connect(&trust, addresses.clone()).await;
                 Some(connected.map_err(|error| CommandError::Connect { addresses, error })?)
             }
         };
@@ -62,8 +65,8 @@ impl Reachable {
     }
 }
 
-async fn connect(addresses: String) -> Result<Client, CallError> {
-    Client::builder(addresses).request_timeout(ANSWER_TIMEOUT).retries_max(1).connect().await
+async fn connect(trust: &Trust, addresses: String) -> Result<Client, CallError> {
+    trust.client(addresses).request_timeout(ANSWER_TIMEOUT).retries_max(1).connect().await
 }
 
 /// If the metadata group has lost its quorum, returns a message that says so and names the missing brokers.

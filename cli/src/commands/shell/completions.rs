@@ -8,13 +8,12 @@ use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
 use clap_complete::{Shell, generate};
 use serde_json::json;
-use tidelog_client::Client;
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
-use crate::session::Cluster;
+use crate::session::{Cluster, Connection};
 
 /// The environment variable that a shell's completion script sets to request completions.
 const VARIABLE: &str = "TIDELOG_COMPLETE";
@@ -79,10 +78,11 @@ fn candidates(named: Named, typed: &OsStr) -> Vec<CompletionCandidate> {
 
 /// Lists the names of one kind in the current cluster; `None` if the cluster does not answer in time.
 fn names(named: Named) -> Option<Vec<String>> {
-    let addresses = Cluster::in_use().ok()?.addresses;
+    let cluster = Cluster::in_use().ok()?;
+    let trust = Connection::default().trust(&cluster).ok()?;
     let runtime = Builder::new_current_thread().enable_all().build().ok()?;
     let asked = async {
-        let client = Client::builder(addresses).retries_max(0).connect().await.ok()?;
+        let client = trust.client(cluster.addresses).retries_max(0).connect().await.ok()?;
         let admin = client.admin();
         Some(match named {
             Named::Topic => admin.list_topics(false).await.ok()?.iter().map(|topic| topic.name.to_string()).collect(),

@@ -17,6 +17,10 @@ const TABS: [(&str, &str); 6] = [
 pub(crate) struct Layout<'a> {
     /// The segments of the URL path.
     pub(crate) path: &'a [String],
+    /// The user that has logged in.
+    pub(crate) user: Option<&'a str>,
+    /// Shown above every page while other hosts can use the broker without a login.
+    pub(crate) warning: Option<&'a str>,
     pub(crate) alert_count: usize,
     /// The confirmation shown after a form was submitted successfully.
     pub(crate) notice: Option<Markup>,
@@ -57,11 +61,15 @@ impl Layout<'_> {
                                 @if self.alert_count > 0 { (self.alert_count) }
                             }
                         }
+                        @if let Some(user) = self.user {
+                            form.session method="post" action="/logout" { span.hint { (user) } button { "Log out" } }
+                        }
                     }
                     main id="main" tabindex="-1" {
                         p.problem id="stale" role="status" hidden {
                             "This page is out of date: the broker does not answer."
                         }
+                        @if let Some(warning) = self.warning { p.problem role="alert" { (warning) "." } }
                         @if let Some(notice) = &self.notice { p.notice role="status" { (notice) } }
                         (self.body)
                     }
@@ -87,7 +95,7 @@ mod tests {
     fn titles_start_with_the_subject_of_the_page() {
         let title = |path: &[&str]| {
             let path: Vec<String> = path.iter().map(|part| (*part).to_owned()).collect();
-            Layout { path: &path, alert_count: 0, notice: None, body: html! {} }.title()
+            Layout { path: &path, user: None, warning: None, alert_count: 0, notice: None, body: html! {} }.title()
         };
         assert_eq!(title(&[]), "Overview · Tidelog");
         assert_eq!(title(&["topics"]), "Topics · Tidelog");

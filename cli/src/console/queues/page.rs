@@ -1,6 +1,7 @@
 //! The page of one queue.
 
 use maud::{Markup, html};
+use tidelog_client::Operation;
 use tidelog_client::{Queue, QueueListing, QueueMember, QueuePartition};
 use tokio::time::Instant;
 
@@ -33,7 +34,7 @@ pub(super) async fn show(view: View<'_>, queues: &Queues<'_>, queue: &Queue) -> 
         }
         section data-live id="queue" {
             (head(&summary))
-            @if view.may_change { (changes::pause_form(view, name, summary.is_paused())) }
+            @if view.may_change_group(Operation::Alter, name) { (changes::pause_form(view, name, summary.is_paused())) }
             @if let Some(charts) = view.history.queue_charts(name) { (charts) }
         }
         section data-live id="members" {
@@ -48,7 +49,8 @@ pub(super) async fn show(view: View<'_>, queues: &Queues<'_>, queue: &Queue) -> 
             (task::section(view, name))
             (seek::section(view, queue).await)
             section id="configs" { h2 { "Configs" } (configs(listing)) }
-            @if view.may_change { (changes::alter_form(view, listing)) (changes::delete_form(view, name)) }
+            @if view.may_change_group(Operation::Alter, name) { (changes::alter_form(view, listing)) }
+            @if view.may_change_group(Operation::Delete, name) { (changes::delete_form(view, name)) }
         }
     }
 }

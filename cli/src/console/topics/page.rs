@@ -2,7 +2,7 @@
 
 use futures_util::{StreamExt, future, stream};
 use maud::{Markup, html};
-use tidelog_client::{Admin, ConfigEntry, ConfigSource, PartitionDescription, TopicDescription};
+use tidelog_client::{Admin, ConfigEntry, ConfigSource, Operation, PartitionDescription, Resource, TopicDescription};
 
 use super::replicas::{self, Replicas};
 use super::{changes, throughput};
@@ -39,6 +39,7 @@ pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
     );
     // Only brokers write to internal topics.
     let may_change = view.may_change && !described.internal && !view.is_refresh;
+    let may = |operation| may_change && view.may(operation, Resource::Topic(described.name.as_str()));
     Ok(html! {
         @if !view.is_refresh {
             h1 { (described.name) }
@@ -51,12 +52,12 @@ pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
         }
         (throughput)
         (records)
-        @if may_change { (records::write_form(view, &described).await) }
+        @if may(Operation::Write) { (records::write_form(view, &described).await) }
         section data-live id="partitions" {
             h2 { "Partitions" }
             (partitions(&described, &replicas))
         }
-        @if may_change { (changes::delete_records_form(view, &described)) }
+        @if may(Operation::Delete) { (changes::delete_records_form(view, &described)) }
         section data-live id="groups" {
             h2 { "Groups that read it" }
             (groups)
@@ -65,10 +66,8 @@ pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
             h2 { "Configs" }
             (configs(&described))
         }
-        @if may_change {
-            (changes::alter_form(view, &described))
-            (changes::delete_form(view, &described))
-        }
+        @if may(Operation::AlterConfigs) { (changes::alter_form(view, &described)) }
+        @if may(Operation::Delete) { (changes::delete_form(view, &described)) }
     })
 }
 

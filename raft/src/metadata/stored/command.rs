@@ -62,6 +62,8 @@ stored_variants! {
     Verb::CreateTopic(stored) => Self::CreateTopic(Stored::restored(stored, "create_topic")?);
     Self::PutQueue(command) => Verb::PutQueue(command.stored()),
     Verb::PutQueue(stored) => Self::PutQueue(Stored::restored(stored, "put_queue")?);
+    Self::Security(command) => Verb::Security(command.stored()),
+    Verb::Security(stored) => Self::Security(Stored::restored(stored, "security")?);
 }
 
 stored_structs! {

@@ -36,6 +36,7 @@ impl MetadataState {
             given_up: self.given_up.stored(),
             queues: self.queues.values().map(|queue| queue.stored().encode_to_vec().into()).collect(),
             last_queue: self.last_queue,
+            security: (self.security.version > 0).then(|| self.security.stored()),
         };
         seal(content.encode_to_vec().into())
     }
@@ -74,6 +75,7 @@ impl MetadataState {
             next_producer_id: Stored::restored(stored.next_producer_id, "next_producer_id")?,
             queues: Arc::new(queues.into_iter().map(|queue| (queue.name.clone(), Arc::new(queue))).collect()),
             last_queue: stored.last_queue,
+            security: Arc::new(Option::restored(stored.security, "security")?.unwrap_or_default()),
         };
         state.check()?;
         // Re-encoding must yield the same bytes. This rejects unknown fields, and also duplicate and unordered

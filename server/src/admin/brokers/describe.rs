@@ -11,6 +11,9 @@ use tidelog_raft::metadata::ClusterVersion;
 use tidelog_raft::{Election, METADATA_LOG, ReplicatedLog};
 use tonic::Status;
 
+use crate::access::Access;
+use crate::access::permission::DescribeCluster;
+use crate::access::permit::Permit;
 use crate::admin::describe;
 use crate::alerts::Alert;
 use crate::broker::open_files;
@@ -24,6 +27,7 @@ const TROUBLED_MAX: usize = 1000;
 
 pub(crate) async fn describe_cluster(
     node: &Node,
+    _: &Access,
     _: v1::DescribeClusterRequest,
 ) -> Result<v1::DescribeClusterResponse, Status> {
     let state = node.metadata.state().borrow().clone();
@@ -40,6 +44,7 @@ pub(crate) async fn describe_cluster(
 
 pub(crate) async fn describe_broker(
     node: &Node,
+    _: &Permit<DescribeCluster>,
     _: v1::DescribeBrokerRequest,
 ) -> Result<v1::DescribeBrokerResponse, Status> {
     let open: Vec<_> = node.partitions().values().cloned().collect();

@@ -6,6 +6,8 @@ use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::MetadataCommand;
 use tonic::Status;
 
+use crate::access::permission::AlterCluster;
+use crate::access::permit::Permit;
 use crate::admin::change;
 use crate::admin::replicas::assign::assign_all;
 use crate::replicas::Node;
@@ -13,6 +15,7 @@ use crate::replicas::Node;
 /// Moves the broker's replicas to other brokers, or removes the broker if it has no replicas.
 pub(crate) async fn remove_broker(
     node: &Node,
+    permit: &Permit<AlterCluster>,
     request: v1::RemoveBrokerRequest,
 ) -> Result<v1::RemoveBrokerResponse, Status> {
     let broker_id = BrokerId::new(request.broker_id);
@@ -22,11 +25,11 @@ pub(crate) async fn remove_broker(
     let response = |error| Ok(v1::RemoveBrokerResponse { partitions_left, removed: false, error });
     if partitions > 0 {
         return match state.vacate(broker_id) {
-            Ok(moves) => response(assign_all(node, moves).await.err().map(|(_, error)| error)),
+            Ok(moves) => response(assign_all(node, permit, moves).await.err().map(|(_, error)| error)),
             Err(error) => response(Some((&error).into())),
         };
     }
-    match change::propose(node, &MetadataCommand::RemoveBroker { broker_id }).await {
+    match change::propose(node, permit, &MetadataCommand::RemoveBroker { broker_id }).await {
         Ok(()) if broker_id == node.config.node_id => {
             // The request asks this broker to remove itself. It could not report completion, because a removed broker
             // may never learn that it has left the metadata group.

@@ -4,12 +4,15 @@ use tidelog_proto::api::v1;
 use tidelog_proto::ids::BrokerId;
 use tonic::Status;
 
+use crate::access::permission::AlterCluster;
+use crate::access::permit::Permit;
 use crate::admin::checks::check_count;
 use crate::replicas::Node;
 use crate::reply_error;
 
 pub(crate) async fn set_link_cuts(
     node: &Node,
+    _: &Permit<AlterCluster>,
     request: v1::SetLinkCutsRequest,
 ) -> Result<v1::SetLinkCutsResponse, Status> {
     if !node.config.allow_link_cuts {

@@ -4,17 +4,20 @@ use tidelog_proto::api::v1;
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand};
 use tonic::Status;
 
+use crate::access::permission::AlterCluster;
+use crate::access::permit::Permit;
 use crate::admin::change;
 use crate::replicas::Node;
 
 pub(crate) async fn upgrade_cluster(
     node: &Node,
+    permit: &Permit<AlterCluster>,
     _: v1::UpgradeClusterRequest,
 ) -> Result<v1::UpgradeClusterResponse, Status> {
     let version = || node.metadata.state().borrow().cluster_version().map_or(0, ClusterVersion::get);
     let previous_cluster_version = version();
     let command = MetadataCommand::SetClusterVersion { cluster_version: ClusterVersion::NEWEST };
-    let error = change::propose(node, &command).await.err();
+    let error = change::propose(node, permit, &command).await.err();
     if error.is_none() {
         tracing::info!(from = previous_cluster_version, to = version(), "cluster version raised");
     }

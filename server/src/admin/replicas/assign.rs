@@ -5,40 +5,58 @@ use tidelog_proto::ids::{BrokerId, PartitionId};
 use tidelog_raft::metadata::{Assignment, MetadataCommand, Move};
 use tonic::Status;
 
+use crate::access::permission::{AlterCluster, DescribeTopic};
+use crate::access::permit::Permit;
 use crate::admin::change;
-use crate::admin::checks::{check_count, check_distinct, find_topic, known_id};
+use crate::admin::checks::{check_count, check_distinct, find_topic, for_placement, known_id};
 use crate::replicas::Node;
 
 /// Assigns the replicas of each listed partition. A failure for one partition does not affect the others.
 pub(crate) async fn assign_replicas(
     node: &Node,
+    permit: &Permit<AlterCluster>,
     request: v1::AssignReplicasRequest,
 ) -> Result<v1::AssignReplicasResponse, Status> {
     check_count("assignments", request.assignments.len())?;
     let state = node.metadata.state().borrow().clone();
-    let named = |asked: &v1::ReplicaAssignment| Some((known_id(&state, asked.topic.as_ref())?, asked.partition));
+    let access = for_placement(node, permit);
+    let named =
+        |asked: &v1::ReplicaAssignment| Some((known_id(&state, &access, asked.topic.as_ref())?, asked.partition));
     check_distinct("assignments", request.assignments.iter().map(named))?;
     let mut results = Vec::with_capacity(request.assignments.len());
     for (place, asked) in request.assignments.into_iter().enumerate() {
-        results.push(v1::AssignReplicasResult { error: assign(node, place, asked).await.err() });
+        results.push(v1::AssignReplicasResult { error: assign(node, permit, place, asked).await.err() });
     }
     Ok(v1::AssignReplicasResponse { results })
 }
 
-async fn assign(node: &Node, place: usize, asked: v1::ReplicaAssignment) -> Result<(), v1::Error> {
-    let topic_id = find_topic(node, asked.topic.as_ref(), &format!("assignments[{place}]"))?.id;
+async fn assign(
+    node: &Node,
+    permit: &Permit<AlterCluster>,
+    place: usize,
+    asked: v1::ReplicaAssignment,
+) -> Result<(), v1::Error> {
+    let topic_id = find_topic::<DescribeTopic>(
+        node,
+        &for_placement(node, permit),
+        asked.topic.as_ref(),
+        &format!("assignments[{place}]"),
+    )?
+    .0
+    .id;
     let assignment = Assignment { brokers: asked.broker_ids.into_iter().map(BrokerId::new).collect() };
     let partition = PartitionId::new(asked.partition);
-    change::propose(node, &MetadataCommand::AssignReplicas { topic_id, partition, assignment }).await
+    change::propose(node, permit, &MetadataCommand::AssignReplicas { topic_id, partition, assignment }).await
 }
 
 /// Spreads replicas evenly over the brokers.
 pub(crate) async fn spread_replicas(
     node: &Node,
+    permit: &Permit<AlterCluster>,
     _: v1::SpreadReplicasRequest,
 ) -> Result<v1::SpreadReplicasResponse, Status> {
     let moves = node.metadata.state().borrow().spread();
-    let (moves, error) = match assign_all(node, moves).await {
+    let (moves, error) = match assign_all(node, permit, moves).await {
         Ok(moves) => (moves, None),
         Err((moves, error)) => (moves, Some(error)),
     };
@@ -46,12 +64,16 @@ pub(crate) async fn spread_replicas(
 }
 
 /// Moves partitions one by one, and stops at the first error. Returns the number moved, even on error.
-pub(crate) async fn assign_all(node: &Node, moves: Vec<Move>) -> Result<u32, (u32, v1::Error)> {
+pub(crate) async fn assign_all(
+    node: &Node,
+    permit: &Permit<AlterCluster>,
+    moves: Vec<Move>,
+) -> Result<u32, (u32, v1::Error)> {
     let mut assigned = 0;
     for (log, assignment) in moves {
         let (topic_id, partition) = (log.topic_id, log.partition);
         let command = MetadataCommand::AssignReplicas { topic_id, partition, assignment };
-        change::propose(node, &command).await.map_err(|error| (assigned, error))?;
+        change::propose(node, permit, &command).await.map_err(|error| (assigned, error))?;
         assigned += 1;
     }
     Ok(assigned)

@@ -8,23 +8,30 @@ use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::metadata::MetadataCommand;
 use tonic::Status;
 
+use crate::access::Access;
+use crate::access::permission::{AlterCluster, DeleteTopic};
+use crate::access::permit::Permit;
 use crate::admin::change;
 use crate::admin::checks::find_topic;
 use crate::replicas::Node;
 
 pub(crate) async fn recover_partition(
     node: &Node,
+    access: &Access,
     request: v1::RecoverPartitionRequest,
 ) -> Result<v1::RecoverPartitionResponse, Status> {
     let failed = |error| v1::RecoverPartitionResponse { error: Some(error), ..Default::default() };
-    Ok(recover(node, &request).await.unwrap_or_else(failed))
+    Ok(recover(node, access, &access.permit(())?, &request).await.unwrap_or_else(failed))
 }
 
 async fn recover(
     node: &Node,
+    access: &Access,
+    permit: &Permit<AlterCluster>,
     request: &v1::RecoverPartitionRequest,
 ) -> Result<v1::RecoverPartitionResponse, v1::Error> {
-    let topic_id = find_topic(node, request.topic.as_ref(), "")?.id;
+    // A recovery may lose records, so it needs the permission to delete them.
+    let topic_id = find_topic::<DeleteTopic>(node, access, request.topic.as_ref(), "")?.0.id;
     let partition = PartitionId::new(request.partition);
     let open = node.partitions().get(&LogIdentity { topic_id, partition }).cloned();
     let open = open.ok_or_else(|| {
@@ -34,7 +41,7 @@ async fn recover(
     let log_end_offset = open.group.reader().log_end_offset().get();
     if request.accept_loss {
         let command = MetadataCommand::RecoverPartition { topic_id, partition, broker_id: node.config.node_id };
-        change::propose(node, &command).await?;
+        change::propose(node, permit, &command).await?;
         tracing::warn!(%partition, topic = %topic_id, log_end_offset, "partition recovered from this broker's \
                                                                        replica, accepting data loss");
     }

@@ -7,27 +7,35 @@ use tidelog_proto::ids::{BrokerId, PartitionId};
 use tidelog_raft::{ReplicatedLog as _, TransferError};
 use tonic::Status;
 
-use crate::admin::checks::find_topic;
+use crate::access::Access;
+use crate::access::permission::{AlterCluster, DescribeTopic};
+use crate::access::permit::Permit;
+use crate::admin::checks::{find_topic, for_placement};
 use crate::fetch::locate::find;
 use crate::replicas::Node;
 use crate::reply_error;
 
 pub(crate) async fn transfer_leadership(
     node: &Node,
+    permit: &Permit<AlterCluster>,
     request: v1::TransferLeadershipRequest,
 ) -> Result<v1::TransferLeadershipResponse, Status> {
-    let result = match transfer(node, &request).await {
+    let result = match transfer(node, &for_placement(node, permit), &request).await {
         Ok(leader) => v1::transfer_leadership_response::Result::LeaderId(leader.get()),
         Err(error) => v1::transfer_leadership_response::Result::Error(error),
     };
     Ok(v1::TransferLeadershipResponse { result: Some(result) })
 }
 
-async fn transfer(node: &Node, request: &v1::TransferLeadershipRequest) -> Result<BrokerId, Box<v1::Error>> {
+async fn transfer(
+    node: &Node,
+    access: &Access,
+    request: &v1::TransferLeadershipRequest,
+) -> Result<BrokerId, Box<v1::Error>> {
     let selector = TopicSelector::from_field(request.topic.as_ref()).map_err(|error| Box::new(error.into_error("")))?;
     let partition = PartitionId::new(request.partition);
-    find(&node.path, &selector, partition)?;
-    let topic_id = find_topic(node, request.topic.as_ref(), "")?.id;
+    find::<DescribeTopic>(&node.path, access, &selector, partition)?;
+    let topic_id = find_topic::<DescribeTopic>(node, access, request.topic.as_ref(), "")?.0.id;
     let open = node.partitions().get(&LogIdentity { topic_id, partition }).cloned();
     // The replica may have been removed from this broker since the partition was looked up above.
     let gone = || Box::new(v1::Error::new(ErrorCode::NotLeader, "this broker holds no replica of the partition"));

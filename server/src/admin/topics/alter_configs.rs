@@ -4,6 +4,8 @@ use tidelog_proto::api::v1;
 use tidelog_raft::metadata::{MetadataCommand, canonical_config};
 use tonic::Status;
 
+use crate::access::Access;
+use crate::access::permission::AlterTopicConfigs;
 use crate::admin::change;
 use crate::admin::checks::{check_count, check_distinct, find_topic, invalid, known_id};
 use crate::replicas::Node;
@@ -11,14 +13,15 @@ use crate::replicas::Node;
 /// Changes the configs of each topic independently. A topic with any invalid change is left unchanged.
 pub(crate) async fn alter_topic_configs(
     node: &Node,
+    access: &Access,
     request: v1::AlterTopicConfigsRequest,
 ) -> Result<v1::AlterTopicConfigsResponse, Status> {
     check_count("topics", request.topics.len())?;
     let state = node.metadata.state().borrow().clone();
-    check_distinct("topics", request.topics.iter().map(|topic| known_id(&state, topic.topic.as_ref())))?;
+    check_distinct("topics", request.topics.iter().map(|topic| known_id(&state, access, topic.topic.as_ref())))?;
     let mut results = Vec::with_capacity(request.topics.len());
     for (place, topic) in request.topics.into_iter().enumerate() {
-        let error = alter(node, place, topic, request.validate_only).await.err();
+        let error = alter(node, access, place, topic, request.validate_only).await.err();
         results.push(v1::AlterTopicConfigsResult { error });
     }
     if !request.validate_only {
@@ -27,12 +30,19 @@ pub(crate) async fn alter_topic_configs(
     Ok(v1::AlterTopicConfigsResponse { results })
 }
 
-async fn alter(node: &Node, place: usize, topic: v1::TopicConfigChanges, validate_only: bool) -> Result<(), v1::Error> {
+async fn alter(
+    node: &Node,
+    access: &Access,
+    place: usize,
+    topic: v1::TopicConfigChanges,
+    validate_only: bool,
+) -> Result<(), v1::Error> {
     let path = format!("topics[{place}]");
     if topic.changes.is_empty() {
         return Err(invalid(format!("{path}.changes"), "no changes are given"));
     }
-    let topic_id = find_topic(node, topic.topic.as_ref(), &path)?.id;
+    let (found, permit) = find_topic::<AlterTopicConfigs>(node, access, topic.topic.as_ref(), &path)?;
     let changes = topic.changes.into_iter().map(|change| canonical_config(change.key, change.value)).collect();
-    change::apply(node, &MetadataCommand::AlterTopicConfigs { topic_id, changes }, validate_only).await
+    change::apply(node, &permit, &MetadataCommand::AlterTopicConfigs { topic_id: found.id, changes }, validate_only)
+        .await
 }

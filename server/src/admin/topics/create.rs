@@ -9,6 +9,8 @@ use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_raft::metadata::{ClusterVersion, CreateTopic, MetadataCommand, MetadataLimit, canonical_config, place};
 use tonic::Status;
 
+use crate::access::permit::Permit;
+use crate::access::{Access, permission};
 use crate::admin::checks::{check_count, check_distinct};
 use crate::admin::{change, describe};
 use crate::replicas::Node;
@@ -16,13 +18,14 @@ use crate::replicas::Node;
 /// Creates the requested topics. A failure for one topic does not affect the others.
 pub(crate) async fn create_topics(
     node: &Node,
+    access: &Access,
     request: v1::CreateTopicsRequest,
 ) -> Result<v1::CreateTopicsResponse, Status> {
     check_count("topics", request.topics.len())?;
     check_distinct("topics", request.topics.iter().map(|topic| Some(&topic.name)))?;
     let mut results = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
-        let result = match create(node, topic, request.validate_only).await {
+        let result = match create(node, access, topic, request.validate_only).await {
             Ok(created) => v1::create_topics_result::Result::Created(created),
             Err(error) => v1::create_topics_result::Result::Error(Box::new(error)),
         };
@@ -40,11 +43,13 @@ pub(crate) async fn create_topics(
 /// Creates a topic, or only validates the request.
 pub(crate) async fn create(
     node: &Node,
+    access: &Access,
     topic: &v1::NewTopic,
     validate_only: bool,
 ) -> Result<v1::CreatedTopic, v1::Error> {
     let name =
         TopicName::new(&topic.name).map_err(|error| v1::Error::new(ErrorCode::InvalidTopic, error.to_string()))?;
+    let permit = access.topic(&TopicSelector::Name(name), None)?;
     let defaults = &node.config;
     let (broker_count, cluster_version) = {
         let state = node.metadata.state().borrow().clone();
@@ -55,7 +60,7 @@ pub(crate) async fn create(
     let is_early = topic.replication_factor.is_none() && defaults.default_replication_factor > broker_count;
     let is_noted = is_early && cluster_version >= Some(ClusterVersion::SECOND);
     let plan = TopicPlan {
-        name,
+        permit: &permit,
         internal: false,
         partition_count: topic.partition_count.unwrap_or(defaults.num_partitions),
         replication_factor: topic
@@ -77,7 +82,8 @@ pub(crate) async fn create(
 
 /// A topic to create, with all defaults applied.
 pub(crate) struct TopicPlan<'a> {
-    pub(crate) name: TopicName,
+    /// Names the topic.
+    pub(crate) permit: &'a Permit<permission::CreateTopic>,
     pub(crate) internal: bool,
     pub(crate) partition_count: u32,
     pub(crate) replication_factor: u32,
@@ -89,7 +95,7 @@ pub(crate) struct TopicPlan<'a> {
 
 /// Chooses brokers for the partitions, and creates the topic.
 pub(crate) async fn create_planned(node: &Node, plan: TopicPlan<'_>) -> Result<v1::CreatedTopic, v1::Error> {
-    let TopicPlan { name, internal, partition_count, replication_factor, replicas_wanted, configs, validate_only } =
+    let TopicPlan { permit, internal, partition_count, replication_factor, replicas_wanted, configs, validate_only } =
         plan;
     let state = node.metadata.state().borrow().clone();
     if partition_count == 0 {
@@ -103,8 +109,9 @@ pub(crate) async fn create_planned(node: &Node, plan: TopicPlan<'_>) -> Result<v
     let configs = configs.iter().map(|config| canonical_config(config.key.clone(), Some(config.value.clone())));
     let topic_id = random_topic_id(node);
     let configs = configs.collect();
-    let command = CreateTopic { topic_id, name, internal, assignments, configs, replicas_wanted };
-    change::apply(node, &MetadataCommand::CreateTopic(command), validate_only).await?;
+    let command =
+        CreateTopic { topic_id, name: permit.target().name.clone(), internal, assignments, configs, replicas_wanted };
+    change::apply(node, permit, &MetadataCommand::CreateTopic(command), validate_only).await?;
     let topic_id = if validate_only { bytes::Bytes::new() } else { describe::id_bytes(topic_id) };
     Ok(v1::CreatedTopic { topic_id, partition_count, replication_factor, replicas_wanted })
 }

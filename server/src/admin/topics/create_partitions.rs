@@ -7,6 +7,8 @@ use tidelog_proto::text::Counted;
 use tidelog_raft::metadata::{MetadataCommand, MetadataLimit, place};
 use tonic::Status;
 
+use crate::access::Access;
+use crate::access::permission::AlterTopic;
 use crate::admin::change;
 use crate::admin::checks::{check_count, check_distinct, find_topic, known_id};
 use crate::replicas::Node;
@@ -14,14 +16,15 @@ use crate::replicas::Node;
 /// Adds partitions to the requested topics. A failure for one topic does not affect the others.
 pub(crate) async fn create_partitions(
     node: &Node,
+    access: &Access,
     request: v1::CreatePartitionsRequest,
 ) -> Result<v1::CreatePartitionsResponse, Status> {
     check_count("topics", request.topics.len())?;
     let state = node.metadata.state().borrow().clone();
-    check_distinct("topics", request.topics.iter().map(|topic| known_id(&state, topic.topic.as_ref())))?;
+    check_distinct("topics", request.topics.iter().map(|topic| known_id(&state, access, topic.topic.as_ref())))?;
     let mut results = Vec::with_capacity(request.topics.len());
     for (place, topic) in request.topics.iter().enumerate() {
-        let error = create(node, place, topic, request.validate_only).await.err();
+        let error = create(node, access, place, topic, request.validate_only).await.err();
         results.push(v1::CreatePartitionsResult { error });
     }
     if !request.validate_only {
@@ -33,11 +36,12 @@ pub(crate) async fn create_partitions(
 
 async fn create(
     node: &Node,
+    access: &Access,
     number: usize,
     request: &v1::TopicPartitionCount,
     validate_only: bool,
 ) -> Result<(), v1::Error> {
-    let topic = find_topic(node, request.topic.as_ref(), &format!("topics[{number}]"))?;
+    let (topic, permit) = find_topic::<AlterTopic>(node, access, request.topic.as_ref(), &format!("topics[{number}]"))?;
     let (has, wanted) = (topic.partition_count(), request.partition_count);
     let Some(more) = wanted.checked_sub(has).filter(|more| *more > 0) else {
         let partitions = Counted(has.into(), "partition", "partitions");
@@ -50,7 +54,7 @@ async fn create(
     let assignments = place(&loads, more, topic.replication_factor).map_err(|error| v1::Error::from(&error))?;
     let command =
         MetadataCommand::CreatePartitions { topic_id: topic.id, first_partition: PartitionId::new(has), assignments };
-    change::apply(node, &command, validate_only).await?;
+    change::apply(node, &permit, &command, validate_only).await?;
     if !validate_only && topic.replicas_wanted.is_none() && topic.replicas_each() > topic.replication_factor {
         // The new partitions start with `replication_factor` replicas, fewer than the older partitions have. Register
         // the topic, so that the missing replicas are added later.

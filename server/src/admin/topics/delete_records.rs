@@ -1,9 +1,13 @@
 //! `Admin.DeleteRecords`.
 
 use tidelog_proto::api::{TopicSelector, offset, v1};
+use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, PartitionId};
+use tidelog_proto::security::AUDIT_TOPIC;
 use tonic::Status;
 
+use crate::access::Access;
+use crate::access::permission::DeleteTopic;
 use crate::admin::checks::{check_count, check_distinct, invalid, known_id};
 use crate::fetch::locate::{find, in_time, latest, log_error};
 use crate::replicas::Node;
@@ -11,17 +15,18 @@ use crate::replicas::Node;
 /// Deletes records from the requested partitions. A failure for one partition does not affect the others.
 pub(crate) async fn delete_records(
     node: &Node,
+    access: &Access,
     request: v1::DeleteRecordsRequest,
 ) -> Result<v1::DeleteRecordsResponse, Status> {
     check_count("partitions", request.partitions.len())?;
     let state = node.metadata.state().borrow().clone();
     let named = |partition: &v1::DeleteRecordsPartition| {
-        Some((known_id(&state, partition.topic.as_ref())?, partition.partition))
+        Some((known_id(&state, access, partition.topic.as_ref())?, partition.partition))
     };
     check_distinct("partitions", request.partitions.iter().map(named))?;
     let mut results = Vec::with_capacity(request.partitions.len());
     for (place, partition) in request.partitions.iter().enumerate() {
-        let result = match delete(node, place, partition).await {
+        let result = match delete(node, access, place, partition).await {
             Ok(start) => v1::delete_records_result::Result::LogStartOffset(start.get()),
             Err(error) => v1::delete_records_result::Result::Error(error),
         };
@@ -30,7 +35,12 @@ pub(crate) async fn delete_records(
     Ok(v1::DeleteRecordsResponse { results })
 }
 
-async fn delete(node: &Node, place: usize, request: &v1::DeleteRecordsPartition) -> Result<Offset, Box<v1::Error>> {
+async fn delete(
+    node: &Node,
+    access: &Access,
+    place: usize,
+    request: &v1::DeleteRecordsPartition,
+) -> Result<Offset, Box<v1::Error>> {
     let path = format!("partitions[{place}]");
     let selector =
         TopicSelector::from_field(request.topic.as_ref()).map_err(|error| Box::new(error.into_error(&path)))?;
@@ -44,7 +54,13 @@ async fn delete(node: &Node, place: usize, request: &v1::DeleteRecordsPartition)
             Some(offset("before_offset", before).map_err(|error| Box::new(error.into_error(&path)))?)
         }
     };
-    let partition = find(&node.path, &selector, PartitionId::new(request.partition))?;
+    let (partition, permit) = find::<DeleteTopic>(&node.path, access, &selector, PartitionId::new(request.partition))?;
+    if permit.target().name.as_str() == AUDIT_TOPIC {
+        return Err(Box::new(v1::Error::new(
+            ErrorCode::InvalidTopic,
+            "only retention deletes records of the audit log",
+        )));
+    }
     in_time(&node.path, async {
         let before = match before {
             Some(before) => before,

@@ -2,17 +2,25 @@
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::ReplicatedLog;
 use tidelog_raft::metadata::Topic;
 use tonic::Status;
 
+use crate::access::Access;
+use crate::access::permission::DescribeTopic;
 use crate::admin::checks::{check_count, find_topic};
 use crate::admin::describe;
 use crate::replicas::Node;
 
-pub(crate) async fn list_topics(node: &Node, request: v1::ListTopicsRequest) -> Result<v1::ListTopicsResponse, Status> {
+pub(crate) async fn list_topics(
+    node: &Node,
+    access: &Access,
+    request: v1::ListTopicsRequest,
+) -> Result<v1::ListTopicsResponse, Status> {
     let state = node.metadata.state().borrow().clone();
     let listed = state.topics().filter(|topic| request.include_internal || !topic.internal);
+    let listed = listed.filter(|topic| access.sees_topic(topic.name.as_str()));
     let topics = listed.map(|topic| v1::TopicListing {
         name: topic.name.as_str().to_owned(),
         topic_id: describe::id_bytes(topic.id),
@@ -25,14 +33,15 @@ pub(crate) async fn list_topics(node: &Node, request: v1::ListTopicsRequest) -> 
 
 pub(crate) async fn describe_topics(
     node: &Node,
+    access: &Access,
     request: v1::DescribeTopicsRequest,
 ) -> Result<v1::DescribeTopicsResponse, Status> {
     check_count("topics", request.topics.len())?;
     let named = request.topics.iter().filter_map(|topic| TopicSelector::from_field(Some(topic)).ok());
-    describe::check_partitions(&node.metadata.state().borrow(), named)?;
+    describe::check_partitions(&node.metadata.state().borrow(), access, named)?;
     let describe_one = |(place, topic): (usize, &v1::TopicRef)| {
-        let result = match find_topic(node, Some(topic), &format!("topics[{place}]")) {
-            Ok(topic) => v1::describe_topics_result::Result::Topic(description(node, &topic)),
+        let result = match find_topic::<DescribeTopic>(node, access, Some(topic), &format!("topics[{place}]")) {
+            Ok((topic, _)) => v1::describe_topics_result::Result::Topic(description(node, access, &topic)),
             Err(error) => v1::describe_topics_result::Result::Error(Box::new(error)),
         };
         v1::DescribeTopicsResult { result: Some(result) }
@@ -40,18 +49,19 @@ pub(crate) async fn describe_topics(
     Ok(v1::DescribeTopicsResponse { results: request.topics.iter().enumerate().map(describe_one).collect() })
 }
 
-fn description(node: &Node, topic: &Topic) -> v1::TopicDescription {
+fn description(node: &Node, access: &Access, topic: &Topic) -> v1::TopicDescription {
     let partitions = topic.partitions().map(|(identity, partition)| v1::PartitionDescription {
         metadata: Some(describe::partition(node, identity, partition)),
         replica: replica(node, identity),
     });
+    let sees_configs = access.may(Operation::DescribeConfigs, Resource::Topic(topic.name.as_str()));
     v1::TopicDescription {
         name: topic.name.as_str().to_owned(),
         topic_id: describe::id_bytes(topic.id),
         internal: topic.internal,
         replication_factor: topic.replicas_each(),
         partitions: partitions.collect(),
-        configs: topic.configs.describe(&node.config.topic).map(v1::Config::from).collect(),
+        configs: topic.configs.describe(&node.config.topic).filter(|_| sees_configs).map(v1::Config::from).collect(),
         replicas_wanted: topic.replicas_wanted,
     }
 }

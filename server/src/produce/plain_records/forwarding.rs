@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tidelog_proto::api::{decode_status_details, v1};
 use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::Address;
 use tidelog_raft::peers::Connector;
 use tokio::time::{Instant, timeout_at};
@@ -53,6 +54,24 @@ impl Forwarder {
         deadline: Instant,
     ) -> Result<Vec<v1::ProduceRecordsResult>, v1::Error> {
         let count = records.records.len();
+        let is_reused = self.channels.lock().contains_key(&leader.broker_id);
+        let mut answer = self.call(leader, records.clone(), deadline).await?;
+        // A connection that has reopened by itself is not authenticated. The leader has then not read the records.
+        if answer.as_ref().is_err_and(|status| status.code() == Code::Unauthenticated) && is_reused {
+            self.channels.lock().remove(&leader.broker_id);
+            answer = self.call(leader, records, deadline).await?;
+        }
+        let results = answer.map_err(|status| failed_call(leader.broker_id, &status))?.results;
+        if results.len() == count { Ok(results) } else { Err(unknown(leader.broker_id, "wrong number of results")) }
+    }
+
+    /// Calls the leader. The outer error is that of connecting.
+    async fn call(
+        &self,
+        leader: &v1::LeaderHint,
+        records: v1::ProduceRecordsRequest,
+        deadline: Instant,
+    ) -> Result<Result<v1::ProduceRecordsResponse, Status>, v1::Error> {
         let connected = timeout_at(deadline, self.channel(leader)).await;
         let channel = connected.unwrap_or_else(|_| Err("no answer in time".to_owned())).map_err(|reason| {
             let v1::LeaderHint { broker_id, address, .. } = leader;
@@ -66,8 +85,7 @@ impl Forwarder {
         let mut client = BrokerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let answered = timeout_at(deadline, client.produce_records(request)).await;
         let answer = answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
-        let results = answer.map_err(|status| failed_call(leader.broker_id, &status))?.into_inner().results;
-        if results.len() == count { Ok(results) } else { Err(unknown(leader.broker_id, "wrong number of results")) }
+        Ok(answer.map(tonic::Response::into_inner))
     }
 
     async fn channel(&self, leader: &v1::LeaderHint) -> Result<Channel, String> {
@@ -77,7 +95,11 @@ impl Forwarder {
             return Ok(channel.clone());
         }
         let address = Address::new(&leader.address).map_err(|error| error.to_string())?;
-        let channel = self.connector.channel(&address).await.map_err(|status| status.message().to_owned())?;
+        let channel = self
+            .connector
+            .channel_to(&address, Some(BrokerId::new(leader.broker_id)))
+            .await
+            .map_err(|status| status.message().to_owned())?;
         self.channels.lock().insert(leader.broker_id, (leader.address.clone(), channel.clone()));
         Ok(channel)
     }

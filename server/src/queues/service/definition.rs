@@ -13,13 +13,19 @@ use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 use tidelog_proto::queue::{DLQ_QUEUE, DLQ_SUFFIX};
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::metadata::{
-    MetadataCommand, MetadataState, PutQueue, QUEUE_CONFIGS, Queue, QueueConfigKey, Topic, canonical_queue_config,
+    MetadataCommand, MetadataOutcome, MetadataState, PutQueue, QUEUE_CONFIGS, Queue, QueueConfigKey, Topic,
+    canonical_queue_config,
 };
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::admin::change::propose_error;
+use crate::access::Access;
+use crate::access::permission::{
+    AlterGroup, DeleteGroup, DescribeGroup, DescribeTopic, NamedTopic, Permission, ReadTopic, WriteTopic,
+};
+use crate::access::permit::{Denied, Permit};
+use crate::admin::change::propose;
 use crate::admin::describe;
 use crate::admin::topics::create::create;
 use crate::fetch::list_offsets::list_offsets;
@@ -36,42 +42,79 @@ const DEAD_LETTER_RETENTION_MS: &str = "2592000000";
 /// The `batch_bytes_max` of a new dead-letter topic: the largest value that the config allows.
 const DEAD_LETTER_BYTES_MAX: &str = "8323072";
 
-/// Returns a queue and its task.
-pub(super) async fn task(node: &Node, name: &str) -> Result<(Arc<Queue>, mpsc::Sender<Command>), Status> {
-    let queue = existing(node, name).await.map_err(|error| status(&error))?;
+/// Authorizes an operation on a queue, and returns the queue and its task.
+pub(super) async fn task<P: Permission<Target = GroupId>>(
+    node: &Node,
+    access: &Access,
+    name: &str,
+) -> Result<(Arc<Queue>, mpsc::Sender<Command>, Permit<P>), Status> {
+    let permit = access.permit(queue_name(name).map_err(|error| status(&error))?)?;
+    let queue = existing(node, &permit).await.map_err(|error| status(&error))?;
     let mut running = node.queues.running.subscribe();
     drop(timeout(METADATA_LAG_MAX, running.wait_for(|running| running.contains_key(&queue.name))).await);
     let task = running.borrow().get(&queue.name).cloned();
-    Ok((queue, task.ok_or_else(|| status(&overloaded("the queue has not started on this broker yet")))?))
+    Ok((queue, task.ok_or_else(|| status(&overloaded("the queue has not started on this broker yet")))?, permit))
 }
 
-/// Returns the named queue. If it is unknown, waits briefly, because another broker may have just created it.
-async fn existing(node: &Node, name: &str) -> Result<Arc<Queue>, v1::Error> {
-    let (parsed, mut state) = (queue_name(name)?, node.metadata.state());
-    drop(timeout(METADATA_LAG_MAX, state.wait_for(|state| state.queue(&parsed).is_some())).await);
-    state.borrow().queue(&parsed).cloned().ok_or_else(|| unknown(name))
+/// Authorizes an operation on the topic of a queue; `None` if the topic was deleted.
+pub(super) fn readable<P: Permission<Target = NamedTopic>>(
+    node: &Node,
+    access: &Access,
+    queue: &Queue,
+) -> Result<Option<Permit<P>>, Denied> {
+    let topic = node.metadata.state().borrow().topic(queue.topic_id).cloned();
+    topic.map(|topic| access.topic(&TopicSelector::Name(topic.name.clone()), None)).transpose()
+}
+
+/// Returns the queue of a permit. If it is unknown, waits briefly, because another broker may have just created it.
+async fn existing(node: &Node, permit: &Permit<impl Permission<Target = GroupId>>) -> Result<Arc<Queue>, v1::Error> {
+    let (name, mut state) = (permit.target(), node.metadata.state());
+    drop(timeout(METADATA_LAG_MAX, state.wait_for(|state| state.queue(name).is_some())).await);
+    state.borrow().queue(name).cloned().ok_or_else(|| unknown(name.as_str()))
 }
 
 /// Creates a queue, or changes its configs.
-pub(super) async fn put_queue(node: &Node, request: v1::PutQueueRequest) -> Result<v1::PutQueueResponse, v1::Error> {
+pub(super) async fn put_queue(
+    node: &Node,
+    access: &Access,
+    request: v1::PutQueueRequest,
+) -> Result<v1::PutQueueResponse, v1::Error> {
     let name = queue_name(&request.name)?;
+    let described = access.permit::<DescribeGroup>(name.clone())?;
     let selector = match &request.topic {
-        None => TopicSelector::Id(existing(node, &request.name).await?.topic_id),
+        None => TopicSelector::Id(existing(node, &described).await?.topic_id),
         topic => TopicSelector::from_field(topic.as_ref()).map_err(|error| error.into_error(""))?,
     };
     let state = node.metadata.state().borrow().clone();
-    let (topic, created, mut skipped) = (describe::topic(&state, &selector)?.clone(), state.queue(&name).is_none(), 0);
+    let (created, mut skipped) = (state.queue(&name).is_none(), 0);
     let configs =
         request.configs.iter().map(|change| canonical_queue_config(&change.key, change.value.clone())).collect();
-    let mut command = PutQueue { name, topic_id: topic.id, starts: Vec::new(), dead_letter_topic: None, configs };
+    let mut command = PutQueue {
+        name: name.clone(),
+        topic_id: TopicId::new([0; 16]),
+        starts: Vec::new(),
+        dead_letter_topic: None,
+        configs,
+    };
+    // Clients open an existing queue with this call, which then changes nothing.
+    let is_unchanged = state.queue(&name).is_some_and(|queue| {
+        let command = MetadataCommand::PutQueue(PutQueue { topic_id: queue.topic_id, ..command.clone() });
+        state.validate(&command) == Ok(MetadataOutcome::Unchanged)
+    });
+    let permit = (!is_unchanged).then(|| access.permit::<AlterGroup>(name)).transpose()?;
+    let topic = match permit {
+        Some(_) => describe::topic::<ReadTopic>(&state, access, &selector)?.0.clone(),
+        None => describe::topic::<DescribeTopic>(&state, access, &selector)?.0.clone(),
+    };
+    command.topic_id = topic.id;
     // Validate first, so that a request with invalid configs does not leave a dead-letter topic behind.
     state.validate(&MetadataCommand::PutQueue(command.clone())).map_err(|error| v1::Error::from(&error))?;
-    if created {
+    if let Some(permit) = permit.as_ref().filter(|_| created) {
         check_new_name(node, &command.name).await?;
         (command.starts, skipped) = starts(node, &topic, &request).await?;
         let dead_letters = request.dead_letter_topic.unwrap_or_else(|| format!("{}{DLQ_SUFFIX}", command.name));
         if !dead_letters.is_empty() {
-            let topic_id = dead_letter_topic(node, &dead_letters, &topic).await?;
+            let topic_id = dead_letter_topic(node, access, &dead_letters, &topic).await?;
             command.dead_letter_topic = Some(topic_id);
             // An existing topic may contain the dead letters of a deleted queue with the same name.
             let starts = match state.topic(topic_id) {
@@ -79,35 +122,41 @@ pub(super) async fn put_queue(node: &Node, request: v1::PutQueueRequest) -> Resu
                 None => Vec::new(),
             };
             // Create the dead-letter queue first, so that the main queue never exists without it.
-            put_dead_letter_queue(node, &command.name, topic_id, starts).await?;
+            put_dead_letter_queue(node, permit, topic_id, starts).await?;
         }
     }
-    if created || !command.configs.is_empty() {
-        propose(node, MetadataCommand::PutQueue(command)).await?;
+    if let Some(permit) = &permit {
+        propose(node, permit, &MetadataCommand::PutQueue(command)).await?;
     }
-    let queue = existing(node, &request.name).await?;
+    let queue = existing(node, &described).await?;
     Ok(v1::PutQueueResponse { queue: Some(listing(&node.metadata.state().borrow(), &queue)), created, skipped })
 }
 
-/// Creates the dead-letter queue of the queue `of`. Its unsettled records are the dead letters of `of`.
+/// Creates the dead-letter queue of a queue. Its unsettled records are the dead letters of that queue.
 async fn put_dead_letter_queue(
     node: &Node,
-    of: &GroupId,
+    permit: &Permit<AlterGroup>,
     topic_id: TopicId,
     starts: Vec<Offset>,
 ) -> Result<(), v1::Error> {
+    let of = permit.target();
     // Filter by queue name, because several queues may share a dead-letter topic.
     let filter = format!(r#"header["{DLQ_QUEUE}"] == "{of}""#);
     let configs = [("attempts_max", "none"), ("filter", &filter), ("retention_hold_ms", "0")];
     let configs = configs.map(|(key, value)| canonical_queue_config(key, Some(value.to_owned()))).into();
     let name = queue_name(&format!("{of}{DLQ_SUFFIX}"))?;
-    propose(node, MetadataCommand::PutQueue(PutQueue { name, topic_id, starts, dead_letter_topic: None, configs }))
-        .await
+    propose(
+        node,
+        permit,
+        &MetadataCommand::PutQueue(PutQueue { name, topic_id, starts, dead_letter_topic: None, configs }),
+    )
+    .await
 }
 
 /// Deletes a queue and its dead-letter queue.
-pub(super) async fn delete_queue(node: &Node, name: &str) -> Result<(), v1::Error> {
-    let queue = existing(node, name).await?;
+pub(super) async fn delete_queue(node: &Node, access: &Access, name: &str) -> Result<(), v1::Error> {
+    let permit = access.permit::<DeleteGroup>(queue_name(name)?)?;
+    let queue = existing(node, &permit).await?;
     let owner = name.strip_suffix(DLQ_SUFFIX).and_then(|owner| GroupId::new(owner).ok());
     if let Some(owner) = owner.filter(|owner| node.metadata.state().borrow().queue(owner).is_some()) {
         return Err(invalid("name", format!("{name} holds the dead letters of queue {owner}, and is deleted with it")));
@@ -115,19 +164,21 @@ pub(super) async fn delete_queue(node: &Node, name: &str) -> Result<(), v1::Erro
     let dead_letters = queue_name(&format!("{name}{DLQ_SUFFIX}")).ok();
     let dead_letters = dead_letters.filter(|name| node.metadata.state().borrow().queue(name).is_some());
     for name in dead_letters.into_iter().chain([queue.name.clone()]) {
-        propose(node, MetadataCommand::DeleteQueue { name }).await?;
+        propose(node, &permit, &MetadataCommand::DeleteQueue { name }).await?;
     }
     Ok(())
 }
 
-async fn propose(node: &Node, command: MetadataCommand) -> Result<(), v1::Error> {
-    node.metadata.propose(&command).await.map(drop).map_err(|error| propose_error(&error))
-}
-
-/// Lists all queues, sorted by name.
-pub(super) fn list_queues(node: &Node) -> v1::ListQueuesResponse {
+/// Lists the queues that the caller may describe, sorted by name.
+pub(super) fn list_queues(node: &Node, access: &Access) -> v1::ListQueuesResponse {
     let state = node.metadata.state().borrow().clone();
-    v1::ListQueuesResponse { queues: state.queues().map(|queue| listing(&state, queue)).collect() }
+    v1::ListQueuesResponse {
+        queues: state
+            .queues()
+            .filter(|queue| access.sees_group(queue.name.as_str()))
+            .map(|queue| listing(&state, queue))
+            .collect(),
+    }
 }
 
 /// Validates the name of a queue. It follows the rules for topic names, because the name of the dead-letter topic
@@ -177,8 +228,10 @@ fn leads_to(state: &MetadataState, from: TopicId, to: TopicId) -> bool {
 }
 
 /// Returns a topic for dead letters, and creates it if it does not exist.
-async fn dead_letter_topic(node: &Node, name: &str, source: &Topic) -> Result<TopicId, v1::Error> {
+async fn dead_letter_topic(node: &Node, access: &Access, name: &str, source: &Topic) -> Result<TopicId, v1::Error> {
     let parsed = TopicName::new(name).map_err(|error| v1::Error::new(ErrorCode::InvalidTopic, error.to_string()))?;
+    // The broker will write to this topic for the caller.
+    access.topic::<WriteTopic>(&TopicSelector::Name(parsed.clone()), None)?;
     let known = |node: &Node| node.metadata.state().borrow().topic_by_name(&parsed).map(|topic| topic.id);
     if let Some(topic_id) = known(node) {
         if leads_to(&node.metadata.state().borrow(), topic_id, source.id) {
@@ -203,7 +256,7 @@ async fn dead_letter_topic(node: &Node, name: &str, source: &Topic) -> Result<To
         replication_factor: Some(source.replication_factor),
         configs: configs.into(),
     };
-    match create(node, &topic, false).await {
+    match create(node, access, &topic, false).await {
         Ok(created) => api::topic_id("topic_id", &created.topic_id).map_err(|error| error.into_error("")),
         // Ignore the error if a concurrent call has created the topic meanwhile.
         Err(error) => known(node).ok_or(error),

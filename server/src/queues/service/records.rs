@@ -7,6 +7,7 @@ use tidelog_log::{LogIdentity, ReadError};
 use tidelog_proto::api::v1::{self, RecordAction, RecordState};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::filter::Filter;
+use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId, RaftIndex};
 use tidelog_proto::queue::RECORDS_PER_CALL_MAX;
 use tidelog_raft::{Leadership, ProduceError, ReplicatedLog as _};
@@ -14,7 +15,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use super::definition::task;
+use super::definition::{readable, task};
+use crate::access::Access;
+use crate::access::permission::{DescribeTopic, NamedTopic, Permission, ReadGroup, ReadTopic, SeekGroup};
 use crate::queues::commands::Command;
 use crate::queues::dispatcher::Changed;
 use crate::queues::history::{self, History};
@@ -31,13 +34,17 @@ const PAGE_RECORDS: usize = 100;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A handle through which an API call accesses one queue in one partition that this broker leads.
-struct Access<'a> {
+struct LedQueue<'a> {
     node: &'a Node,
     task: mpsc::Sender<Command>,
     identity: LogIdentity,
 }
 
-pub(super) async fn list(node: &Node, request: v1::ListRecordsRequest) -> Result<v1::ListRecordsResponse, Status> {
+pub(super) async fn list(
+    node: &Node,
+    access: &Access,
+    request: v1::ListRecordsRequest,
+) -> Result<v1::ListRecordsResponse, Status> {
     let count = if request.records_max == 0 { PAGE_RECORDS } else { request.records_max as usize };
     check_limit("records_max", RECORDS_PER_CALL_MAX, count, || format!("request asks for {count} records"))?;
     let filter = (!request.filter.is_empty()).then(|| request.filter.parse::<Filter>()).transpose();
@@ -47,18 +54,18 @@ pub(super) async fn list(node: &Node, request: v1::ListRecordsRequest) -> Result
     let states =
         states.ok_or_else(|| invalid_request("a state is unknown to this broker", Some("states".to_owned())))?;
     let states: Arc<[RecordState]> = states.into_iter().collect();
-    let (access, end) = Access::open(node, &request.queue, request.partition).await?;
+    let (queue, end) = LedQueue::open::<ReadGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
     let range = Offset::new(request.from_offset)..request.to_offset.map_or(end, |to| end.min(Offset::new(to)));
     let (wanted, member) = (Arc::clone(&states), Some(request.member).filter(|member| !member.is_empty()));
     let candidates = move |led: &mut LedPartition| {
         led.dispatcher.candidates(range, &wanted, member.as_deref(), RECORDS_PER_CALL_MAX + 1)
     };
-    let candidates = access.visit(candidates).await?;
+    let candidates = queue.visit(candidates).await?;
     let read = move |reader: &RecordReader| {
         let found = reader.read_matching(&candidates[..candidates.len().min(RECORDS_PER_CALL_MAX)], filter.as_ref())?;
         Ok((candidates.get(found.len()).map(|offset| offset.get()), found))
     };
-    let (next_offset, found) = access.read(read).await?;
+    let (next_offset, found) = queue.read(read).await?;
     let select = move |led: &mut LedPartition| {
         let now = now();
         let selected = found.into_iter().filter_map(|(offset, record)| {
@@ -69,7 +76,7 @@ pub(super) async fn list(node: &Node, request: v1::ListRecordsRequest) -> Result
         });
         selected.take(count + 1).collect::<Vec<_>>()
     };
-    let selected = access.visit(select).await?;
+    let selected = queue.visit(select).await?;
     let next_offset = selected.get(count).map(|(offset, ..)| offset.get()).or(next_offset);
     let explain_all = move |reader: &RecordReader| {
         let mut history = History::new(reader.hosted.log().reader());
@@ -80,11 +87,12 @@ pub(super) async fn list(node: &Node, request: v1::ListRecordsRequest) -> Result
         });
         records.collect()
     };
-    Ok(v1::ListRecordsResponse { records: access.read(explain_all).await?, next_offset })
+    Ok(v1::ListRecordsResponse { records: queue.read(explain_all).await?, next_offset })
 }
 
 pub(super) async fn change(
     node: &Node,
+    access: &Access,
     request: v1::ChangeRecordsRequest,
 ) -> Result<v1::ChangeRecordsResponse, Status> {
     let (count, action) = (request.offsets.len(), request.action());
@@ -92,12 +100,12 @@ pub(super) async fn change(
     if action == RecordAction::Unspecified {
         return Err(invalid_request("the action is missing, or unknown to this broker", Some("action".to_owned())));
     }
-    let (access, end) = Access::open(node, &request.queue, request.partition).await?;
+    let (queue, end) = LedQueue::open::<SeekGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
     let mut offsets: Vec<Offset> = request.offsets.into_iter().map(Offset::new).collect();
     offsets.sort_unstable();
     offsets.dedup();
     offsets.last().map_or(Ok(()), |last| check_below(*last, end, end))?;
-    let (mut left, mut response) = (access.terms(offsets).await?, v1::ChangeRecordsResponse::default());
+    let (mut left, mut response) = (queue.terms(offsets).await?, v1::ChangeRecordsResponse::default());
     while !left.is_empty() {
         let apply = move |led: &mut LedPartition| {
             let may_grow = led.share.records_free() > 0;
@@ -110,9 +118,9 @@ pub(super) async fn change(
             let waits = [Some(led.commit()), later.map(|(_, offset, _)| led.watch(*offset))];
             (outcomes, waits)
         };
-        let (outcomes, waits) = access.visit(apply).await?;
+        let (outcomes, waits) = queue.visit(apply).await?;
         for wait in waits.into_iter().flatten() {
-            wait.await.map_err(|_| access.not_leader())?;
+            wait.await.map_err(|_| queue.not_leader())?;
         }
         left = Vec::new();
         for (changed, offset, terms) in outcomes {
@@ -132,8 +140,12 @@ pub(super) async fn change(
     Ok(response)
 }
 
-pub(super) async fn seek(node: &Node, request: v1::SeekQueueRequest) -> Result<v1::SeekQueueResponse, Status> {
-    let (access, end) = Access::open(node, &request.queue, request.partition).await?;
+pub(super) async fn seek(
+    node: &Node,
+    access: &Access,
+    request: v1::SeekQueueRequest,
+) -> Result<v1::SeekQueueResponse, Status> {
+    let (queue, end) = LedQueue::open::<SeekGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
     let offset = Offset::new(request.offset);
     check_below(offset, end.next(), end)?;
     let (sender, committed) = oneshot::channel();
@@ -142,23 +154,28 @@ pub(super) async fn seek(node: &Node, request: v1::SeekQueueRequest) -> Result<v
         let is_accepted = led.dispatcher.seek(offset.max(led.group.reader().log_start_offset()).max(led.retained_from));
         led.waiters.seeks.extend(is_accepted.then_some(sender));
     };
-    access.visit(seek).await?;
-    committed.await.map(|()| v1::SeekQueueResponse {}).map_err(|_| access.not_leader())
+    queue.visit(seek).await?;
+    committed.await.map(|()| v1::SeekQueueResponse {}).map_err(|_| queue.not_leader())
 }
 
-pub(super) async fn wait(node: &Node, request: v1::AwaitRecordRequest) -> Result<v1::AwaitRecordResponse, Status> {
+pub(super) async fn wait(
+    node: &Node,
+    access: &Access,
+    request: v1::AwaitRecordRequest,
+) -> Result<v1::AwaitRecordResponse, Status> {
     let deadline = Instant::now() + Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
-    let (access, end) = Access::open(node, &request.queue, request.partition).await?;
+    let (queue, end) =
+        LedQueue::open::<ReadGroup, DescribeTopic>(node, access, &request.queue, request.partition).await?;
     let mut offset = Offset::new(request.offset);
     check_below(offset, end, end)?;
     loop {
-        let terms = access.terms(vec![offset]).await?.pop().and_then(|(_, terms)| terms);
+        let terms = queue.terms(vec![offset]).await?.pop().and_then(|(_, terms)| terms);
         let look = move |led: &mut LedPartition| {
             let (status, failure) = led.dispatcher.status(offset, terms.as_ref(), now());
             let changed = (status.state() < RecordState::Done && Instant::now() < deadline).then(|| led.watch(offset));
             (status, failure, led.dispatcher.result_entry(offset), led.dispatcher.original(offset), changed)
         };
-        match access.visit(look).await? {
+        match queue.visit(look).await? {
             (.., Some(original), _) => offset = original,
             (.., Some(changed)) => drop(timeout_at(deadline, changed).await),
             (status, failure, entry, None, None) => {
@@ -172,7 +189,7 @@ pub(super) async fn wait(node: &Node, request: v1::AwaitRecordRequest) -> Result
                         result,
                     })
                 };
-                return access.read(respond).await;
+                return queue.read(respond).await;
             }
         }
     }
@@ -201,24 +218,29 @@ fn check_below(offset: Offset, limit: Offset, high_watermark: Offset) -> Result<
     Err(status(&v1::Error::new(ErrorCode::OffsetOutOfRange, message)))
 }
 
-impl<'a> Access<'a> {
-    /// Confirms that this broker leads the partition. Returns a handle to the queue's state there, and the partition's
-    /// high watermark.
-    async fn open(node: &'a Node, queue: &str, partition: u32) -> Result<(Self, Offset), Status> {
-        let (queue, task) = task(node, queue).await?;
+impl<'a> LedQueue<'a> {
+    /// Authorizes operations on a queue and on its topic, and confirms that this broker leads the partition. Returns a
+    /// handle to the queue's state there, and the partition's high watermark.
+    async fn open<Q, T>(node: &'a Node, access: &Access, queue: &str, partition: u32) -> Result<(Self, Offset), Status>
+    where
+        Q: Permission<Target = GroupId>,
+        T: Permission<Target = NamedTopic>,
+    {
+        let (queue, task, _) = task::<Q>(node, access, queue).await?;
+        readable::<T>(node, access, &queue)?;
         let count = node.metadata.state().borrow().topic(queue.topic_id).map_or(0, |topic| topic.partition_count());
         if partition >= count {
             let message = format!("the topic of queue {} has no partition {partition}", queue.name);
             return Err(status(&v1::Error::new(ErrorCode::UnknownTopicOrPartition, message)));
         }
-        let access = Self {
+        let queue = Self {
             node,
             task,
             identity: LogIdentity { topic_id: queue.topic_id, partition: PartitionId::new(partition) },
         };
-        let group = access.visit(|led| Arc::clone(&led.group)).await?;
-        let end = group.read_barrier().await.map_err(|_| access.not_leader())?;
-        Ok((access, end))
+        let group = queue.visit(|led| Arc::clone(&led.group)).await?;
+        let end = group.read_barrier().await.map_err(|_| queue.not_leader())?;
+        Ok((queue, end))
     }
 
     /// Runs a function in the task of the queue.

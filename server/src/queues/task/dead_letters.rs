@@ -4,30 +4,24 @@
 //! sequence number is the record's dead-letter number, which is committed before the copy. A new leader that repeats
 //! the copy uses the same number, so the dead-letter topic detects the duplicate.
 
-use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream;
-use tidelog_proto::api::v1::broker_client::BrokerClient;
-use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::api::v1;
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, ProducerStamp, RecordBatch, RecordHeader};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId};
 use tidelog_proto::queue;
 use tidelog_raft::queues::DeadLetterWriter;
-use tidelog_raft::{Leadership, ProduceError, SequenceError};
 use tokio::time::timeout;
 
-use crate::data_plane::now_ms;
-use crate::partitions::table::Placement;
-use crate::produce::admission::{self, Encoder, Refusal};
+use crate::clock::now_ms;
 use crate::queues::dispatcher::DeadRecord;
 use crate::queues::history::History;
 use crate::queues::partition::LedPartition;
 use crate::queues::reader::{RECORD_BYTES_MAX, RecordReader};
 use crate::replicas::Node;
-use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
+use crate::replicas::append::{unavailable, write};
 
 /// Timeout of one attempt to write dead letters. After it, the attempt is retried.
 const COPY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,7 +94,12 @@ fn letters(reader: &RecordReader, topic: &str, dead: &[DeadRecord]) -> Result<Ve
         let failures = history.failures(offset, dead.last_failure)?;
         let listed = failures.iter().rev().map(|(time_ms, failure)| {
             let (member, reason) = (failure.member.as_deref(), failure.reason.as_deref());
-            serde_json::json!({ "time_ms": time_ms, "member": member, "cause": failure.cause.as_str(), "reason": reason })
+            serde_json::json!({
+                "time_ms": time_ms,
+                "member": member,
+                "cause": failure.cause.as_str(),
+                "reason": reason,
+            })
         });
         let mut added = vec![
             (queue::DLQ_QUEUE, reader.queue.to_string()),
@@ -155,77 +154,6 @@ async fn write_letters(
     Ok(end)
 }
 
-/// Writes batches to a partition, whose leader may be this broker or another. Increments `stored` for each stored
-/// batch, and stops at the first failure.
-async fn write(
-    node: &Node,
-    topic_id: TopicId,
-    partition: PartitionId,
-    batches: Vec<RecordBatch>,
-    stored: &mut u64,
-) -> Result<(), v1::Error> {
-    let (topology, selector) = (node.path.table.snapshot(), TopicSelector::Id(topic_id));
-    let hosted = match topology.topic(&selector).and_then(|topic| topic.placement(partition)).map_err(unavailable)? {
-        Placement::Here(hosted) => hosted,
-        Placement::Elsewhere(leadership) => {
-            return send(node, *leadership, &selector, partition, batches, stored).await;
-        }
-    };
-    let leadership = *hosted.log().leadership().borrow();
-    if !leadership.is_serving {
-        return send(node, leadership, &selector, partition, batches, stored).await;
-    }
-    let mut appends = Vec::new();
-    for batch in batches {
-        appends.push(admission::append(&node.path, hosted, batch, Encoder::Own, None).await);
-    }
-    for append in appends {
-        match async { append?.await.map_err(Refusal::Log) }.await {
-            // `Old`: an earlier attempt has already appended the dead letter.
-            Ok(_) | Err(Refusal::Log(ProduceError::Sequence(SequenceError::Old { .. }))) => *stored += 1,
-            Err(refusal) => return Err(refusal.to_error(&node.path, hosted, None)),
-        }
-    }
-    Ok(())
-}
-
-/// Sends batches to the leader of their partition, as a producer does.
-async fn send(
-    node: &Node,
-    leadership: Leadership,
-    topic: &TopicSelector,
-    partition: PartitionId,
-    batches: Vec<RecordBatch>,
-    stored: &mut u64,
-) -> Result<(), v1::Error> {
-    let leader =
-        leadership.leader.ok_or_else(|| unavailable("the partition of the dead-letter topic has no leader"))?;
-    let channel = node.peers().channel(leader).await.map_err(unavailable)?;
-    let end = *stored + batches.len() as u64;
-    let batches = batches.into_iter().zip(*stored..).map(|(batch, correlation_id)| v1::ProduceBatch {
-        correlation_id,
-        topic: Some(topic.into()),
-        partition: partition.get(),
-        record_batch: batch.into_bytes(),
-        traceparent: None,
-    });
-    let request = v1::ProduceRequest { acks: v1::Acks::All.into(), timeout_ms: None, batches: batches.collect() };
-    let mut client = BrokerClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let mut responses = client.produce(stream::iter([request])).await.map_err(unavailable)?.into_inner();
-    let unanswered = || unavailable("the leader of the dead-letter topic did not answer");
-    while *stored < end {
-        for ack in responses.message().await.map_err(unavailable)?.ok_or_else(unanswered)?.acks {
-            match ack.result.filter(|_| ack.correlation_id == *stored).ok_or_else(unanswered)? {
-                v1::produce_ack::Result::Error(error) if error.known_code() != Some(ErrorCode::DuplicateSequence) => {
-                    return Err(*error);
-                }
-                _ => *stored += 1,
-            }
-        }
-    }
-    Ok(())
-}
-
 impl Letter {
     /// Replaces the dead letter's record with an empty one. Because a compacted topic requires a key, the original's
     /// topic, partition and offset serve as the key.
@@ -256,8 +184,4 @@ impl Letter {
             .map_err(unavailable)?;
         builder.finish().map_err(unavailable)
     }
-}
-
-fn unavailable(error: impl fmt::Display) -> v1::Error {
-    v1::Error::new(ErrorCode::LeaderNotAvailable, error.to_string())
 }

@@ -18,6 +18,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::access::layer::Unauthenticated;
 use crate::reply_error;
 use crate::transport::listener::Caller;
 use crate::transport::request_limits::element_count::{MessageLimits, MessageScan, TooMuch};
@@ -51,6 +52,9 @@ struct Held {
 
 const API_LIMITS: MessageLimits = MessageLimits { bytes_max: MESSAGE_BYTES_MAX, elements_max: ELEMENTS_MAX };
 
+/// The limits for calls that any caller may make.
+const UNAUTHENTICATED_LIMITS: MessageLimits = MessageLimits { bytes_max: 4 * 1024, elements_max: 1024 };
+
 /// The path prefix of calls between brokers.
 const PEER_PATH: &str = "/tidelog.peer.v1.";
 const PEER_LIMITS: MessageLimits = MessageLimits { bytes_max: PEER_MESSAGE_BYTES_MAX, elements_max: PEER_ELEMENTS_MAX };
@@ -61,7 +65,11 @@ pub(crate) fn scan_requests() -> impl Fn(Request<Body>) -> Request<Body> + Clone
     move |request| {
         let Some(shape) = shapes.request(request.uri().path()) else { return request };
         let is_peer = request.uri().path().starts_with(PEER_PATH);
-        let limits = if is_peer { PEER_LIMITS } else { API_LIMITS };
+        let limits = match request.extensions().get::<Unauthenticated>() {
+            Some(_) => UNAUTHENTICATED_LIMITS,
+            None if is_peer => PEER_LIMITS,
+            None => API_LIMITS,
+        };
         let scan = MessageScan::new(Arc::clone(&shapes), shape, limits);
         let caller = request.extensions().get::<Caller>();
         let budget = caller.map_or_else(ReceiveBudget::new, |caller| caller.receive_budget.clone());
@@ -144,12 +152,13 @@ mod tests {
     use http_body_util::{BodyExt, Full};
 
     use super::*;
+    use crate::access::origin::Origin;
     use crate::testing::server::{config, data_plane};
 
     /// Returns the `Caller` of a new connection, with unused budgets.
     fn caller() -> Caller {
-        let address = ([127, 0, 0, 1], 1).into();
-        Caller { address, budget: data_plane(config()).in_flight_budget(), receive_budget: ReceiveBudget::new() }
+        let origin = Arc::new(Origin::new([127, 0, 0, 1].into(), false, None));
+        Caller { origin, budget: data_plane(config()).in_flight_budget(), receive_budget: ReceiveBudget::new() }
     }
 
     /// Returns the prefix of a message of this length.

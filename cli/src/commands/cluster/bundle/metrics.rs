@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use crate::session::{ANSWER_TIMEOUT, http};
+use crate::session::{ANSWER_TIMEOUT, Trust, http};
 use crate::terminal::ByteCount;
 
 /// Maximum size of the response. For comparison, the metrics of a thousand topics take about 0.5 MiB.
@@ -29,13 +29,13 @@ pub(super) enum MetricsError {
 }
 
 /// Fetches a broker's metrics. `http_listen` is its HTTP listen address, and `advertised` its gRPC address.
-pub(super) async fn page(http_listen: &str, advertised: &str) -> Result<String, MetricsError> {
+pub(super) async fn page(trust: &Trust, http_listen: &str, advertised: &str) -> Result<String, MetricsError> {
     let host = advertised.rsplit_once(':').map_or(advertised, |(host, _)| host);
     let address = match http_listen.parse::<SocketAddr>() {
         Ok(listen) if listen.port() > 0 => address(listen, host).await?,
         _ => return Err(MetricsError::UnknownPort { http_listen: http_listen.to_owned() }),
     };
-    match timeout(ANSWER_TIMEOUT, http::get(&address, "/metrics", PAGE_BYTES_MAX)).await {
+    match timeout(ANSWER_TIMEOUT, http::get(trust, &address, "/metrics", PAGE_BYTES_MAX)).await {
         Ok(Ok(answer)) => read(&address, &answer),
         Ok(Err(error)) => Err(MetricsError::Io { address, error }),
         Err(_) => Err(MetricsError::Silent { address }),
@@ -87,7 +87,10 @@ mod tests {
         assert_eq!(found("127.0.0.1:7421", "127.0.0.1").await.as_deref(), Some("127.0.0.1:7421"));
         // An address reserved for documentation, which no machine has.
         assert_eq!(found("127.0.0.1:7421", "192.0.2.1").await, None);
-        assert!(matches!(page("127.0.0.1:0", "127.0.0.1:7420").await, Err(MetricsError::UnknownPort { .. })));
+        assert!(matches!(
+            page(&Trust::default(), "127.0.0.1:0", "127.0.0.1:7420").await,
+            Err(MetricsError::UnknownPort { .. })
+        ));
     }
 
     #[test]

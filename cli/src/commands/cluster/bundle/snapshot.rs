@@ -14,6 +14,7 @@ use crate::commands::group::describe as group_describe;
 use crate::commands::monitoring::alert;
 use crate::commands::topic::describe as topic_describe;
 use crate::ranges::timestamp::Timestamp;
+use crate::session::Trust;
 use crate::terminal::Table;
 
 /// Time limit for all requests together, since an unhealthy cluster answers slowly.
@@ -32,7 +33,7 @@ pub(super) struct Snapshot {
 
 impl Snapshot {
     /// Collects all data.
-    pub(super) async fn take(client: &Client, taken_ms: i64) -> Self {
+    pub(super) async fn take(client: &Client, trust: &Trust, taken_ms: i64) -> Self {
         let version = env!("CARGO_PKG_VERSION");
         let mut snapshot = Self {
             text: format!("Collected at {} by tidelog {version}.\n", Timestamp(taken_ms)),
@@ -46,7 +47,7 @@ impl Snapshot {
         let admin = client.admin();
         snapshot.health(client).await;
         snapshot.alerts(&admin).await;
-        snapshot.brokers(&admin).await;
+        snapshot.brokers(&admin, trust).await;
         snapshot.topics(&admin).await;
         snapshot.groups(&admin).await;
         snapshot.put("unanswered", snapshot.unanswered.clone().into());
@@ -90,7 +91,7 @@ impl Snapshot {
         self.put("alerts", alerts);
     }
 
-    async fn brokers(&mut self, admin: &Admin) {
+    async fn brokers(&mut self, admin: &Admin, trust: &Trust) {
         let Some(cluster) = self.ask("the brokers", admin.describe_cluster()).await else { return };
         let brokers = cluster.brokers.clone();
         self.put("cluster_id", cluster.cluster_id.clone().into());
@@ -108,7 +109,7 @@ impl Snapshot {
             all.insert(id.to_string(), self.configs(&format!("\n== Configs of broker {id}"), &configs));
             let listen = configs.iter().find(|config| config.key == "http_listen");
             let listen = listen.and_then(|config| config.value.as_deref()).unwrap_or_default();
-            let page = metrics::page(listen, &broker.address);
+            let page = metrics::page(trust, listen, &broker.address);
             if let Some(page) = self.ask(format_args!("metrics of broker {id}"), page).await {
                 self.metrics.push((broker, page));
             }

@@ -1,0 +1,40 @@
+//! `tidelog ready`: the health check of a container, which has neither credentials nor another HTTP client.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+
+use crate::error::CommandError;
+use crate::options::{Options, Outcome};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Ready {
+    /// Address of the broker's HTTP port.
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7421")]
+    http: SocketAddr,
+}
+
+impl Ready {
+    pub(crate) fn run(&self, options: Options) -> Result<Outcome, CommandError> {
+        let problem = match self.ask() {
+            Ok(answer) if answer.starts_with("HTTP/1.1 200 ") => None,
+            Ok(answer) => Some(answer.lines().last().unwrap_or("no answer").escape_debug().to_string()),
+            Err(error) => Some(format!("{}: {error}", self.http)),
+        };
+        let text = problem.as_ref().map_or_else(|| "ready".to_owned(), |problem| format!("not ready: {problem}"));
+        options.print_line(text, || json!({ "type": "readiness", "ready": problem.is_none(), "problem": problem }))?;
+        Ok(if problem.is_none() { Outcome::Done } else { Outcome::NotHealthy })
+    }
+
+    fn ask(&self) -> io::Result<String> {
+        let (mut stream, mut answer) = (TcpStream::connect_timeout(&self.http, TIMEOUT)?, String::new());
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.write_all(b"GET /health/ready HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")?;
+        stream.take(4096).read_to_string(&mut answer).map(|_| answer)
+    }
+}

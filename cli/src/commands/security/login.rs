@@ -1,0 +1,87 @@
+//! `tidelog login`, `tidelog logout` and `tidelog whoami`.
+
+use std::io::{self, IsTerminal as _};
+
+use clap::Args;
+use serde_json::json;
+use tidelog_client::{Caller, Credentials, Name};
+
+use super::password;
+use crate::error::{CommandError, SecurityError};
+use crate::options::{Options, Outcome};
+use crate::ranges::timestamp::Timestamp;
+use crate::session::{Connection, Trust, running, sessions};
+use crate::terminal::note;
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Login {
+    /// Name of the user. At a terminal, it is asked for if it is missing.
+    #[arg(long, short, env = "TIDELOG_USER", value_name = "NAME")]
+    user: Option<Name>,
+    /// Read the password from the standard input instead of asking for it.
+    #[arg(long)]
+    password_stdin: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Login {
+    pub(crate) fn run(&self, options: Options) -> Result<Outcome, CommandError> {
+        let cluster = self.connection.cluster()?;
+        let trust = self.connection.trust(&cluster)?;
+        if !(io::stdin().is_terminal() || self.password_stdin && self.user.is_some()) {
+            return Err(SecurityError::NoTerminal.into());
+        }
+        let user = self.user.as_ref().map_or_else(|| password::ask("User: "), |user| Ok(user.to_string()))?;
+        let credentials = Credentials::password(user, password::read("Password: ")?.expose());
+        running::run(async {
+            let client = self.connection.connect_with(|builder| builder.credentials(credentials.clone())).await?;
+            let admin = client.admin();
+            let (caller, brokers) = (admin.describe_caller().await?, admin.describe_cluster().await?.brokers);
+            let token = credentials.current_token().ok_or(CommandError::Broken)?;
+            sessions::store(
+                trust.destination(&cluster.addresses),
+                brokers.iter().map(|broker| broker.address.as_str()),
+                &token,
+            )?;
+            if trust.has_token {
+                note("commands use the token from a flag, a variable or the context, not this login");
+            }
+            print(&caller, options)
+        })
+    }
+}
+
+pub(crate) fn logout(connection: &Connection, options: Options) -> Result<Outcome, CommandError> {
+    let cluster = connection.cluster()?;
+    let had_session = sessions::remove(Trust::default().destination(&cluster.addresses))?;
+    let text =
+        if had_session { format!("logged out of {cluster}") } else { format!("there was no login at {cluster}") };
+    options.print_line(text, || json!({ "type": "logout", "had_session": had_session }))
+}
+
+pub(crate) fn whoami(connection: &Connection, options: Options) -> Result<Outcome, CommandError> {
+    running::run(async { print(&connection.admin().await?.describe_caller().await?, options) })
+}
+
+fn print(caller: &Caller, options: Options) -> Result<Outcome, CommandError> {
+    let Caller { user, roles, method, expires_ms, mode } = caller;
+    let text = match user {
+        None => format!("not logged in; the access mode of the cluster is {mode}"),
+        Some(user) => {
+            let roles = if roles.is_empty() { "no roles".to_owned() } else { format!("roles: {}", roles.join(", ")) };
+            let until = expires_ms.map(|ms| format!(" until {}", Timestamp(ms))).unwrap_or_default();
+            format!("logged in as {user} ({roles}) by {method}{until}")
+        }
+    };
+    options.print_line(text, || {
+        json!({
+            "type": "caller",
+            "user": user,
+            "roles": roles,
+            "method": method,
+            "expires_ms": expires_ms,
+            "mode": mode.to_string(),
+        })
+    })
+}

@@ -1,0 +1,208 @@
+//! `tidelog user`.
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use tidelog_client::{Credentials, Name, UserChange};
+use tidelog_proto::security::Secret;
+
+use super::cluster::SecretLocation;
+use super::password::{PasswordSource, shown};
+use crate::error::CommandError;
+use crate::options::{Options, Outcome};
+use crate::session::{Connection, running};
+use crate::terminal::{Table, or_dash};
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum UserCommand {
+    /// Create a user. It may do what its roles and its own rules allow.
+    #[command(after_help = "Examples:
+  tidelog user create admin --role admin
+  tidelog user create billing --no-password")]
+    Create {
+        #[command(flatten)]
+        user: User,
+        /// Role of the user; repeat it for several. `tidelog role list` shows them.
+        #[arg(long = "role", value_name = "ROLE", value_delimiter = ',')]
+        roles: Vec<Name>,
+        #[command(flatten)]
+        source: PasswordSource,
+        /// Set no password, for a service that uses a token or a certificate.
+        #[arg(long, conflicts_with = "password_stdin")]
+        no_password: bool,
+    },
+    /// List the users.
+    List(Connection),
+    /// Change the roles and certificates of a user, disable it, or end its sessions.
+    #[command(
+        override_usage = "tidelog user alter <NAME> <OPTIONS>",
+        after_help = "Examples:
+  tidelog user alter ana --add-role reader
+  tidelog user alter billing --add-certificate dns:billing.example.org"
+    )]
+    Alter {
+        #[command(flatten)]
+        user: User,
+        #[command(flatten)]
+        changes: Changes,
+    },
+    /// Set a new password, which ends the user's sessions. Users may set their own within five minutes after a login.
+    #[command(after_help = "Example:
+  tidelog user password ana --password-stdin")]
+    Password {
+        #[command(flatten)]
+        user: User,
+        #[command(flatten)]
+        source: PasswordSource,
+    },
+    /// Delete a user with its rules and tokens.
+    #[command(after_help = "Example:
+  tidelog user delete ana")]
+    Delete(User),
+    /// Recover from a lost admin password with the cluster secret. Run it on a broker's machine, while the broker runs.
+    ///
+    /// The user gets a new password and the role admin, and loses its other roles, its rules, tokens and certificates.
+    /// It is created if it does not exist. The audit log records the reset, and `tidelog cluster health` shows it for a
+    /// week.
+    #[command(after_help = "Example:
+  tidelog user reset-admin --data-dir /var/lib/tidelog")]
+    ResetAdmin {
+        /// Name of the user.
+        #[arg(default_value = "admin")]
+        name: Name,
+        #[command(flatten)]
+        secret: SecretLocation,
+        #[command(flatten)]
+        source: PasswordSource,
+        #[command(flatten)]
+        connection: Connection,
+    },
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct User {
+    /// Name of the user.
+    name: Name,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Clone, Debug, Args)]
+#[group(required = true, multiple = true)]
+pub(crate) struct Changes {
+    /// Role to give to the user.
+    #[arg(long, value_name = "ROLE", value_delimiter = ',')]
+    add_role: Vec<Name>,
+    /// Role to take from the user.
+    #[arg(long, value_name = "ROLE", value_delimiter = ',')]
+    remove_role: Vec<Name>,
+    /// Let client certificates with this subject alternative name identify the user.
+    #[arg(long, value_name = "dns:NAME|uri:URI")]
+    add_certificate: Vec<String>,
+    /// Remove the name of a certificate.
+    #[arg(long, value_name = "dns:NAME|uri:URI")]
+    remove_certificate: Vec<String>,
+    /// Refuse all credentials of the user.
+    #[arg(long, conflicts_with = "enable")]
+    disable: bool,
+    /// Accept the credentials of the user again.
+    #[arg(long)]
+    enable: bool,
+    /// End all logins of the user. Its tokens stay valid.
+    #[arg(long)]
+    end_sessions: bool,
+}
+
+impl UserCommand {
+    pub(crate) fn run(self, options: Options) -> Result<Outcome, CommandError> {
+        let done = |kind: &str, name: &Name, what: &str, generated: Option<Secret>| {
+            let password = generated.as_ref().map(Secret::expose);
+            options.print_line(
+                format!("user {name} {what}{}", shown(generated.as_ref())),
+                || json!({ "type": kind, "user": name.as_str(), "password": password }),
+            )
+        };
+        running::run(async {
+            match self {
+                Self::Create { user: User { name, connection }, roles, source, no_password } => {
+                    let (password, generated) = (!no_password).then(|| source.password()).transpose()?.unzip();
+                    connection.admin().await?.create_user(&name, &roles, password.as_ref()).await?;
+                    done("created", &name, "was created", generated.flatten())
+                }
+                Self::List(connection) => list(&connection, options).await,
+                Self::Alter { user: User { name, connection }, changes } => {
+                    connection.admin().await?.alter_user(&name, changes.all()).await?;
+                    done("altered", &name, "was changed", None)
+                }
+                Self::Password { user: User { name, connection }, source } => {
+                    let (password, generated) = source.password()?;
+                    connection.admin().await?.alter_user(&name, [UserChange::Password(password)]).await?;
+                    done("altered", &name, "must log in again", generated)
+                }
+                Self::Delete(User { name, connection }) => {
+                    connection.admin().await?.delete_user(&name).await?;
+                    done("deleted", &name, "was deleted", None)
+                }
+                Self::ResetAdmin { name, secret, source, connection } => {
+                    let (secret, (password, generated)) = (secret.read()?, source.password()?);
+                    let credentials = Credentials::token(secret.recovery_token().expose());
+                    let client = connection.connect_with(|builder| builder.credentials(credentials)).await?;
+                    client.admin().alter_user(&name, [UserChange::Password(password)]).await?;
+                    done("altered", &name, "is an admin", generated)
+                }
+            }
+        })
+    }
+}
+
+impl Changes {
+    fn all(self) -> impl Iterator<Item = UserChange> {
+        let roles = self
+            .add_role
+            .into_iter()
+            .map(UserChange::AddRole)
+            .chain(self.remove_role.into_iter().map(UserChange::RemoveRole));
+        let added = self.add_certificate.into_iter().map(|name| UserChange::AddCertificate(certificate_name(&name)));
+        let removed =
+            self.remove_certificate.into_iter().map(|name| UserChange::RemoveCertificate(certificate_name(&name)));
+        let enabled = (self.enable || self.disable).then_some(UserChange::Enabled(self.enable));
+        roles.chain(added).chain(removed).chain(enabled).chain(self.end_sessions.then_some(UserChange::EndSessions))
+    }
+}
+
+/// Also accepts the spelling of OpenSSL, `DNS:Name` and `URI:...`.
+fn certificate_name(text: &str) -> String {
+    match text.split_once(':') {
+        Some((kind, uri)) if kind.eq_ignore_ascii_case("uri") => format!("uri:{uri}"),
+        _ => text.to_ascii_lowercase(),
+    }
+}
+
+async fn list(connection: &Connection, options: Options) -> Result<Outcome, CommandError> {
+    let mut table = Table::new(&["USER", "ROLES", "STATE", "PASSWORD", "RULES", "CERTIFICATES"]);
+    let joined = |texts: &[String]| or_dash((!texts.is_empty()).then(|| texts.join(",")));
+    for user in connection.admin().await?.list_users().await?.users {
+        let object = json!({
+            "type": "user",
+            "user": user.name,
+            "roles": user.roles,
+            "enabled": user.is_enabled,
+            "has_password": user.has_password,
+            "rule_count": user.rules.len(),
+            "certificate_names": user.certificate_names,
+        });
+        let state = if user.is_enabled { "enabled" } else { "disabled" }.to_owned();
+        let password = if user.has_password { "yes" } else { "no" }.to_owned();
+        table.row(
+            [
+                user.name,
+                joined(&user.roles),
+                state,
+                password,
+                user.rules.len().to_string(),
+                joined(&user.certificate_names),
+            ],
+            object,
+        );
+    }
+    options.print(|output| table.write(output))
+}

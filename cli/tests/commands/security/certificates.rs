@@ -1,0 +1,142 @@
+//! Certificates and JWTs that OpenSSL has signed, and HTTPS servers that it runs.
+
+use std::io::Write as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{logged_in, private, secured_in};
+use crate::broker::{free_addresses, serve};
+use crate::process::{Process, poll};
+use crate::shell::Run;
+
+const EC: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
+
+fn sh(dir: &Path, line: &str) -> Vec<u8> {
+    let output = Command::new("sh").args(["-ec", &format!("umask 077; {line}")]).current_dir(dir).output().unwrap();
+    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    output.stdout
+}
+
+/// Writes `NAME.pem` and `NAME.key`, signed by the authority `CA.pem`, which is created if it is missing.
+fn issue(dir: &Path, (ca, name): (&str, &str), key: &str, names: &str) {
+    let request = |name, key| format!("openssl req -newkey {key} -nodes -subj /CN={name} -keyout {name}.key");
+    sh(dir, &format!("[ -e {ca}.pem ] || {} -x509 -days 9 -out {ca}.pem", request(ca, EC)));
+    let sign = format!("openssl x509 -req -days 9 -CA {ca}.pem -CAkey {ca}.key -extfile names -out {name}.pem");
+    sh(dir, &format!("echo subjectAltName={names} > names; {} | {sign}", request(name, key)));
+}
+
+#[test]
+fn certificates_are_replaced_while_a_client_produces() {
+    let dir = TempDir::new().unwrap();
+    issue(dir.path(), ("old", "broker"), "rsa:2048", "IP:127.0.0.1");
+    let configs = "tls=required tls_cert_file=DIR/broker.pem tls_key_file=DIR/broker.key alert_after_ms=1000";
+    let broker = secured_in(dir, configs);
+    let (dir, trusting) = (broker.dir.path(), |ca: &str| broker.shell(&format!("ca_file={}", broker.path(ca))));
+    let old = logged_in(trusting("old.pem"));
+    old.done("topic create orders -p 1");
+    poll("the near expiry is an alert", || old.done("alert list").contains("8 days left").then_some(()));
+    broker.refuses("topic list", "requires TLS");
+    let mut producer = Process::spawn(old.command("produce orders").stdin(Stdio::piped()));
+    let mut input = producer.0.stdin.take().unwrap();
+    writeln!(input, "before").unwrap();
+    old.done("consume orders -o start -n 1");
+
+    sh(dir, "echo broken > broker.pem");
+    broker.signal(Signal::HUP);
+    poll("the reload fails", || sh(dir, "grep 'failed to reload' log || true").first().map(drop));
+    old.done("topic list");
+    issue(dir, ("new", "broker"), EC, "IP:127.0.0.1");
+    broker.signal(Signal::HUP);
+    let new = trusting("new.pem");
+    poll("the new certificate is served", || (new.run("topic list").code == 0).then_some(()));
+    old.refuses("topic list", "certificate");
+    writeln!(input, "after").unwrap();
+    drop(input);
+    assert_eq!((producer.wait(), new.done("consume orders -o :end").as_str()), (0, "before\nafter\n"));
+
+    let get =
+        format!("printf 'GET /login HTTP/1.0\\r\\n\\r\\n' | openssl s_client -quiet -connect {}", broker.http_address);
+    for version in ["-tls1_2", "-tls1_3"] {
+        assert!(sh(dir, &format!("{get} {version} -CAfile new.pem -verify_return_error")).starts_with(b"HTTP/1.0 200"));
+    }
+    assert_eq!(crate::http::get(&broker.http_address, "/login", "localhost").0, 403);
+    assert_eq!(crate::http::get(&broker.http_address, "/health/ready", "localhost").0, 200);
+}
+
+#[test]
+fn a_client_certificate_identifies_the_user_with_its_name() {
+    let dir = TempDir::new().unwrap();
+    issue(dir.path(), ("clients", "billing"), EC, "DNS:Billing.example.org");
+    issue(dir.path(), ("strangers", "forged"), EC, "DNS:billing.example.org");
+    let broker = secured_in(dir, "tls=required tls_client_ca_file=DIR/clients.pem");
+    let ca = broker.file("ca.pem", crate::shell::run(&format!("cluster ca --data-dir {}", broker.path("data"))).stdout);
+    let admin = logged_in(broker.shell(&format!("ca_file={ca}")));
+    let whoami = |name: &str| {
+        let file = broker.path(name);
+        broker.run(&format!("whoami --ca-file {ca} --cert-file {file}.pem --key-file {file}.key"))
+    };
+    admin.done("user create billing --no-password");
+    whoami("billing").is_refused("invalid");
+    admin.done("user alter billing --add-certificate DNS:billing.example.org");
+    assert!(whoami("billing").stdout.starts_with("logged in as billing (no roles) by certificate"));
+    assert_eq!(whoami("forged").code, 1);
+    admin.done("user alter billing --remove-certificate dns:billing.example.org");
+    whoami("billing").is_refused("invalid");
+}
+
+/// Signs claims with `rsa.key` or `ec.key`.
+fn jwt(dir: &Path, key: &str, claims: &Value) -> String {
+    let header = json!({ "alg": if key == "rsa" { "RS256" } else { "ES256" }, "kid": key });
+    let signed = format!("{}.{}", BASE64.encode(header.to_string()), BASE64.encode(claims.to_string()));
+    let mut signature = sh(dir, &format!("printf %s {signed} | openssl dgst -sha256 -sign {key}.key"));
+    if key == "ec" {
+        // OpenSSL writes a DER sequence of two integers. A JWT has 32 bytes for each.
+        let (r, s) = signature[4..].split_at(signature[3].into());
+        let fixed = |number: &[u8]| [&[0; 32], number].concat().split_off(number.len());
+        signature = [fixed(r), fixed(&s[2..])].concat();
+    }
+    format!("{signed}.{}", BASE64.encode(signature))
+}
+
+#[test]
+fn jwts_are_checked_with_keys_from_an_https_address() {
+    let (dir, [issuer]) = (TempDir::new().unwrap(), free_addresses());
+    let path = &dir.path().to_owned();
+    issue(path, ("ca", "rsa"), "rsa:2048", "IP:127.0.0.1");
+    issue(path, ("ca", "ec"), EC, "IP:127.0.0.1");
+    let public = |key| sh(path, &format!("openssl pkey -in {key}.key -pubout -outform DER"));
+    let (rsa, ec) = (public("rsa"), public("ec"));
+    let [n, x, y] = [&rsa[33..289], &ec[27..59], &ec[59..]].map(|number| BASE64.encode(number));
+    let keys = [
+        json!({ "kty": "RSA", "kid": "rsa", "n": n, "e": "AQAB" }),
+        json!({ "kty": "EC", "kid": "ec", "crv": "P-256", "x": x, "y": y }),
+    ];
+    private(path, "keys", json!({ "keys": keys }).to_string());
+    let mut server = Command::new("openssl");
+    server.args(["s_server", "-quiet", "-WWW", "-cert", "ec.pem", "-key", "ec.key", "-accept", &issuer]);
+    let _server = Process::spawn(server.current_dir(path));
+    poll("the issuer listens", || std::net::TcpStream::connect(&issuer).ok());
+    let password = private(path, "password", super::PASSWORD);
+    let configs = format!("jwt_issuer=me jwt_audience=tidelog jwt_keys=https://{issuer}/keys jwt_roles_claim=roles");
+    let mut command = serve(&path.join("data"), &format!("admin_password_file={password} {configs}"));
+    command.env("SSL_CERT_FILE", path.join("ca.pem"));
+    let broker = crate::broker::Broker::start_by(command, dir);
+
+    let whoami = |token: &str| -> Run { broker.shell(&format!("token={token}")).run("whoami") };
+    let claims =
+        |roles| json!({ "iss": "me", "aud": "tidelog", "exp": 9_999_999_999_u64, "sub": "ana", "roles": [roles] });
+    for key in ["rsa", "ec"] {
+        let (valid, admin) = (jwt(path, key, &claims("reader")), jwt(path, key, &claims("admin")));
+        let run = whoami(&valid);
+        assert!(run.stdout.starts_with("logged in as ana (roles: reader) by jwt"), "{run:?}");
+        let forged = format!("{}.{}", admin.rsplit_once('.').unwrap().0, valid.rsplit_once('.').unwrap().1);
+        whoami(&forged).is_refused("invalid");
+        whoami(&jwt(path, key, &claims("offline_access"))).is_refused("invalid");
+    }
+}

@@ -1,0 +1,118 @@
+//! TLS on the connections to brokers.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{env, fs, io};
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use tidelog_proto::security::SYSTEM_CA_FILES;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::TlsConnector;
+
+use super::secret_file;
+
+/// The TLS settings of a client. It always verifies the broker's certificate and name, and never falls back to
+/// plaintext.
+#[derive(Clone, Debug)]
+pub struct Tls(Arc<ClientConfig>);
+
+/// The files for TLS cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+pub struct TlsError {
+    /// What is wrong, with the name of the file.
+    pub reason: String,
+}
+
+impl Tls {
+    /// Trusts the authorities in a PEM file, such as the output of `tidelog cluster ca`.
+    ///
+    /// # Errors
+    /// See [`Tls::from_files`].
+    pub fn with_ca_file(path: impl AsRef<Path>) -> Result<Self, TlsError> {
+        Self::from_files(Some(path.as_ref()), None)
+    }
+
+    /// Trusts the authorities in `ca_file`, or else those of the operating system. `identity` names the PEM files of a
+    /// client certificate and its key. Blocks on the disk.
+    ///
+    /// # Errors
+    /// A file is unreadable or invalid, other users can read the key, or the processor is too old for the built-in
+    /// cryptography.
+    pub fn from_files(ca_file: Option<&Path>, identity: Option<(&Path, &Path)>) -> Result<Self, TlsError> {
+        if !graviola::util::is_cpu_supported() {
+            return Err(failed("this processor lacks features that TLS needs (AES, AVX2, ADX, BMI2, PCLMULQDQ)"));
+        }
+        let system = || SYSTEM_CA_FILES.into_iter().map(PathBuf::from).find(|path| path.exists());
+        let ca_file =
+            ca_file.map(Path::to_owned).or_else(|| env::var_os("SSL_CERT_FILE").map(PathBuf::from)).or_else(system);
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates(
+            &ca_file.ok_or_else(|| failed("this system has no CA certificates: name a CA file"))?,
+        )?);
+        let builder = ClientConfig::builder_with_provider(Arc::new(rustls_graviola::default_provider()));
+        let builder = builder.with_safe_default_protocol_versions().map_err(failed)?.with_root_certificates(roots);
+        let Some((chain, key_file)) = identity else { return Ok(Self::from_rustls(builder.with_no_client_auth())) };
+        // The error of the parser is left out, because it may quote a line of the key.
+        let key = PrivateKeyDer::from_pem_slice(secret_file::read(key_file).map_err(failed)?.expose().as_bytes());
+        let key =
+            key.map_err(|_| about(key_file, "no private key found; the file must be PEM, without a passphrase"))?;
+        builder
+            .with_client_auth_cert(certificates(chain)?, key)
+            .map(Self::from_rustls)
+            .map_err(|error| about(key_file, error))
+    }
+
+    /// Uses settings of `rustls`, for example with another provider of cryptography.
+    #[must_use]
+    pub fn from_rustls(config: ClientConfig) -> Self {
+        Self(Arc::new(config))
+    }
+
+    /// Performs the handshake on a connection to `host:port`. `protocol` is `h2` for a broker's gRPC port, and
+    /// `http/1.1` for its HTTP port.
+    ///
+    /// # Errors
+    /// The server does not use TLS, or its certificate is not trusted for this host.
+    pub async fn encrypt<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        address: &str,
+        stream: S,
+        protocol: &str,
+    ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + use<S>> {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let connector = TlsConnector::from(Arc::clone(&self.0));
+        connector.with_alpn(vec![protocol.into()]).connect(name, stream).await.map_err(|error| {
+            let hint = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+                Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
+                    "; name the CA file, which tidelog cluster ca prints if brokers issue their own certificates"
+                }
+                Some(_) => "",
+                None => "; the broker's config tls may be off",
+            };
+            io::Error::other(format!("the TLS handshake failed: {error}{hint}"))
+        })
+    }
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let bytes = fs::read(path).map_err(|error| about(path, error))?;
+    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    let found: Vec<_> =
+        CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>().map_err(|error| about(path, error))?;
+    if found.is_empty() {
+        return Err(about(path, "no certificate found; the file must be PEM in UTF-8, with BEGIN CERTIFICATE"));
+    }
+    Ok(found)
+}
+
+fn failed(reason: impl ToString) -> TlsError {
+    TlsError { reason: reason.to_string() }
+}
+
+fn about(path: &Path, reason: impl std::fmt::Display) -> TlsError {
+    failed(format!("{}: {reason}", path.display()))
+}

@@ -1,0 +1,30 @@
+//! What brokers and clients share about authentication and permissions.
+//!
+//! - [`Secret`]: a password or token, which is never printed
+//! - [`Name`], [`Grantee`], [`Rule`], [`Operation`], [`Resource`]: users, roles and their permissions
+//! - [`AccessMode`], [`Quota`]: the settings of a cluster and of a user
+//! - [`scram`]: logins by password
+//! - [`crypto`]: random bytes and keyed hashes
+
+pub mod crypto;
+mod name;
+mod rule;
+pub mod scram;
+mod secret;
+mod settings;
+
+pub use name::{Grantee, Name, ParseError};
+pub use rule::{Effect, Operation, Pattern, Resource, ResourcePattern, Rule};
+pub use secret::{Secret, SecretFile, SecretFileError};
+pub use settings::{AccessMode, Quota};
+
+/// The internal topic that holds the audit log.
+pub const AUDIT_TOPIC: &str = "__audit";
+
+/// Where Linux distributions and macOS keep the certificates of the authorities that they trust, as PEM.
+pub const SYSTEM_CA_FILES: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];

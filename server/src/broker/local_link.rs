@@ -1,0 +1,37 @@
+//! Lets a console in the broker's process call the cluster.
+
+use std::io;
+use std::sync::Arc;
+
+use tidelog_proto::security::Secret;
+
+use crate::access::gate::Gate;
+use crate::access::tokens::{Holder, Session};
+use crate::broker::platform::ByteStream;
+use crate::clock::now_ms;
+use crate::tls::dialer::Dialer;
+
+const HOUR_MS: i64 = 60 * 60 * 1000;
+
+/// Connections and credentials for a client in the broker's process.
+#[derive(Clone, Debug)]
+pub struct LocalLink {
+    pub(super) gate: Arc<Gate>,
+    pub(super) dialer: Dialer,
+}
+
+impl LocalLink {
+    /// Connects to the broker at `host:port`, with TLS if this broker uses it. The connection grants no permission.
+    pub fn connect(&self, address: String) -> impl Future<Output = io::Result<Box<dyn ByteStream>>> + Send + use<> {
+        self.dialer.clone().connect(address)
+    }
+
+    /// Returns a token with the role `monitor`, which changes once an hour. Returns `None` unless all brokers are known
+    /// to have the same secret.
+    #[must_use]
+    pub fn monitor_token(&self) -> Option<Secret> {
+        let secret = self.gate.secret.get().filter(|_| self.gate.settings().1.brokers_authenticate)?;
+        let issued_ms = now_ms() / HOUR_MS * HOUR_MS;
+        Some(Session { holder: Holder::Console, issued_ms, expires_ms: issued_ms + 2 * HOUR_MS }.token(secret))
+    }
+}

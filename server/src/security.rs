@@ -1,0 +1,25 @@
+//! Sets up and changes the security of a cluster. [`crate::access`] enforces it.
+//!
+//! - `startup`: loads the cluster secret and the certificates, and creates the first admin
+//! - `files`: the cluster secret and the remembered requirement in the data directory
+//! - `service`: the gRPC service `Security`, with `users`, `tokens`, `settings` and `login`
+//! - `change`: proposes a change, and waits until all brokers have applied it
+//! - `trust`, `dial`: authentication between brokers, on the receiving and on the calling side
+//! - `upkeep`: background tasks that reload certificates and keys
+//! - `audit_topic`: writes the audit log to its topic
+
+pub(crate) mod audit_topic;
+mod change;
+mod dial;
+mod error;
+mod files;
+mod login;
+pub(crate) mod service;
+mod settings;
+pub(crate) mod startup;
+mod tokens;
+pub(crate) mod trust;
+pub(crate) mod upkeep;
+mod users;
+
+pub use error::SecurityStartError;

@@ -1,0 +1,102 @@
+//! The files that security adds to a data directory. Both are text, and an open cluster has neither.
+//!
+//! | File | Content |
+//! |---|---|
+//! | `cluster.key` | the cluster secret |
+//! | `access` | what the cluster required when the broker last knew it: `secret`, `login`, or `founding` |
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tidelog_log::environment::{Environment, OpenMode};
+use tidelog_proto::security::SecretFile;
+use zeroize::Zeroizing;
+
+use super::error::SecurityStartError;
+use crate::access::gate::Requirement;
+use crate::access::{ClusterSecret, ClusterSecretError};
+
+const ACCESS_FILE: &str = "access";
+
+/// The content of `access` from the first start with `admin_password_file` until the admin exists.
+const FOUNDING: &str = "founding\n";
+
+/// A data directory.
+#[derive(Clone, Debug)]
+pub(super) struct Files {
+    pub(super) environment: Arc<dyn Environment>,
+    pub(super) dir: PathBuf,
+}
+
+impl Files {
+    pub(super) fn secret(&self) -> Result<Option<ClusterSecret>, SecurityStartError> {
+        let Some(bytes) = self.read(ClusterSecret::FILE)? else { return Ok(None) };
+        // The mode of the file does not matter, because only the owner can enter the data directory.
+        let path = self.dir.join(ClusterSecret::FILE);
+        let text = SecretFile { path: &path, mode: 0, owner: 0, bytes: &bytes }.secret()?;
+        Ok(Some(ClusterSecret::parse(&text).ok_or(ClusterSecretError::Malformed { path })?))
+    }
+
+    pub(super) fn write_secret(&self, secret: &ClusterSecret) -> Result<(), SecurityStartError> {
+        self.write(ClusterSecret::FILE, secret.text().expose())
+    }
+
+    /// Returns the remembered requirement, and whether the cluster's first admin has yet to be created. A damaged file
+    /// counts as the strictest requirement.
+    pub(super) fn requirement(&self) -> Result<(Requirement, bool), SecurityStartError> {
+        Ok(match self.read(ACCESS_FILE)?.as_ref().map(|bytes| bytes.as_slice()) {
+            None => (Requirement::Nothing, false),
+            Some(b"secret\n") => (Requirement::Secret, false),
+            Some(other) => (Requirement::Login, other == FOUNDING.as_bytes()),
+        })
+    }
+
+    pub(super) fn write_founding(&self) -> Result<(), SecurityStartError> {
+        self.write(ACCESS_FILE, FOUNDING)
+    }
+
+    /// Remembers a requirement, unless the file holds it already.
+    pub(super) fn remember(&self, requirement: Requirement) -> Result<(), SecurityStartError> {
+        match requirement {
+            _ if self.requirement()? == (requirement, false) => Ok(()),
+            Requirement::Login => self.write(ACCESS_FILE, "login\n"),
+            Requirement::Secret => self.write(ACCESS_FILE, "secret\n"),
+            Requirement::Nothing => {
+                let path = self.dir.join(ACCESS_FILE);
+                let removed = self.environment.remove_file(&path).and_then(|()| self.environment.sync_dir(&self.dir));
+                removed.map_err(|error| SecurityStartError::Io { path, error })
+            }
+        }
+    }
+
+    fn read(&self, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, SecurityStartError> {
+        let path = self.dir.join(name);
+        let read = self.environment.open_file(&path, OpenMode::Read).and_then(|file| {
+            let len = file.len_bytes()?.min(SecretFile::BYTES_MAX + 1);
+            let mut bytes = Zeroizing::new(vec![0; usize::try_from(len).map_err(io::Error::other)?]);
+            file.read_exact_at(&mut bytes, 0).map(|()| bytes)
+        });
+        match read {
+            Ok(bytes) => Ok(Some(bytes)),
+            // An unusable data directory is reported when it is opened.
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+            Err(error) => Err(SecurityStartError::Io { path, error }),
+        }
+    }
+
+    /// Replaces a file atomically and durably.
+    fn write(&self, name: &str, text: &str) -> Result<(), SecurityStartError> {
+        let (environment, path) = (&self.environment, self.dir.join(name));
+        let temporary = self.dir.join(format!("{name}.new"));
+        let written = || {
+            environment.create_dir_all(&self.dir)?;
+            let file = environment.open_file(&temporary, OpenMode::CreateEmpty)?;
+            file.write_all_at(text.as_bytes(), 0)?;
+            file.sync_data()?;
+            environment.rename(&temporary, &path)?;
+            environment.sync_dir(&self.dir)
+        };
+        written().map_err(|error| SecurityStartError::Io { path: path.clone(), error })
+    }
+}

@@ -1,0 +1,73 @@
+//! The gRPC service `tidelog.v1.Security`. Each call is delegated to the module that implements it.
+
+use std::sync::Arc;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::BoxStream;
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::security_server::{Security, SecurityServer};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::trust::origin;
+use super::{login, settings, tokens, users};
+use crate::access::Access;
+use crate::replicas::Node;
+use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
+
+/// Implements `tidelog.v1.Security`.
+#[derive(Debug)]
+pub(crate) struct SecurityService {
+    node: Arc<Node>,
+}
+
+impl SecurityService {
+    pub(crate) fn server(node: Arc<Node>) -> SecurityServer<Self> {
+        SecurityServer::new(Self { node })
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX)
+    }
+}
+
+/// Implements the unary calls from a table of their names, their messages and the functions that serve them.
+macro_rules! security_calls {
+    ($($call:ident($request:ident) -> $response:ident = $module:ident;)*) => {
+        #[tonic::async_trait]
+        impl Security for SecurityService {
+            type LoginStream = BoxStream<'static, Result<v1::LoginResponse, Status>>;
+
+            async fn login(
+                &self,
+                request: Request<Streaming<v1::LoginRequest>>,
+            ) -> Result<Response<Self::LoginStream>, Status> {
+                let address = origin(&request)?.address;
+                Ok(Response::new(login::login(&self.node, address, request.into_inner()).await?.boxed()))
+            }
+
+            $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
+                self.node.joined().await;
+                let access = Access::of(&self.node.path.gate, &request).about(request.get_ref());
+                $module::$call(&self.node, access, request.into_inner()).await.map(Response::new)
+            })*
+        }
+    };
+}
+
+security_calls! {
+    describe_caller(DescribeCallerRequest) -> DescribeCallerResponse = login;
+    create_user(CreateUserRequest) -> SecurityChanged = users;
+    alter_user(AlterUserRequest) -> SecurityChanged = users;
+    delete_user(DeleteUserRequest) -> SecurityChanged = users;
+    list_users(ListUsersRequest) -> ListUsersResponse = users;
+    create_role(CreateRoleRequest) -> SecurityChanged = users;
+    delete_role(DeleteRoleRequest) -> SecurityChanged = users;
+    list_roles(ListRolesRequest) -> ListRolesResponse = users;
+    change_rules(ChangeRulesRequest) -> SecurityChanged = users;
+    check_access(CheckAccessRequest) -> CheckAccessResponse = users;
+    create_token(CreateTokenRequest) -> CreateTokenResponse = tokens;
+    delete_token(DeleteTokenRequest) -> SecurityChanged = tokens;
+    list_tokens(ListTokensRequest) -> ListTokensResponse = tokens;
+    create_join_token(CreateJoinTokenRequest) -> CreateJoinTokenResponse = tokens;
+    set_access(SetAccessRequest) -> SecurityChanged = settings;
+    describe_access(DescribeAccessRequest) -> DescribeAccessResponse = settings;
+    set_quota(SetQuotaRequest) -> SecurityChanged = settings;
+}

@@ -1,0 +1,108 @@
+//! Sets up a broker's security before it opens its data directory.
+//!
+//! | The cluster secret comes from | if |
+//! |---|---|
+//! | `cluster_secret_file` | that config is set |
+//! | `cluster.key` in the data directory | it exists |
+//! | another broker | `join_token_file` is set |
+//! | a random source | the broker is alone, and needs it for TLS or logins |
+//!
+//! An open cluster without TLS has no secret.
+
+use std::sync::Arc;
+
+use tidelog_log::environment::Environment;
+use tidelog_proto::security::scram::Verifier;
+use tidelog_raft::metadata::Address;
+use tidelog_raft::peers::Connector;
+use tidelog_raft::{DirectoryIdentity, lone_founder};
+
+use super::dial;
+use super::error::SecurityStartError;
+use super::files::Files;
+use crate::access::gate::Requirement;
+use crate::access::{ClusterSecret, read_secret_file};
+use crate::config::TlsMode;
+use crate::data_plane::DataPlane;
+use crate::tls::acceptor::Acceptor;
+use crate::tls::authority::authorities;
+use crate::tls::dialer::Dialer;
+use crate::tls::provider::provider;
+
+/// What the rest of the start needs.
+pub(crate) struct Prepared {
+    /// Opens authenticated connections to other brokers.
+    pub(crate) connector: Connector,
+    pub(crate) dialer: Dialer,
+    /// The verifiers of the first admin, if this broker has yet to create it.
+    pub(crate) first_admin: Option<Vec<Verifier>>,
+}
+
+/// Loads the secret and the certificates into the data plane. `connector` opens connections without TLS. A broker with
+/// a join token waits for its cluster without a timeout.
+pub(crate) async fn prepare(
+    path: &DataPlane,
+    environment: &Arc<dyn Environment>,
+    connector: Connector,
+    advertised: &Address,
+) -> Result<Prepared, SecurityStartError> {
+    let (config, gate) = (&path.config, &path.gate);
+    let files = Files { environment: Arc::clone(environment), dir: config.data_dir.clone() };
+    let is_new = matches!(DirectoryIdentity::read(environment.as_ref(), &files.dir), Ok(None));
+    let is_founder = is_new && config.join.is_empty();
+    let (remembered, was_founding) = files.requirement()?;
+    let first_admin = match &config.admin_password_file {
+        Some(file) if is_founder || was_founding => Some(Verifier::all_of(&read_secret_file(file)?)?),
+        Some(_) => {
+            tracing::info!("admin_password_file is ignored: it applies only when a broker creates a cluster");
+            None
+        }
+        None if was_founding => return Err(SecurityStartError::NoAdminPassword { dir: files.dir }),
+        None => None,
+    };
+    let requirement = if first_admin.is_some() { Requirement::Login } else { remembered };
+    gate.remember(requirement);
+
+    let mut secret = config
+        .cluster_secret_file
+        .as_deref()
+        .map_or_else(|| files.secret(), |file| Ok(Some(ClusterSecret::read(file)?)))?;
+    if secret.is_some() && config.join_token_file.is_some() {
+        tracing::info!("join_token_file is ignored, because this broker already has a cluster secret");
+    }
+    if let (None, Some(file)) = (&secret, &config.join_token_file) {
+        let redeemed = dial::redeem(config, &connector, advertised, &read_secret_file(file)?).await?;
+        files.write_secret(secret.insert(redeemed))?;
+    }
+    if secret.is_none() && (config.tls != TlsMode::Off || requirement != Requirement::Nothing) {
+        let is_alone = config.join.is_empty() && matches!(lone_founder(environment, &files.dir), Ok(Some(_)));
+        if !is_founder && !is_alone {
+            let what = if requirement == Requirement::Nothing { "TLS needs" } else { "this cluster requires" };
+            return Err(SecurityStartError::NoSecret(format!("{what} the cluster secret, and this broker has none")));
+        }
+        files.write_secret(secret.insert(ClusterSecret::generate()))?;
+    }
+    if first_admin.is_some() {
+        // Written before the directory gets its identity, so that a crash cannot leave an open cluster behind.
+        files.write_founding()?;
+    }
+    let mut dialer = Dialer::PLAIN;
+    if let Some(secret) = secret {
+        if config.tls != TlsMode::Off {
+            let address = advertised.to_string();
+            let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
+            drop(path.tls.set(Acceptor::new(config, &secret, host)?));
+            dialer = Dialer::new(config.tls, authorities(&secret)?)?;
+        }
+        drop(gate.secret.set(secret));
+    }
+    if let Some(source) = &config.jwt_keys {
+        provider()?;
+        // An issuer that is offline must not keep the broker from starting, but a wrong file must.
+        if !super::upkeep::is_url(source) {
+            gate.jwt.replace(super::upkeep::fetch_jwt_keys(source).await).map_err(SecurityStartError::JwtKeys)?;
+        }
+    }
+    let connector = dial::authenticating(gate, dial::over(&dialer, connector));
+    Ok(Prepared { connector, dialer, first_admin })
+}

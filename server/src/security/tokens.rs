@@ -1,0 +1,106 @@
+//! The calls that manage API tokens and join tokens.
+
+use std::time::Duration;
+
+use tidelog_proto::api::v1;
+use tidelog_proto::ids::BrokerId;
+use tidelog_proto::security::crypto::random;
+use tidelog_proto::security::{Name, Operation, Resource};
+use tidelog_raft::metadata::security::{SecurityCommand, Token};
+use tonic::Status;
+
+use super::change;
+use super::users::{invalid, names, parsed};
+use crate::access::Access;
+use crate::access::cluster_secret::Purpose;
+use crate::access::permission::AlterSecurity;
+use crate::access::tokens::{JoinToken, new_api_token};
+use crate::clock::{after, now_ms};
+use crate::replicas::Node;
+use crate::tls::authority::authorities;
+
+const HOUR: Duration = Duration::from_secs(60 * 60);
+const YEAR: Duration = Duration::from_secs(365 * 24 * HOUR.as_secs());
+
+/// The longest lifetime of a token.
+const CENTURY: Duration = Duration::from_secs(100 * YEAR.as_secs());
+
+pub(super) async fn create_token(
+    node: &Node,
+    access: Access,
+    request: v1::CreateTokenRequest,
+) -> Result<v1::CreateTokenResponse, Status> {
+    let user: Name = match request.user.as_str() {
+        "" => {
+            access.identity().user().cloned().ok_or_else(|| invalid("user", "name the user that the token is for"))?
+        }
+        name => parsed("user", name)?,
+    };
+    let permit = access.credentials_of(Some(&user), CENTURY)?;
+    if request.description.contains(char::is_control) {
+        return Err(invalid("description", "the description must be one line of text"));
+    }
+    let ((id, hash, text), now_ms) = (new_api_token(), now_ms());
+    let (roles, expires_ms) = (names("roles", &request.roles)?, expiry(now_ms, request.lifetime_ms, YEAR)?);
+    let token = Token { user, hash, roles, expires_ms, description: request.description };
+    let listed = Some(listed(id, &token));
+    change::apply(node, &permit, SecurityCommand::CreateToken { id, token, now_ms }).await?;
+    Ok(v1::CreateTokenResponse { token: text.expose().to_owned(), listed })
+}
+
+pub(super) async fn delete_token(
+    node: &Node,
+    access: Access,
+    request: v1::DeleteTokenRequest,
+) -> Result<v1::SecurityChanged, Status> {
+    // The error does not quote the text, which may be a whole token.
+    let id = u64::from_str_radix(&request.id, 16)
+        .map_err(|_| invalid("id", "the ID of a token has 16 hexadecimal digits"))?;
+    let owner = node.path.gate.settings().1.tokens.get(&id).map(|token| token.user.clone());
+    change::apply(node, &access.credentials_of(owner.as_ref(), CENTURY)?, SecurityCommand::DeleteToken { id }).await
+}
+
+pub(super) async fn list_tokens(
+    node: &Node,
+    access: Access,
+    _: v1::ListTokensRequest,
+) -> Result<v1::ListTokensResponse, Status> {
+    access.authenticated()?;
+    let (sees_all, security) = (access.may(Operation::Describe, Resource::Security), node.path.gate.settings().1);
+    let seen = security.tokens.iter().filter(|(_, token)| sees_all || access.identity().user() == Some(&token.user));
+    Ok(v1::ListTokensResponse { tokens: seen.map(|(id, token)| listed(*id, token)).collect() })
+}
+
+pub(super) async fn create_join_token(
+    node: &Node,
+    access: Access,
+    request: v1::CreateJoinTokenRequest,
+) -> Result<v1::CreateJoinTokenResponse, Status> {
+    let permit = access.permit::<AlterSecurity>(())?;
+    // A join token is as good as the cluster secret, which must stay secret while the cluster is still open.
+    super::settings::check_admin(node, &access, "to create a join token")?;
+    let (secret, id, now_ms) = (change::secret(node).await?, u64::from_be_bytes(random()), now_ms());
+    let (broker_id, expires_ms) = (request.broker_id.map(BrokerId::new), expiry(now_ms, request.lifetime_ms, HOUR)?);
+    change::apply(node, &permit, SecurityCommand::CreateJoinToken { id, broker_id, expires_ms, now_ms }).await?;
+    let authority = authorities(secret).ok().and_then(|all| Some(all.first()?.to_vec())).unwrap_or_default();
+    let token = JoinToken::of(id, &secret.key(Purpose::JoinToken), authority).text();
+    Ok(v1::CreateJoinTokenResponse { token: token.expose().to_owned(), expires_ms })
+}
+
+fn expiry(now_ms: i64, lifetime_ms: u64, default: Duration) -> Result<i64, Status> {
+    match Duration::from_millis(lifetime_ms) {
+        Duration::ZERO => Ok(after(now_ms, default)),
+        lifetime if lifetime <= CENTURY => Ok(after(now_ms, lifetime)),
+        _ => Err(invalid("lifetime_ms", "a token is valid for at most 100 years")),
+    }
+}
+
+fn listed(id: u64, token: &Token) -> v1::Token {
+    v1::Token {
+        id: format!("{id:016x}"),
+        user: token.user.to_string(),
+        roles: token.roles.iter().map(Name::to_string).collect(),
+        expires_ms: token.expires_ms,
+        description: token.description.clone(),
+    }
+}

@@ -1,0 +1,121 @@
+//! Background tasks of security: they reload certificates and the keys for JWTs, and remember what the cluster
+//! requires.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Request;
+use http_body_util::Full;
+use parking_lot::Mutex;
+use tidelog_raft::blocking;
+use tokio::time::{sleep, timeout};
+
+use super::files::Files;
+use crate::access::gate::Requirement;
+use crate::clock::now_ms;
+use crate::config::expanded_path;
+use crate::replicas::Node;
+use crate::tls::acceptor::Acceptor;
+use crate::tls::web;
+
+/// How often files are read again.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How often keys are fetched from an issuer of JWTs, so that revoked keys end.
+const FETCH_INTERVAL: Duration = Duration::from_secs(600);
+
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The maximum size of a set of keys.
+const KEYS_BYTES_MAX: usize = 1024 * 1024;
+
+/// Runs the tasks until the node stops.
+pub(crate) async fn run(node: Arc<Node>) {
+    tokio::join!(follow_requirement(&node), reload_certificates(&node), reload_jwt_keys(&node));
+}
+
+async fn follow_requirement(node: &Node) {
+    let mut security = node.metadata.security();
+    loop {
+        let is_open = Requirement::of(&security.borrow_and_update()) != Requirement::Login;
+        node.path.metrics.access_open.set(is_open.into());
+        remember_requirement(node).await;
+        if security.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Stores what the cluster requires, for the time between the next start and the arrival of current metadata.
+pub(super) async fn remember_requirement(node: &Node) {
+    /// Keeps a call that has read an older requirement from writing last.
+    static WRITING: Mutex<()> = Mutex::new(());
+    let gate = Arc::clone(&node.path.gate);
+    if !gate.is_current() || gate.security().borrow().version == 0 {
+        return;
+    }
+    let files = Files { environment: Arc::clone(node.host.environment()), dir: node.config.data_dir.clone() };
+    let write = move || {
+        let _only = WRITING.lock();
+        files.remember(gate.requirement())
+    };
+    if let Ok(Err(error)) = blocking(write).await {
+        tracing::error!(%error, "failed to store the access mode; after a restart, the previous one applies briefly");
+    }
+}
+
+async fn reload_certificates(node: &Node) {
+    let (Some(acceptor), mut reloads) = (node.path.tls.get(), node.reloads.subscribe()) else { return };
+    loop {
+        node.path.metrics.certificate_expires_seconds.set(acceptor.expires_ms().saturating_sub(now_ms()) / 1000);
+        drop(timeout(RELOAD_INTERVAL, reloads.changed()).await);
+        let path = Arc::clone(&node.path);
+        match blocking(move || path.tls.get().map(Acceptor::reload)).await {
+            Ok(Some(Ok(true))) => tracing::info!("certificates reloaded"),
+            Ok(Some(Err(error))) => {
+                tracing::error!(%error, "failed to reload certificates; the previous ones stay in use");
+            }
+            _ => {}
+        }
+    }
+}
+
+async fn reload_jwt_keys(node: &Node) {
+    let (Some(source), mut reloads) = (&node.config.jwt_keys, node.reloads.subscribe()) else { return };
+    let keys = &node.path.gate.jwt;
+    loop {
+        let interval = match keys.replace(fetch_jwt_keys(source).await) {
+            Ok(()) if is_url(source) => FETCH_INTERVAL,
+            Ok(()) => RELOAD_INTERVAL,
+            Err(error) => {
+                tracing::error!(%error, "failed to read jwt_keys; the previous keys stay in use");
+                RELOAD_INTERVAL
+            }
+        };
+        tokio::select! {
+            () = sleep(interval) => {}
+            () = keys.wanted.notified() => {}
+            _ = reloads.changed() => {}
+        }
+    }
+}
+
+pub(super) fn is_url(source: &str) -> bool {
+    source.starts_with("https://")
+}
+
+/// Reads the config `jwt_keys`: a file or an HTTPS address.
+pub(super) async fn fetch_jwt_keys(source: &str) -> Result<Vec<u8>, String> {
+    if !is_url(source) {
+        let path = expanded_path(source).ok().filter(|_| !source.contains("://"));
+        let path = path.ok_or("it must be a file, or an address that starts with https://")?;
+        let read = blocking(move || std::fs::read(path)).await.and_then(|read| read);
+        return read.map_err(|error| format!("{source}: {error}"));
+    }
+    let request = Request::get(source).body(Full::default()).map_err(|error| error.to_string())?;
+    let answer = timeout(FETCH_TIMEOUT, web::send(request, KEYS_BYTES_MAX)).await.map_err(|_| "no answer in time")?;
+    match answer.map_err(|error| error.to_string())? {
+        (status, body) if status.is_success() => Ok(body.into()),
+        (status, _) => Err(format!("the issuer replied {status}")),
+    }
+}

@@ -1,0 +1,142 @@
+//! Identifies the callers of the HTTP port: programs by a token, and browsers by a session cookie from the login form.
+//!
+//! The cookie is `SameSite=Strict`, and each form must come from this origin, so other websites cannot use a session.
+
+use std::sync::Arc;
+
+use http::{HeaderMap, HeaderValue, header};
+use percent_encoding::percent_decode_str;
+use tidelog_proto::api::v1;
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::security::scram::Mechanism;
+use tidelog_proto::security::{AccessMode, Name, Operation, Resource, Secret};
+use tokio::sync::Semaphore;
+
+use crate::access::Access;
+use crate::access::gate::{Gate, not_ready};
+use crate::access::layer::bearer_token;
+use crate::access::origin::Origin;
+
+/// The cookie over TLS. Its prefix makes browsers refuse it from other hosts and over plain HTTP.
+const SECURE_COOKIE: &str = "__Host-tidelog";
+
+/// The cookie over plain HTTP, which is only for the same machine.
+const LOCAL_COOKIE: &str = "tidelog-local";
+
+/// Limits the passwords that are hashed at the same time. Each takes a processor for tens of milliseconds.
+static HASHING: Semaphore = Semaphore::const_new(2);
+
+/// The caller of a console page.
+#[derive(Clone, Debug)]
+pub struct Visitor {
+    /// The token with which the page must call the cluster; `None` if the visitor is anonymous.
+    pub token: Option<Secret>,
+    /// The name of the user.
+    pub user: Option<String>,
+    /// Whether the cluster requires logins. If so, the rules decide what the visitor may change.
+    pub is_login_required: bool,
+    /// A warning, if other hosts can use this broker without a login.
+    pub exposure: Option<String>,
+    pub(super) access: Access,
+}
+
+impl Visitor {
+    /// Identifies the caller of a request.
+    pub(super) fn of(
+        gate: &Arc<Gate>,
+        headers: &HeaderMap,
+        origin: &Origin,
+        call: &'static str,
+    ) -> Result<Self, v1::Error> {
+        let token = bearer_token(gate, headers);
+        let is_login_required = gate.settings().0 == AccessMode::Login;
+        let anonymous = || gate.authenticate(None, origin, call, true).map(|authenticated| (None, authenticated));
+        let (token, authenticated) = match (token, cookie(headers, origin)) {
+            (Some(token), _) => (Some(token), gate.authenticate(Some(token), origin, call, false)?),
+            (None, Some(cookie)) => match gate.authenticate(Some(cookie), origin, call, false) {
+                Ok(authenticated) => (Some(cookie), authenticated),
+                // Browsers send a cookie to all ports of a host, so it may belong to another cluster.
+                Err(_) if !is_login_required => anonymous()?,
+                Err(error) => return Err(error),
+            },
+            (None, None) => anonymous()?,
+        };
+        Ok(Self {
+            token: token.map(Secret::new),
+            user: token.map(|_| authenticated.0.to_string()),
+            is_login_required,
+            exposure: gate.exposure(),
+            access: Access::new(gate, authenticated, Some(origin.address), call),
+        })
+    }
+
+    /// Checks whether the visitor has a permission, so that a page can leave out what the cluster would refuse.
+    #[must_use]
+    pub fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.access.may(operation, resource)
+    }
+}
+
+/// Checks that a form was sent by a page of this host. Any website can submit a form, but cannot forge `Origin`.
+pub(super) fn is_own_form(headers: &HeaderMap, origin: &Origin) -> bool {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let Some((scheme, host)) = text(header::ORIGIN).and_then(|page| page.split_once("://")) else { return false };
+    // Behind a proxy that adds TLS, the page is HTTPS and the connection is not.
+    Some(host) == text(header::HOST) && (scheme == "https" || !origin.is_encrypted)
+}
+
+/// Checks whether a password or a cookie may be sent over this connection.
+pub(super) fn is_private(origin: &Origin) -> bool {
+    origin.is_encrypted || origin.address.is_loopback()
+}
+
+/// Checks the fields of the login form, and returns a session token.
+pub(super) async fn log_in(gate: &Gate, origin: &Origin, fields: &str) -> Result<Secret, v1::Error> {
+    let field = |name: &str| {
+        let value = fields.split('&').find_map(|field| field.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default();
+        Secret::new(percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy().trim())
+    };
+    if !gate.is_current() {
+        return Err(not_ready("it is starting"));
+    }
+    let (Ok(user), Some(secret)) = (Name::new(field("user").expose()), gate.secret.get()) else {
+        return Err(v1::Error::new(ErrorCode::AuthenticationFailed, "invalid user or password"));
+    };
+    let ((verifier, generation), password) = (gate.verifier(secret, Mechanism::Sha256, &user), field("password"));
+    let check = async {
+        let turn = HASHING.acquire().await.ok()?;
+        let hashed = tidelog_raft::blocking(move || (verifier.matches(&password), drop(turn))).await;
+        hashed.ok()?.0.then_some(())
+    };
+    gate.log_in(secret, (user, generation), (origin.address, "/login"), check).await.map(|((), token)| token)
+}
+
+/// Returns the header that stores a session in the browser, or removes it.
+pub(super) fn set_cookie(origin: &Origin, token: Option<&Secret>) -> Option<HeaderValue> {
+    let (name, secure) = if origin.is_encrypted { (SECURE_COOKIE, "; Secure") } else { (LOCAL_COOKIE, "") };
+    let (token, age) = token.map_or(("", "; Max-Age=0"), |token| (token.expose(), ""));
+    HeaderValue::try_from(format!("{name}={token}; Path=/; HttpOnly; SameSite=Strict{secure}{age}")).ok()
+}
+
+fn cookie<'a>(headers: &'a HeaderMap, origin: &Origin) -> Option<&'a str> {
+    let name = if origin.is_encrypted { SECURE_COOKIE } else { LOCAL_COOKIE };
+    let cookies = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
+    let mut cookies = cookies.flat_map(|cookies| cookies.split(';')).filter(|_| is_private(origin));
+    cookies.find_map(|cookie| cookie.trim().strip_prefix(name)?.strip_prefix('='))
+}
+
+/// Returns the page with the login form. `problem` is a fixed text of the broker, never one of a client.
+pub(super) fn login_page(problem: Option<&str>, has_form: bool) -> String {
+    let problem = problem.map(|text| format!(r#"<p class="problem" role="alert">{text}</p>"#)).unwrap_or_default();
+    let form = r#"<form method="post" action="/login">
+<label>User <input name="user" autocomplete="username" autocapitalize="none" required autofocus></label>
+<label>Password <input name="password" type="password" autocomplete="current-password" required></label>
+<button>Log in</button></form>"#;
+    format!(
+        r#"<!DOCTYPE html><html lang="en"><head><meta charset="utf-8"><title>Log in - Tidelog</title>
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<link rel="stylesheet" href="/console.css"><link rel="icon" href="/icon.svg"></head>
+<body><main class="login"><h1>Tidelog</h1>{problem}{}</main></body></html>"#,
+        if has_form { form } else { "" }
+    )
+}
