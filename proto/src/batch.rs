@@ -25,6 +25,7 @@ mod record;
 mod record_batch;
 mod records;
 mod retain;
+mod snappy;
 mod varint;
 
 pub use assign::{AssignError, assign, stamp_log_append_time};

@@ -37,6 +37,7 @@
 //! ```
 
 mod apply;
+mod classic;
 mod command;
 mod error;
 mod group;
@@ -48,6 +49,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
+pub use classic::{ClassicMember, Generation};
 pub use command::{Committer, CoordinatorCommand, GroupChange, GroupOutcome, Transfer};
 pub use error::{GroupError, GroupLimit};
 pub use group::{CommittedOffset, ConsumerGroup, GroupEpoch, Member, Owner};

@@ -24,7 +24,7 @@ pub(crate) mod layer;
 pub(crate) mod origin;
 pub(crate) mod permission;
 pub(crate) mod permit;
-mod quota;
+pub(crate) mod quota;
 pub(crate) mod tokens;
 mod unauthorized;
 

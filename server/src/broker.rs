@@ -31,6 +31,7 @@ use crate::broker_service::BrokerService;
 use crate::config::{BrokerConfig, ConfigError, Settings};
 use crate::consumer_groups::GroupsService;
 use crate::data_plane::DataPlane;
+use crate::kafka::KafkaServer;
 use crate::partitions::table::ClusterSnapshot;
 use crate::produce::plain_records::Forwarder;
 use crate::queues::QueuesService;
@@ -50,6 +51,7 @@ use crate::transport::http::Pages;
 #[derive(Debug)]
 pub struct Broker {
     process: Process,
+    kafka: KafkaServer,
     node: Arc<Node>,
     address: SocketAddr,
     http_address: SocketAddr,
@@ -104,8 +106,9 @@ impl Broker {
             let routes = routes.add_service(TrustService::server(Arc::clone(&node)));
             let routes = routes.add_service(node.peers().service().into_server());
             // Start serving before joining: other brokers must be able to reach this one for it to join the cluster.
+            let kafka = KafkaServer::start(&node);
             let process = Process::start(ports, (routes, health), path, environment);
-            let broker = Self { process, node, address, http_address, exporter, dialer };
+            let broker = Self { process, kafka, node, address, http_address, exporter, dialer };
             if let Err(error) = broker.node.join_or_found(first_admin).await {
                 // Ignore a failure of the shutdown, and report why the start failed.
                 drop(broker.stop().await);
@@ -184,6 +187,7 @@ impl Broker {
             self.node.transfer_leadership(2).await;
             self.node.peers().end_streams();
             let ended = self.process.shutdown().await;
+            self.kafka.stopped().await;
             let stopped = self.node.stop().await;
             if let Some(exporter) = self.exporter {
                 exporter.stop().await;

@@ -9,6 +9,7 @@
 //! - `rebalance`: plans which partitions move now, and what each member may read meanwhile
 //! - `sessions`: member sessions, revoked partitions, and the last assignment sent to each member
 //! - `member`: the stream of one member
+//! - `classic`: groups of Kafka clients
 //! - `expiry`: deletes groups that have been empty for too long
 //! - `lag`: computes the lag of groups, kept in `group_lags`
 //! - `coordinator_topic`: creates `__coordinator` and adds its replicas
@@ -16,12 +17,13 @@
 //! - `service`: the gRPC service `Groups`
 
 mod assignor;
+pub(crate) mod classic;
 pub(crate) mod coordinator_topic;
 mod expiry;
 pub(crate) mod group_lags;
 pub(crate) mod lag;
 mod member;
-mod offsets;
+pub(crate) mod offsets;
 mod rebalance;
 mod service;
 mod sessions;
@@ -49,6 +51,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
+use classic::ClassicGroups;
 use expiry::IdleGroups;
 use rebalance::{Patterns, Plan};
 pub(crate) use service::GroupsService;
@@ -98,6 +101,8 @@ impl Coordination {
             metadata,
             retention,
             sessions: Mutex::default(),
+            classic: Mutex::default(),
+            wake_classic: Notify::new(),
             patterns: Mutex::default(),
             wake: Notify::new(),
             heard: Notify::new(),
@@ -119,6 +124,10 @@ pub(crate) struct Groups {
     /// The members' sessions; `None` while this broker does not lead the partition. Hold this lock only briefly, and
     /// never together with the lock of the replicated state.
     sessions: Mutex<Option<Sessions>>,
+    /// The groups of Kafka clients, with the same rules as for `sessions`.
+    classic: Mutex<Option<ClassicGroups>>,
+    /// Wakes the coordinator's task when a group of Kafka clients has changed.
+    wake_classic: Notify,
     /// The cache of compiled topic patterns. Used only by the coordinator's task.
     patterns: Mutex<Patterns>,
     /// Wakes the coordinator's task when a group has changed.
@@ -153,15 +162,19 @@ impl Groups {
                 Sessions::new(groups.groups().flat_map(members), now)
             });
             *self.sessions.lock() = Some(sessions);
+            let classic = self.coordinator.look(|groups| ClassicGroups::restored(groups, now));
+            *self.classic.lock() = Some(classic);
             let is_over = leadership.wait_for(|leadership| !leadership.is_serving || leadership.epoch != led.epoch);
             tokio::select! {
                 _ = is_over => {}
                 () = self.rebalance_groups() => {}
+                () = self.run_classic() => {}
                 () = self.confirm() => {}
                 () = self.tidy() => {}
             }
             // Dropping the sessions ends every member's stream.
             *self.sessions.lock() = None;
+            *self.classic.lock() = None;
         }
     }
 
@@ -173,7 +186,25 @@ impl Groups {
         done
     }
 
-    async fn change(&self, group_id: &GroupId, change: GroupChange) -> Result<GroupOutcome, CoordinateError> {
+    /// Checks that this broker coordinates its groups, and that everything committed before is visible.
+    pub(crate) async fn is_active(&self) -> bool {
+        self.is_certain().await && self.classic.lock().is_some()
+    }
+
+    /// Returns the replicated state of a group.
+    pub(crate) fn stored(&self, group_id: &GroupId) -> Option<Arc<ConsumerGroup>> {
+        self.coordinator.look(|groups| groups.snapshot(group_id))
+    }
+
+    pub(crate) fn stored_ids(&self) -> Vec<GroupId> {
+        self.coordinator.look(|groups| groups.groups().map(|(group_id, _)| group_id.clone()).collect())
+    }
+
+    pub(crate) async fn change(
+        &self,
+        group_id: &GroupId,
+        change: GroupChange,
+    ) -> Result<GroupOutcome, CoordinateError> {
         self.coordinator.change(&CoordinatorCommand { group_id: group_id.clone(), change }).await
     }
 
@@ -316,7 +347,7 @@ impl Groups {
             let is_missing = |topic_id: &TopicId| metadata.topic(*topic_id).is_none();
             let mut still_missing = BTreeSet::new();
             let changes: Vec<(GroupId, GroupChange)> = self.coordinator.look(|groups| {
-                let idle = groups.groups().filter(|(_, group)| group.members().len() == 0);
+                let idle = groups.groups().filter(|(_, group)| group.member_count() == 0);
                 let idle = idle.map(|(group_id, group)| (group_id.clone(), group.last_active_ms()));
                 let expired = idle_groups.expired(idle, self.retention, now_ms(), Instant::now());
                 let mut changes = Vec::new();

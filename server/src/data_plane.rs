@@ -1,10 +1,12 @@
 //! The state shared by all calls that produce and fetch records.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
-use tokio::sync::{Semaphore, watch};
+use tidelog_raft::metadata::ClusterVersion;
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::access::gate::Gate;
 use crate::blocking_pool::BlockingPool;
@@ -15,6 +17,8 @@ use crate::produce::in_flight::InFlightBudget;
 use crate::produce::plain_records::Forwarder;
 use crate::tls::acceptor::Acceptor;
 use crate::trace::SpanQueue;
+use crate::transport::greeting::Strangers;
+use crate::transport::listener::Connection;
 
 /// The state of a disk whose free space has fallen below the configured reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +60,11 @@ pub struct DataPlane {
     /// Forwards the records of `ProduceRecords` calls to their partitions' leaders. Set before the broker serves, if it
     /// is part of a cluster.
     pub(crate) forwarder: OnceLock<Forwarder>,
+    /// Takes the connections of Kafka clients. Set before the broker serves, unless the config `kafka` is off.
+    pub(crate) kafka: OnceLock<mpsc::UnboundedSender<Connection>>,
+    pub(crate) strangers: Strangers,
+    /// Whether the cluster version is at least 2.
+    has_second_version: AtomicBool,
     /// Becomes `true` once all streams must end.
     ending: watch::Sender<bool>,
 }
@@ -76,6 +85,9 @@ impl DataPlane {
             disk_shortage: ArcSwapOption::empty(),
             spans: OnceLock::new(),
             forwarder: OnceLock::new(),
+            kafka: OnceLock::new(),
+            strangers: Strangers::default(),
+            has_second_version: AtomicBool::new(false),
             ending: watch::Sender::new(false),
         }
     }
@@ -101,6 +113,15 @@ impl DataPlane {
     /// Returns `Some` while the broker rejects batches because its disk is nearly full.
     pub(crate) fn disk_shortage(&self) -> Option<DiskShortage> {
         self.disk_shortage.load().as_deref().copied()
+    }
+
+    pub(crate) fn set_cluster_version(&self, version: Option<ClusterVersion>) {
+        self.has_second_version.store(version >= Some(ClusterVersion::SECOND), Ordering::Relaxed);
+    }
+
+    /// Checks whether all brokers can read snappy and zstd, and the groups of Kafka clients.
+    pub(crate) fn has_second_version(&self) -> bool {
+        self.has_second_version.load(Ordering::Relaxed)
     }
 
     pub(crate) fn ending(&self) -> watch::Receiver<bool> {

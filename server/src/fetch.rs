@@ -2,6 +2,7 @@
 //!
 //! - `state`: decides what a `Fetch` stream does next, without I/O
 //! - `session`: executes these decisions: reads, waits and sends
+//! - `read`: reads the batches of a partition
 //! - `command`, `stream_error`: the client's commands, and errors that end the stream
 //! - `locate`: resolves names and timestamps to offsets
 //! - `list_offsets`: `ListOffsets`
@@ -11,6 +12,7 @@ mod command;
 pub mod list_offsets;
 pub(crate) mod locate;
 mod plain_records;
+pub(crate) mod read;
 mod session;
 #[cfg(test)]
 mod session_tests;

@@ -7,6 +7,7 @@
 //! - [`access`], [`security`], [`tls`]: what callers may do, how operators set it, and encryption
 //! - [`broker_service`], [`data_plane`]: the calls of producers and consumers, and the state that they share
 //! - [`produce`], [`fetch`]: sessions that write and read records
+//! - [`kafka`]: Kafka's protocol
 //! - `consumer_groups`: membership, assignment and committed offsets
 //! - [`admin`]: calls of administrators
 //! - [`replicas`]: the replicas on this broker, kept in line with the cluster metadata
@@ -46,6 +47,7 @@ pub mod config;
 mod consumer_groups;
 pub mod data_plane;
 pub mod fetch;
+pub mod kafka;
 pub mod metrics;
 pub mod partitions;
 pub mod produce;

@@ -13,7 +13,7 @@ mod failed_producers;
 pub(crate) mod in_flight;
 mod partition_queue;
 pub mod plain_records;
-mod session;
+pub(crate) mod session;
 #[cfg(test)]
 mod session_tests;
 

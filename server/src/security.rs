@@ -13,7 +13,7 @@ mod change;
 mod dial;
 mod error;
 mod files;
-mod login;
+pub(crate) mod login;
 pub(crate) mod service;
 mod settings;
 pub(crate) mod startup;

@@ -9,11 +9,11 @@ pub enum Compression {
     None,
     /// One gzip stream (RFC 1952).
     Gzip,
-    /// Not supported.
+    /// Snappy, raw or with xerial framing. Tidelog reads it, but does not write it.
     Snappy,
     /// One LZ4 frame.
     Lz4,
-    /// Not supported.
+    /// Zstandard frames. Tidelog reads them, but does not write them.
     Zstd,
 }
 

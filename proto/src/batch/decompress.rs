@@ -4,8 +4,12 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 use flate2::bufread::GzDecoder;
+use ruzstd::decoding::StreamingDecoder;
 
-use super::{BATCH_BYTES_MAX, Compression, DecompressError, lz4};
+use super::{BATCH_BYTES_MAX, Compression, DecompressError, lz4, snappy};
+
+/// Zstd compresses repetitive records far beyond the usual ratio, so a batch may decompress to this size regardless.
+const ZSTD_BYTES_AT_ANY_RATIO: usize = 4 * 1024 * 1024;
 
 /// The limits for decompressing a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +50,11 @@ pub(super) fn decompress(codec: Compression, stored: Bytes, limits: DecodeLimits
         Compression::None => Ok(stored),
         Compression::Gzip => gunzip(&stored, output_bytes_max).map(Bytes::from),
         Compression::Lz4 => lz4::decode(&stored, output_bytes_max).map(Bytes::from),
-        Compression::Snappy | Compression::Zstd => Err(DecompressError::UnsupportedCodec(codec)),
+        Compression::Snappy => snappy::decode(&stored, output_bytes_max).map(Bytes::from),
+        Compression::Zstd => {
+            let floor = ZSTD_BYTES_AT_ANY_RATIO.min(limits.decompressed_bytes_max as usize);
+            unzstd(&stored, output_bytes_max.max(floor)).map(Bytes::from)
+        }
     }
 }
 
@@ -66,4 +74,22 @@ fn gunzip(stored: &[u8], output_bytes_max: usize) -> Result<Vec<u8>, DecompressE
         0 => Ok(output),
         trailing => Err(DecompressError::TrailingBytes(trailing as u64)),
     }
+}
+
+/// Decompresses zstd frames. The decoder also holds one window of output, of at most 128 MiB as in Kafka.
+fn unzstd(mut stored: &[u8], output_bytes_max: usize) -> Result<Vec<u8>, DecompressError> {
+    let (mut output, damaged) = (Vec::new(), DecompressError::Damaged(Compression::Zstd));
+    while !stored.is_empty() {
+        let mut frame = StreamingDecoder::new(&mut stored).map_err(|_| damaged)?;
+        let capped = (output_bytes_max - output.len()) as u64 + 1;
+        frame.by_ref().take(capped).read_to_end(&mut output).map_err(|_| damaged)?;
+        if output.len() > output_bytes_max {
+            return Err(DecompressError::OutputLimit { output_bytes_max: output_bytes_max as u64 });
+        }
+        let frame = frame.into_frame_decoder();
+        if frame.get_checksum_from_data().is_some_and(|sent| frame.get_calculated_checksum() != Some(sent)) {
+            return Err(damaged);
+        }
+    }
+    Ok(output)
 }

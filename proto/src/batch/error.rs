@@ -150,6 +150,9 @@ pub enum DecompressError {
     /// The LZ4 frame is malformed.
     #[error("lz4 frame {0}")]
     Lz4(Lz4Fault),
+    /// The snappy or zstd stream is malformed, truncated or fails its checksum.
+    #[error("{0} stream is damaged or ends too soon")]
+    Damaged(Compression),
 }
 
 /// What is wrong with a malformed LZ4 frame.

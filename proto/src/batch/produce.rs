@@ -83,9 +83,6 @@ fn check_header(header: BatchHeader<'_>) -> Result<(), ProduceError> {
     {
         return Err(ProduceError::BrokerAttributes(attributes.bits()));
     }
-    if matches!(attributes.compression(), Compression::Snappy | Compression::Zstd) {
-        return Err(ProduceError::UnsupportedCodec(attributes.compression()));
-    }
     if header.base_offset() != Offset::ZERO {
         return Err(ProduceError::BaseOffset(header.base_offset()));
     }

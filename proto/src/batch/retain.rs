@@ -21,9 +21,9 @@ pub enum Retained {
 /// Keeps the records for which `keep` returns true, in a batch with the same offsets.
 ///
 /// The new batch preserves the base and last offset, leader epoch, producer, sequences, timestamps and encoded records.
-/// Updates the record count and the CRC, and compresses again with the same codec if that saves space. The max
-/// timestamp stays as an upper bound. Verifies the CRC first, so that a damaged batch is not rewritten with a valid
-/// CRC.
+/// Updates the record count and the CRC, and compresses again if that saves space: with the same codec, or with LZ4 in
+/// place of snappy and zstd. The max timestamp stays as an upper bound. Verifies the CRC first, so that a damaged batch
+/// is not rewritten with a valid CRC.
 ///
 /// # Errors
 /// If the batch is damaged, or its records cannot be decoded within `limits`.
@@ -72,7 +72,11 @@ pub fn emptied(batch: &RecordBatch) -> RecordBatch {
 
 /// Builds a batch from the header of `batch` and the uncompressed records in `bytes`.
 fn rebuild(batch: &RecordBatch, bytes: Vec<u8>, record_count: u32) -> Result<RecordBatch, BatchError> {
-    let (mut bytes, compression) = compress(batch.header().compression(), bytes)?;
+    let codec = match batch.header().compression() {
+        Compression::Snappy | Compression::Zstd => Compression::Lz4,
+        codec => codec,
+    };
+    let (mut bytes, compression) = compress(codec, bytes)?;
     bytes[..BATCH_HEADER_BYTES].copy_from_slice(batch.header().as_bytes());
     set_records(&mut bytes, batch, compression, record_count);
     seal_batch(bytes)

@@ -266,9 +266,14 @@ impl ServerLogin {
     /// The message is not for this login, or the client does not know the password.
     pub fn finish(self, message: &str) -> Result<String, ScramError> {
         let Self { verifier: Verifier { mechanism, stored_key, server_key, .. }, last, transcript, .. } = self;
-        let proof = message.strip_prefix(&last).and_then(|rest| BASE64.decode(rest.strip_prefix(",p=")?).ok());
-        let proof = proof.filter(|proof| proof.len() == stored_key.len()).ok_or(ScramError::Malformed)?;
-        let signed = format!("{transcript},{last}");
+        let (sent, proof) = message.rsplit_once(",p=").ok_or(ScramError::Malformed)?;
+        // Older versions of librdkafka repeat their own nonce before the whole one, which Kafka accepts.
+        let is_ours = last
+            .split_once(",r=")
+            .zip(sent.split_once(",r="))
+            .is_some_and(|(ours, theirs)| ours.0 == theirs.0 && theirs.1.ends_with(ours.1));
+        let proof = BASE64.decode(proof).ok().filter(|proof| is_ours && proof.len() == stored_key.len());
+        let (proof, signed) = (proof.ok_or(ScramError::Malformed)?, format!("{transcript},{sent}"));
         let client_key = Zeroizing::new(xor(&proof, &mechanism.hmac(&stored_key, signed.as_bytes())));
         if !is_equal(&mechanism.hash(&client_key), &stored_key) {
             return Err(ScramError::Proof);

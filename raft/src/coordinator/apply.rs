@@ -8,8 +8,8 @@ use tidelog_proto::group::MemberId;
 use tidelog_proto::ids::{RaftIndex, TopicId};
 
 use super::{
-    CommittedOffset, Committer, ConsumerGroup, CoordinatorCommand, CoordinatorState, GroupChange, GroupEpoch,
-    GroupError, GroupLimit, GroupOutcome, Member, Owner, Transfer,
+    CommittedOffset, Committer, ConsumerGroup, CoordinatorCommand, CoordinatorState, Generation, GroupChange,
+    GroupEpoch, GroupError, GroupLimit, GroupOutcome, Member, Owner, Transfer,
 };
 
 /// The outcome of a change, or its rejection.
@@ -24,7 +24,12 @@ impl CoordinatorState {
     /// Fails if the command is rejected. The state is then unchanged. Every broker returns the same error.
     pub fn apply(&mut self, index: RaftIndex, command: &CoordinatorCommand) -> Result<GroupOutcome, GroupError> {
         let (epoch, group_id) = (GroupEpoch::new(index), &command.group_id);
-        let begins = matches!(command.change, GroupChange::Join { .. } | GroupChange::Commit { by: None, .. });
+        let begins = matches!(
+            command.change,
+            GroupChange::Join { .. }
+                | GroupChange::Commit { by: None, .. }
+                | GroupChange::SetGeneration { generation: Some(_), .. }
+        );
         let mut new = begins.then(|| ConsumerGroup::new(epoch, i64::MIN));
         let known = self.groups.get_mut(group_id).map(Arc::make_mut);
         let is_new = known.is_none();
@@ -46,7 +51,7 @@ impl CoordinatorState {
 impl ConsumerGroup {
     /// Checks whether the group has neither members nor offsets and can be removed.
     pub(super) fn is_over(&self) -> bool {
-        self.members().len() == 0 && self.offsets().len() == 0
+        self.member_count() == 0 && self.offsets().len() == 0
     }
 
     /// Checks that adding `more` bytes and removing `less` keeps the coordinator's state within its size limit.
@@ -63,7 +68,17 @@ impl ConsumerGroup {
             GroupChange::Assign { transfers, partition_counts } => {
                 self.assign(epoch, transfers, partition_counts, others_bytes)
             }
+            GroupChange::Commit { by: None, .. } if self.member_count() > 0 => {
+                Err(GroupError::HasMembers { members: self.member_count() })
+            }
             GroupChange::Commit { by, offsets } => self.commit(by.as_ref(), offsets, others_bytes),
+            GroupChange::SetGeneration { generation, time_ms } => {
+                self.replace_generation(epoch, generation.as_ref(), *time_ms, others_bytes)
+            }
+            GroupChange::CommitInGeneration { generation, offsets } => match self.generation() {
+                Some(current) if current.number == *generation => self.commit(None, offsets, others_bytes),
+                _ => Err(GroupError::OtherGeneration),
+            },
             GroupChange::DeleteOffsets { partitions } => Ok(self.delete_offsets(partitions)),
             GroupChange::Delete { inactive_since_ms } => self.delete(epoch, *inactive_since_ms),
         }
@@ -71,6 +86,9 @@ impl ConsumerGroup {
 
     fn join(&mut self, epoch: GroupEpoch, member_id: &MemberId, member: &Member, others_bytes: usize) -> Applied {
         GroupLimit::MemberBytes.check(member.bytes())?;
+        if self.generation().is_some() {
+            return Err(GroupError::HasMembers { members: self.member_count() });
+        }
         let known = self.member(member_id);
         if known == Some(member) {
             return Ok(GroupOutcome::Unchanged);
@@ -85,6 +103,26 @@ impl ConsumerGroup {
         }
         self.put_member(member_id.clone(), member.clone());
         self.epoch = epoch;
+        Ok(GroupOutcome::Changed(epoch))
+    }
+
+    fn replace_generation(
+        &mut self,
+        epoch: GroupEpoch,
+        generation: Option<&Generation>,
+        time_ms: i64,
+        others_bytes: usize,
+    ) -> Applied {
+        if generation == self.generation() {
+            return Ok(GroupOutcome::Unchanged);
+        }
+        if self.members().len() > 0 {
+            return Err(GroupError::HasMembers { members: self.member_count() });
+        }
+        let [more, less] = [generation, self.generation()].map(|generation| generation.map_or(0, Generation::bytes));
+        self.check_growth(others_bytes, more, less)?;
+        self.set_generation(generation.filter(|generation| !generation.members.is_empty()).cloned());
+        (self.epoch, self.last_active_ms) = (epoch, self.last_active_ms.max(time_ms));
         Ok(GroupOutcome::Changed(epoch))
     }
 
@@ -141,13 +179,8 @@ impl ConsumerGroup {
         offsets: &BTreeMap<LogIdentity, CommittedOffset>,
         others_bytes: usize,
     ) -> Applied {
-        let members = self.members().len();
-        match by {
-            Some(by) if self.member(&by.member_id).is_none() => {
-                return Err(GroupError::UnknownMember { member_id: by.member_id.clone() });
-            }
-            None if members > 0 => return Err(GroupError::HasMembers { members }),
-            _ => {}
+        if let Some(by) = by.filter(|by| self.member(&by.member_id).is_none()) {
+            return Err(GroupError::UnknownMember { member_id: by.member_id.clone() });
         }
         let is_taken = |partition: LogIdentity| {
             let owner = self.owner(partition);
@@ -181,7 +214,7 @@ impl ConsumerGroup {
     }
 
     fn delete(&mut self, epoch: GroupEpoch, inactive_since_ms: Option<i64>) -> Result<GroupOutcome, GroupError> {
-        let members = self.members().len();
+        let members = self.member_count();
         if members > 0 {
             return Err(GroupError::HasMembers { members });
         }

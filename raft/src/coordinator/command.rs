@@ -6,7 +6,7 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::TopicId;
 
-use super::{CommittedOffset, GroupEpoch, Member};
+use super::{CommittedOffset, Generation, GroupEpoch, Member};
 
 /// A change to one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +63,20 @@ pub enum GroupChange {
         /// If set, the group is deleted only if it has been inactive since this time (Unix milliseconds, by the
         /// coordinator's clock).
         inactive_since_ms: Option<i64>,
+    },
+    /// Replaces the Kafka clients of a group, which must have no other members. Needs cluster version 2.
+    SetGeneration {
+        /// The result of a rebalance; `None` once the last member has left.
+        generation: Option<Generation>,
+        /// The time of the change, in Unix milliseconds by the coordinator's clock.
+        time_ms: i64,
+    },
+    /// Commits the offsets of a Kafka client, unless the group has rebalanced since. Needs cluster version 2.
+    CommitInGeneration {
+        /// The number of the generation in which the coordinator has accepted the commit.
+        generation: u32,
+        /// Offsets by partition.
+        offsets: BTreeMap<LogIdentity, CommittedOffset>,
     },
 }
 

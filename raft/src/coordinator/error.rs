@@ -40,6 +40,9 @@ pub enum GroupError {
         /// Last activity, in Unix milliseconds.
         last_active_ms: i64,
     },
+    /// The group has rebalanced since the coordinator accepted a commit.
+    #[error("the group has rebalanced since the commit was accepted")]
+    OtherGeneration,
     /// A limit is exceeded.
     #[error("limit {} exceeded: {found}, maximum is {}", .limit.name(), .limit.max())]
     Limit {
@@ -96,7 +99,7 @@ impl GroupError {
             Self::UnknownGroup { .. } => ErrorCode::GroupIdNotFound,
             Self::UnknownMember { .. } => ErrorCode::UnknownMemberId,
             Self::HasMembers { .. } | Self::Active { .. } => ErrorCode::NonEmptyGroup,
-            Self::NotOwner { .. } => ErrorCode::FencedMemberEpoch,
+            Self::NotOwner { .. } | Self::OtherGeneration => ErrorCode::FencedMemberEpoch,
             Self::Limit { limit: GroupLimit::OffsetMetadataBytes, .. } => ErrorCode::OffsetMetadataTooLarge,
             Self::Limit { .. } => ErrorCode::InvalidRequest,
         }

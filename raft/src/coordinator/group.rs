@@ -3,12 +3,14 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::Assignor;
 use tidelog_proto::group::{InstanceId, MemberId};
 use tidelog_proto::ids::{LeaderEpoch, Offset, RaftIndex, TopicId, TopicName};
 
+use super::classic::Generation;
 use crate::metadata::Rack;
 
 /// The version of a group's membership and assignment: the index of the last entry that changed either. It never
@@ -51,6 +53,8 @@ pub struct ConsumerGroup {
     /// How many partitions each topic had when it was first assigned in this group. The count is 0 for a topic that was
     /// added after the group's first assignment.
     pub(super) partition_counts: BTreeMap<TopicId, u32>,
+    /// The Kafka clients. While there are any, `members` is empty.
+    generation: Option<Arc<Generation>>,
     /// Index of `owners` by member. Members without partitions are absent.
     owned: BTreeMap<MemberId, BTreeSet<LogIdentity>>,
     /// The member ID of each static member, by instance ID.
@@ -135,6 +139,7 @@ impl ConsumerGroup {
             owners: BTreeMap::new(),
             offsets: BTreeMap::new(),
             partition_counts: BTreeMap::new(),
+            generation: None,
             owned: BTreeMap::new(),
             instances: BTreeMap::new(),
             bytes: 0,
@@ -148,6 +153,12 @@ impl ConsumerGroup {
             self.instances.insert(instance_id.clone(), member_id.clone());
         }
         self.members.insert(member_id, member);
+    }
+
+    pub(super) fn set_generation(&mut self, generation: Option<Generation>) {
+        self.bytes += generation.as_ref().map_or(0, Generation::bytes);
+        self.bytes -= self.generation().map_or(0, Generation::bytes);
+        self.generation = generation.map(Arc::new);
     }
 
     /// Removes a member and returns its partitions.
@@ -253,7 +264,24 @@ impl ConsumerGroup {
         self.epoch
     }
 
-    /// Lists the members, ordered by ID.
+    /// Returns the Kafka clients of the group, if it has any.
+    #[must_use]
+    pub fn generation(&self) -> Option<&Generation> {
+        self.generation.as_deref()
+    }
+
+    /// Counts the members of both protocols.
+    #[must_use]
+    pub fn member_count(&self) -> usize {
+        self.members.len() + self.generation().map_or(0, |generation| generation.members.len())
+    }
+
+    /// Lists the partitions of a member.
+    pub fn owned_by(&self, member_id: &MemberId) -> impl Iterator<Item = LogIdentity> {
+        self.owned.get(member_id).into_iter().flatten().copied()
+    }
+
+    /// Lists the members that use gRPC, ordered by ID.
     pub fn members(&self) -> impl ExactSizeIterator<Item = (&MemberId, &Member)> {
         self.members.iter()
     }

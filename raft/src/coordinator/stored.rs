@@ -14,8 +14,8 @@ use tidelog_proto::ids::{RaftIndex, TopicId};
 
 use self::messages::command::Change;
 use super::{
-    CommittedOffset, Committer, ConsumerGroup, CoordinatorCommand, CoordinatorState, GroupChange, GroupEpoch, Member,
-    Owner, Transfer,
+    ClassicMember, CommittedOffset, Committer, ConsumerGroup, CoordinatorCommand, CoordinatorState, Generation,
+    GroupChange, GroupEpoch, Member, Owner, Transfer,
 };
 use crate::metadata::{
     Stored, StoredEntry, StoredError, stored_entries, stored_field, stored_structs, stored_variants,
@@ -124,6 +124,7 @@ impl StoredEntry<GroupId, messages::Group> for Arc<ConsumerGroup> {
             offsets: self.offsets.stored(),
             last_active_ms: self.last_active_ms,
             partition_counts: self.partition_counts.stored(),
+            generation: self.generation().map(Generation::stored),
         }
     }
 
@@ -145,7 +146,9 @@ impl StoredEntry<GroupId, messages::Group> for Arc<ConsumerGroup> {
         for (topic_id, count) in BTreeMap::restored(stored.partition_counts, "partition_counts")? {
             group.note_partition_count(topic_id, count);
         }
-        if group.is_over() {
+        group.set_generation(Stored::restored(stored.generation, "generation")?);
+        let is_impossible = |generation: &Generation| generation.members.is_empty() || group.members().len() > 0;
+        if group.is_over() || group.generation().is_some_and(is_impossible) {
             return Err(StoredError::NotOurs);
         }
         Ok((Stored::restored(stored.group_id, "group_id")?, Arc::new(group)))
@@ -158,6 +161,8 @@ stored_variants! {
         Assign { transfers, partition_counts }
         DeleteOffsets { partitions }
         Delete { inactive_since_ms }
+        SetGeneration { generation, time_ms }
+        CommitInGeneration { generation, offsets }
     }
     Self::Join { member_id, member } => Change::Join(member.stored_entry(member_id)),
     Change::Join(stored) => {
@@ -179,6 +184,7 @@ stored_variants! {
 
 stored_structs! {
     CoordinatorCommand = Command { group_id, change }
+    Generation = Generation { number, protocol_type, protocol, leader, members }
     Transfer = Transfer { partition, from, to }
     LogIdentity = Partition { topic_id, partition }
 }
@@ -186,6 +192,9 @@ stored_structs! {
 stored_entries! {
     member_id: MemberId => Member = Member {
         instance_id, client_id, rack, topics, pattern, session_timeout_ms, rebalance_timeout_ms, assignor
+    }
+    member_id: MemberId => ClassicMember = ClassicMember {
+        instance_id, client_id, host, session_timeout_ms, rebalance_timeout_ms, subscription, assignment
     }
     partition: LogIdentity => Owner = Owner { member_id, since }
     partition: LogIdentity => CommittedOffset = Offset { offset, leader_epoch, metadata, time_ms }

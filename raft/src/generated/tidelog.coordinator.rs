@@ -9,7 +9,7 @@ pub struct Entry {
 pub struct Command {
     #[prost(string, tag = "1")]
     pub group_id: ::prost::alloc::string::String,
-    #[prost(oneof = "command::Change", tags = "2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "command::Change", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
     pub change: ::core::option::Option<command::Change>,
 }
 /// Nested message and enum types in `Command`.
@@ -28,6 +28,12 @@ pub mod command {
         DeleteOffsets(super::DeleteOffsets),
         #[prost(message, tag = "7")]
         Delete(super::Delete),
+        /// cluster version 2
+        #[prost(message, tag = "8")]
+        SetGeneration(super::SetGeneration),
+        /// cluster version 2
+        #[prost(message, tag = "9")]
+        CommitInGeneration(super::CommitInGeneration),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -122,6 +128,52 @@ pub struct Delete {
     #[prost(int64, optional, tag = "1")]
     pub inactive_since_ms: ::core::option::Option<i64>,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetGeneration {
+    #[prost(message, optional, tag = "1")]
+    pub generation: ::core::option::Option<Generation>,
+    #[prost(int64, tag = "2")]
+    pub time_ms: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitInGeneration {
+    #[prost(uint32, tag = "1")]
+    pub generation: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub offsets: ::prost::alloc::vec::Vec<Offset>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Generation {
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    #[prost(string, tag = "2")]
+    pub protocol_type: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub protocol: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub leader: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "5")]
+    pub members: ::prost::alloc::vec::Vec<ClassicMember>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClassicMember {
+    #[prost(string, tag = "1")]
+    pub member_id: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub instance_id: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "3")]
+    pub client_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "5")]
+    pub session_timeout_ms: u32,
+    #[prost(uint32, tag = "6")]
+    pub rebalance_timeout_ms: u32,
+    #[prost(bytes = "bytes", tag = "7")]
+    pub subscription: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "8")]
+    pub assignment: ::prost::bytes::Bytes,
+}
 /// The snapshot.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Groups {
@@ -144,6 +196,9 @@ pub struct Group {
     pub last_active_ms: i64,
     #[prost(message, repeated, tag = "7")]
     pub partition_counts: ::prost::alloc::vec::Vec<PartitionCount>,
+    /// cluster version 2
+    #[prost(message, optional, tag = "8")]
+    pub generation: ::core::option::Option<Generation>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Owner {

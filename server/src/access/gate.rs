@@ -12,7 +12,7 @@ use tidelog_proto::security::crypto::is_equal;
 use tidelog_proto::security::scram::{Mechanism, Verifier};
 use tidelog_proto::security::{AccessMode, Name, Secret};
 use tidelog_raft::metadata::security::{Roles, Security};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use super::audit::{AuditLog, Event, Kind};
 use super::cluster_secret::{ClusterSecret, Purpose};
@@ -151,6 +151,14 @@ impl Gate {
         })
     }
 
+    /// Counts a call without credentials, which a required login would refuse.
+    pub(crate) fn note_if_anonymous(&self, identity: &Identity, address: IpAddr) {
+        if *identity == Identity::Anonymous {
+            self.metrics.anonymous_calls.inc();
+            self.unauthorized.note(address, None);
+        }
+    }
+
     /// Records an event in the audit log.
     pub(crate) fn record(&self, event: &Event) {
         if matches!(event.kind, Kind::Unauthenticated | Kind::Refused) {
@@ -267,6 +275,30 @@ impl Gate {
         let known =
             security.enabled_user(name).and_then(|user| Some((user.verifier(mechanism)?.clone(), user.generation)));
         known.unwrap_or((decoy, 0))
+    }
+
+    /// Checks a password that a client has sent as it is, and returns a session token.
+    pub(crate) async fn check_password(
+        &self,
+        user: &str,
+        password: Secret,
+        from: (IpAddr, &'static str),
+    ) -> Result<Secret, v1::Error> {
+        /// Limits the passwords that are hashed at the same time. Each takes a processor for tens of milliseconds.
+        static HASHING: Semaphore = Semaphore::const_new(2);
+        if !self.is_current() {
+            return Err(not_ready("it is starting"));
+        }
+        let (Ok(user), Some(secret)) = (Name::new(user), self.secret.get()) else {
+            return Err(v1::Error::new(ErrorCode::AuthenticationFailed, "invalid user or password"));
+        };
+        let (verifier, generation) = self.verifier(secret, Mechanism::Sha256, &user);
+        let check = async {
+            let turn = HASHING.acquire().await.ok()?;
+            let hashed = tidelog_raft::blocking(move || (verifier.matches(&password), drop(turn))).await;
+            hashed.ok()?.0.then_some(())
+        };
+        self.log_in(secret, (user, generation), from, check).await.map(|((), token)| token)
     }
 
     /// Runs the check of a password, unless the address has failed too often, and returns a session token.

@@ -140,18 +140,12 @@ fn admit_user(
 ) -> Result<Access, v1::Error> {
     let token = bearer_token(gate, headers);
     let authenticated = gate.authenticate(token, origin, call.method, call.callers == Callers::Rescuers)?;
-    match &authenticated.0 {
-        Identity::Anonymous => {
-            gate.metrics.anonymous_calls.inc();
-            gate.unauthorized.note(origin.address, None);
+    gate.note_if_anonymous(&authenticated.0, origin.address);
+    if let Some(name) = authenticated.0.user().filter(|_| call.usage == Usage::Request) {
+        let (_, wait) = take(gate, name, Rate::Requests, 1);
+        if !wait.is_zero() {
+            return Err(throttled(format!("{name} has exceeded its quota of requests per second"), wait));
         }
-        Identity::User { name, .. } if call.usage == Usage::Request => {
-            let (_, wait) = take(gate, name, Rate::Requests, 1);
-            if !wait.is_zero() {
-                return Err(throttled(format!("{name} has exceeded its quota of requests per second"), wait));
-            }
-        }
-        _ => {}
     }
     Ok(Access::new(gate, authenticated, Some(origin.address), call.method))
 }
@@ -168,7 +162,7 @@ pub(crate) fn bearer_token<'a>(gate: &Gate, headers: &'a HeaderMap) -> Option<&'
 }
 
 /// Takes up to `amount` from a user's quota. Returns how much was taken, and how long it must wait.
-fn take(gate: &Gate, user: &Name, rate: Rate, amount: usize) -> (usize, Duration) {
+pub(crate) fn take(gate: &Gate, user: &Name, rate: Rate, amount: usize) -> (usize, Duration) {
     let Some(per_second) = rate.of(gate.security().borrow().quota(user)) else { return (amount, Duration::ZERO) };
     // Small pieces keep a slow stream moving, so that its client does not take the broker for dead.
     let amount = amount.min(usize::try_from(per_second.get().div_ceil(8)).unwrap_or(usize::MAX));

@@ -93,6 +93,8 @@ broker_configs! {
          broker of a new cluster starts without this config and creates the cluster.";
     HttpListen http_listen: SocketAddr = "http_listen", (Kind::SocketAddress, None), Some("127.0.0.1:7421"),
         "Address of the HTTP port, which serves the console, metrics and health checks.";
+    Kafka kafka: bool = "kafka", (Kind::Flag, None), Some("true"),
+        "Also serve Kafka clients, on the port of gRPC.";
     AdminPasswordFile admin_password_file: Option<PathBuf> = "admin_password_file", (Kind::File, None), None,
         "File with the password of the user admin. A broker that creates a cluster then requires logins from the \
          start. Other brokers ignore it.";

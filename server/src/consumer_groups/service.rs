@@ -1,5 +1,6 @@
 //! The gRPC service `tidelog.v1.Groups`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -9,8 +10,8 @@ use futures_util::stream::poll_fn;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1::groups_server::{Groups as GroupsApi, GroupsServer};
 use tidelog_proto::api::{TopicSelector, v1};
-use tidelog_proto::group::GroupId;
-use tidelog_proto::ids::TopicName;
+use tidelog_proto::group::{GroupId, MemberId};
+use tidelog_proto::ids::{PartitionId, TopicName};
 use tidelog_raft::CoordinateError;
 use tidelog_raft::coordinator::{ConsumerGroup, GroupChange, GroupError, GroupOutcome, Member};
 use tokio::sync::mpsc;
@@ -23,6 +24,7 @@ use crate::access::Access;
 use crate::access::permission::{DeleteGroup, DescribeGroup, Permission, SeekGroup};
 use crate::clock::now_ms;
 use crate::consumer_groups::rebalance::assignor;
+use crate::kafka::codec::{consumer_protocol, read_embedded};
 use crate::replicas::Node;
 use crate::reply_error::{refused_field, status};
 use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
@@ -129,7 +131,7 @@ impl GroupsApi for GroupsService {
                     let lag = self.node.lags.lock().of(group_id);
                     v1::GroupListing {
                         group_id: group_id.to_string(),
-                        member_count: u32::try_from(group.members().len()).unwrap_or(u32::MAX),
+                        member_count: u32::try_from(group.member_count()).unwrap_or(u32::MAX),
                         offset_count: u32::try_from(group.offsets().len()).unwrap_or(u32::MAX),
                         lag: lag.map(|lag| v1::GroupLag { records: lag.records, age_ms: lag.age_ms }),
                     }
@@ -209,7 +211,7 @@ fn describe(
     earlier: Option<(i64, &ConsumerGroup)>,
 ) -> v1::DescribeGroupResponse {
     let metadata = groups.metadata.borrow().clone();
-    let member = |(member_id, member): (&tidelog_proto::group::MemberId, &Member)| v1::GroupMember {
+    let member = |(member_id, member): (&MemberId, &Member)| v1::GroupMember {
         member_id: member_id.to_string(),
         instance_id: member.instance_id.as_ref().map(ToString::to_string),
         client_id: member.client_id.clone(),
@@ -222,13 +224,43 @@ fn describe(
             .collect(),
         topic_pattern: member.pattern.clone(),
     };
-    let partitions: std::collections::BTreeSet<LogIdentity> =
-        group.owners().map(|(partition, _)| partition).chain(group.offsets().map(|(partition, _)| partition)).collect();
+    let mut members: Vec<v1::GroupMember> = group.members().map(member).collect();
+    let mut owners: BTreeMap<LogIdentity, &MemberId> =
+        group.owners().map(|(it, owner)| (it, &owner.member_id)).collect();
+    for (member_id, member) in group.generation().into_iter().flat_map(|generation| &generation.members) {
+        let is_consumer = group.generation().is_some_and(|generation| generation.protocol_type == "consumer");
+        let subscription =
+            read_embedded::<consumer_protocol::Subscription>(&member.subscription).filter(|_| is_consumer);
+        let assignment = read_embedded::<consumer_protocol::Assignment>(&member.assignment).filter(|_| is_consumer);
+        for assigned in assignment.unwrap_or_default().assigned_partitions {
+            let Some(topic) = TopicName::new(&assigned.topic).ok().and_then(|name| metadata.topic_by_name(&name))
+            else {
+                continue;
+            };
+            let numbers = assigned.partitions.into_iter().filter_map(|number| u32::try_from(number).ok());
+            owners.extend(
+                numbers.map(|it| (LogIdentity { topic_id: topic.id, partition: PartitionId::new(it) }, member_id)),
+            );
+        }
+        members.push(v1::GroupMember {
+            member_id: member_id.to_string(),
+            instance_id: member.instance_id.as_ref().map(ToString::to_string),
+            client_id: member.client_id.clone(),
+            topics: subscription
+                .unwrap_or_default()
+                .topics
+                .into_iter()
+                .filter(|topic| access.sees_topic(topic))
+                .collect(),
+            ..v1::GroupMember::default()
+        });
+    }
+    let partitions: BTreeSet<LogIdentity> = owners.keys().copied().chain(group.offsets().map(|(it, _)| it)).collect();
     let partition = |partition: LogIdentity| v1::GroupPartition {
         topic_id: id_bytes(partition.topic_id),
         topic: metadata.topic(partition.topic_id).map(|topic| topic.name.to_string()).unwrap_or_default(),
         partition: partition.partition.get(),
-        member_id: group.owner(partition).map(|owner| owner.member_id.to_string()),
+        member_id: owners.get(&partition).map(ToString::to_string),
         committed: group.offset(partition).map(described),
         earlier: earlier.and_then(|(time_ms, group)| {
             Some(v1::EarlierOffset { offset: group.offset(partition)?.offset.get(), time_ms })
@@ -241,7 +273,7 @@ fn describe(
         coordinator_id: 0,
         epoch: group.epoch().get().get(),
         assignor: v1::Assignor::from(assignor(group)).into(),
-        members: group.members().map(member).collect(),
+        members,
         partitions,
     }
 }

@@ -12,23 +12,21 @@ use std::collections::{HashMap, VecDeque};
 use std::future::ready;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tidelog_log::ReadPlace;
 use tidelog_proto::api::v1;
-use tidelog_proto::batch::{DecodeLimits, RecordBatch};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::filter::Filter;
 use tidelog_proto::ids::Offset;
 use tidelog_raft::ProduceError;
 use tokio::sync::watch;
-use tokio::time::Instant;
 use tonic::Status;
 
 use super::command::command;
 use super::locate;
+use super::read::read_batches;
 use super::state::{Decisions, FetchState, Found, Locate, Located, Read, Token, Watch};
 use super::stream_error::{COMMANDS_MAX, StreamError};
 use crate::access::Access;
@@ -317,13 +315,14 @@ where
         let mut place = place.unwrap_or_else(|| ReadPlace::at(read.from));
         // Filtered reads always run on the blocking pool, because filtering decompresses batches.
         if filter.is_none() && partition.log().reader().has_in_memory(&place, read.max_bytes) {
-            let found = read_batches(&path, &partition, &read, &mut place, None);
+            let found = read_batches(&path, &partition, (read.limit, read.max_bytes), &mut place, None);
             return self.on(Some(Event::Read { fetch_id, token, found, place: Some(place) }));
         }
         let reading = async move {
             let pool = path.blocking.clone();
             let read = move || {
-                let found = read_batches(&path, &partition, &read, &mut place, filter.as_deref());
+                let found =
+                    read_batches(&path, &partition, (read.limit, read.max_bytes), &mut place, filter.as_deref());
                 (found, Some(place))
             };
             let (found, place) = pool.run(read).await.unwrap_or_else(|| (Err(locate::ending()), None));
@@ -376,44 +375,6 @@ fn batch_bytes(item: &v1::FetchItem) -> usize {
         Some(v1::fetch_item::Item::Batches(batches)) => batches.record_batches.iter().map(bytes::Bytes::len).sum(),
         _ => 0,
     }
-}
-
-/// Reads batches from the log without copying them. With a filter, skips the batches in which no record matches.
-fn read_batches(
-    path: &DataPlane,
-    partition: &HostedPartition,
-    read: &Read,
-    place: &mut ReadPlace,
-    filter: Option<&Filter>,
-) -> Result<Found, Box<v1::Error>> {
-    let started_at = Instant::now();
-    let log = partition.log();
-    let found = log.reader().read_on(place, read.limit, read.max_bytes);
-    let high_watermark = *log.high_watermark().borrow();
-    let found = found.map_err(|error| locate::read_error(path, partition, high_watermark, &error))?;
-    let read_count = found.batches.len();
-    let limits = partition.decode_limits();
-    let is_wanted = |batch: &RecordBatch| filter.is_none_or(|filter| has_match(batch, filter, limits));
-    let mut records = 0;
-    let wanted = found.batches.into_iter().filter(is_wanted);
-    let wanted = wanted.inspect(|batch| records += u64::from(batch.header().record_count()));
-    let batches: Vec<Bytes> = wanted.map(RecordBatch::into_bytes).collect();
-    partition.traffic().fetched(records, batches.iter().map(Bytes::len).sum());
-    path.metrics.batches_filtered((read_count - batches.len()) as u64);
-    path.metrics.read_seconds.observe(started_at.elapsed().as_secs_f64());
-    Ok(Found {
-        is_filtered: batches.len() < read_count,
-        batches,
-        next_offset: found.next_offset,
-        high_watermark,
-        log_start_offset: log.reader().log_start_offset(),
-    })
-}
-
-/// Returns whether a batch has a matching record. An undecodable batch counts as a match, so that the client sees it.
-fn has_match(batch: &RecordBatch, filter: &Filter, limits: DecodeLimits) -> bool {
-    let Ok(mut records) = batch.records(limits) else { return true };
-    records.any(|record| record.map_or(true, |record| filter.matches(&record)))
 }
 
 #[cfg(test)]

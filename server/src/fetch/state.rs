@@ -124,11 +124,11 @@ pub(crate) struct Located {
 
 /// The result of a read.
 #[derive(Clone, Debug)]
-pub(super) struct Found {
+pub(crate) struct Found {
     /// Whole batches, in order.
-    pub(super) batches: Vec<Bytes>,
+    pub(crate) batches: Vec<Bytes>,
     /// The offset where the next read starts.
-    pub(super) next_offset: Offset,
+    pub(crate) next_offset: Offset,
     /// Whether the filter skipped batches.
     pub(super) is_filtered: bool,
     pub(super) high_watermark: Offset,

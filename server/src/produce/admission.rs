@@ -28,8 +28,10 @@ pub(crate) enum Encoder {
     /// Tidelog's own client. The broker trusts the timestamps in its batch headers, and does not compare them with the
     /// timestamps of the compressed records.
     Own,
-    /// Any other program.
+    /// Any other program that uses gRPC.
     Other,
+    /// A Kafka client. Like Kafka, the broker validates its compressed records, because such encoders have had defects.
+    Kafka,
 }
 
 impl Encoder {
@@ -45,6 +47,8 @@ impl Encoder {
 pub(crate) enum Refusal {
     /// The batch is malformed or violates a config of its topic.
     Batch(batch::ProduceError),
+    /// Brokers of the first release cannot decompress the batch.
+    OldCluster(Compression),
     /// The log rejected the batch.
     Log(ProduceError),
     /// Free disk space is below the reserve.
@@ -65,6 +69,10 @@ impl Refusal {
     ) -> v1::Error {
         match self {
             Self::Batch(error) => reply_error::refused_batch(error),
+            Self::OldCluster(codec) => {
+                let message = format!("{codec} needs cluster version 2; to raise it, run: tidelog cluster upgrade");
+                v1::Error::new(ErrorCode::UnsupportedCompressionType, message)
+            }
             Self::Log(error) => {
                 let leadership = *partition.log().leadership().borrow();
                 reply_error::produce_error(&path.table.load(), leadership, stamp.map(|stamp| stamp.epoch), error)
@@ -104,6 +112,12 @@ pub(crate) async fn append(
     let mut limits = settings.produce_limits(now_ms);
     limits.batch_bytes_max = limits.batch_bytes_max.min(BATCH_BYTES_CEILING);
     limits.compare_compressed_times = encoder == Encoder::Other;
+    let codec = batch.header().compression();
+    let is_foreign = matches!(codec, Compression::Snappy | Compression::Zstd);
+    if is_foreign && !path.has_second_version() {
+        return Err(Refusal::OldCluster(codec));
+    }
+    limits.walk_compressed |= is_foreign || encoder == Encoder::Kafka;
     let mut batch = check(&path.blocking, batch, limits).await?;
     if settings.timestamp_type == TimestampType::LogAppendTime {
         // Set the batch's timestamp type to log append time. `now_ms` is provisional: when the log assigns the offset,

@@ -40,7 +40,7 @@ use crate::trace::{BatchLabels, TracedBatch};
 const ACKS_PER_RESPONSE_MAX: usize = 1024;
 
 /// The state of one stream: its unacknowledged batches.
-pub(super) struct ProduceSession<R> {
+pub(crate) struct ProduceSession<R> {
     path: Arc<DataPlane>,
     access: Access,
     /// The permit of the previous batch, which is usually for the same topic.
@@ -75,7 +75,7 @@ impl<R> ProduceSession<R>
 where
     R: Stream<Item = Result<v1::ProduceRequest, Status>> + Send + Unpin + 'static,
 {
-    pub(super) fn new(
+    pub(crate) fn new(
         path: Arc<DataPlane>,
         access: Access,
         budget: InFlightBudget,
@@ -102,7 +102,7 @@ where
     }
 
     /// Runs the session, and returns its responses.
-    pub(super) fn responses(self) -> impl Stream<Item = Result<v1::ProduceResponse, Status>> + Send {
+    pub(crate) fn responses(self) -> impl Stream<Item = Result<v1::ProduceResponse, Status>> + Send {
         stream::unfold(Some(self), |session| async move {
             let mut session = session?;
             let response = session.next_response().await?;

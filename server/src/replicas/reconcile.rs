@@ -306,8 +306,10 @@ pub(super) async fn all_ended(ending: impl Iterator<Item = impl Future<Output = 
     ended.into_iter().collect()
 }
 
-/// Builds the snapshot of all topics, which produce and fetch calls use to look up partitions.
+/// Builds the snapshot of all topics, which produce and fetch calls use to look up partitions. Also publishes the
+/// cluster version to them.
 fn topology_of(node: &Node, state: &MetadataState) -> ClusterSnapshot {
+    node.path.set_cluster_version(state.cluster_version());
     let (open, mut topology) = (node.partitions(), ClusterSnapshot::default());
     for (broker_id, broker) in state.brokers() {
         topology.put_broker(broker_id, broker.address.as_str());

@@ -1,5 +1,5 @@
-//! Detects a client's protocol by its first bytes. The gRPC port serves only HTTP/2. To help users find their mistake,
-//! it points HTTP/1 clients to the HTTP port, and writes a log line when a Kafka client connects or TLS fails.
+//! Detects a client's protocol by its first bytes. To help users find their mistake, the port points HTTP/1 clients to
+//! the HTTP port, and logs why it disconnects a Kafka or TLS client.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -89,14 +89,19 @@ impl Strangers {
     /// Logs a client that is disconnected because of its protocol.
     pub(crate) fn refuse(&self, protocol: Protocol, client: SocketAddr) {
         let (attempts, message) = match protocol {
-            Protocol::Kafka => {
-                (&self.kafka, "Kafka client disconnected: Tidelog serves gRPC and does not support Kafka's protocol")
-            }
+            Protocol::Kafka => (&self.kafka, "Kafka client disconnected: the config kafka of this broker is off"),
             Protocol::Tls => (&self.tls, "TLS client disconnected: the config tls of this broker is off"),
             Protocol::Http1 | Protocol::Http2 => return,
         };
         if let Some(attempts) = count(attempts) {
             tracing::warn!(%client, attempts, "{message}");
+        }
+    }
+
+    /// Logs why the broker has closed the connection of a Kafka client, which learns no reason.
+    pub(crate) fn note_closed(&self, reason: &dyn std::fmt::Display, client: std::net::IpAddr) {
+        if let Some(attempts) = count(&self.kafka) {
+            tracing::warn!(%client, attempts, %reason, "Kafka client disconnected");
         }
     }
 

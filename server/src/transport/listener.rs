@@ -20,7 +20,7 @@ use crate::broker::platform::{ByteStream, Port};
 use crate::data_plane::DataPlane;
 use crate::produce::in_flight::InFlightBudget;
 use crate::tls::acceptor::Service;
-use crate::transport::greeting::{HEAD_BYTES, Protocol, Strangers, point_to_http_port};
+use crate::transport::greeting::{HEAD_BYTES, Protocol, point_to_http_port};
 use crate::transport::request_limits::receive_budget::ReceiveBudget;
 use crate::transport::rewound::Rewound;
 
@@ -30,7 +30,7 @@ const HTTP2_PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// How long to pause after `accept` fails, for example because no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// A connection of an HTTP/2 client. Its preface is read again.
+/// A connection of a gRPC or Kafka client. Its first bytes are read again.
 pub(crate) type Connection = Rewound<Established>;
 
 /// What belongs to a [`Connection`].
@@ -110,19 +110,17 @@ pub(crate) fn connections(
     http_address: Option<SocketAddr>,
 ) -> impl Stream<Item = io::Result<Connection>> + Send {
     let connections_max = path.config.connections_max.max(1);
-    let strangers = Arc::new(Strangers::default());
     accepted(port, Arc::clone(&path))
-        .map(move |accepted| recognise(accepted, Arc::clone(&path), Arc::clone(&strangers), http_address))
+        .map(move |accepted| recognise(accepted, Arc::clone(&path), http_address))
         .buffer_unordered(connections_max)
         .filter_map(|connection| async { connection.map(Ok) })
 }
 
 /// Reads the preface of a connection, after the TLS handshake if there is one. Returns the connection if its protocol
-/// is HTTP/2.
+/// is HTTP/2, and hands it to the server of Kafka's protocol if it is that.
 async fn recognise(
     (mut stream, peer, place): Accepted,
     path: Arc<DataPlane>,
-    strangers: Arc<Strangers>,
     http_address: Option<SocketAddr>,
 ) -> Option<Connection> {
     let greeting = async {
@@ -130,7 +128,7 @@ async fn recognise(
         stream.read_exact(&mut head).await.ok()?;
         if let (Protocol::Tls, Some(tls)) = (Protocol::of(head), path.tls.get()) {
             let accepted = tls.accept(Service::Grpc, Rewound::boxed(&head, stream), peer.ip()).await;
-            (stream, origin) = accepted.inspect_err(|error| strangers.note_failed_handshake(error, peer)).ok()?;
+            (stream, origin) = accepted.inspect_err(|error| path.strangers.note_failed_handshake(error, peer)).ok()?;
             stream.read_exact(&mut head).await.ok()?;
         }
         let (protocol, mut head) = (Protocol::of(head), head.to_vec());
@@ -146,17 +144,17 @@ async fn recognise(
     };
     // The connection closes if the client disconnects or stays silent.
     let (protocol, head, stream, origin) = timeout(path.config.handshake_timeout, greeting).await.ok()??;
-    match protocol {
-        Protocol::Http2 => {
-            let caller = Caller {
-                origin: Arc::new(origin),
-                budget: path.in_flight_budget(),
-                receive_budget: ReceiveBudget::new(),
-            };
-            return Some(Rewound { head: head.into(), stream, attached: Established { caller, _place: place } });
-        }
-        Protocol::Http1 => point_to_http_port(Rewound::boxed(&head, stream), http_address).await,
-        Protocol::Kafka | Protocol::Tls => strangers.refuse(protocol, peer),
+    let connection = |stream| {
+        let (origin, budget) = (Arc::new(origin), path.in_flight_budget());
+        let caller = Caller { origin, budget, receive_budget: ReceiveBudget::new() };
+        Rewound { head: head.clone().into(), stream, attached: Established { caller, _place: place } }
+    };
+    match (protocol, path.kafka.get()) {
+        (Protocol::Http2, _) => return Some(connection(stream)),
+        // Sending fails only while the broker stops.
+        (Protocol::Kafka, Some(kafka)) => drop(kafka.send(connection(stream))),
+        (Protocol::Http1, _) => point_to_http_port(Rewound::boxed(&head, stream), http_address).await,
+        (Protocol::Kafka | Protocol::Tls, _) => path.strangers.refuse(protocol, peer),
     }
     None
 }

@@ -7,13 +7,10 @@ use std::sync::Arc;
 use http::{HeaderMap, HeaderValue, header};
 use percent_encoding::percent_decode_str;
 use tidelog_proto::api::v1;
-use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::security::scram::Mechanism;
-use tidelog_proto::security::{AccessMode, Name, Operation, Resource, Secret};
-use tokio::sync::Semaphore;
+use tidelog_proto::security::{AccessMode, Operation, Resource, Secret};
 
 use crate::access::Access;
-use crate::access::gate::{Gate, not_ready};
+use crate::access::gate::Gate;
 use crate::access::layer::bearer_token;
 use crate::access::origin::Origin;
 
@@ -22,9 +19,6 @@ const SECURE_COOKIE: &str = "__Host-tidelog";
 
 /// The cookie over plain HTTP, which is only for the same machine.
 const LOCAL_COOKIE: &str = "tidelog-local";
-
-/// Limits the passwords that are hashed at the same time. Each takes a processor for tens of milliseconds.
-static HASHING: Semaphore = Semaphore::const_new(2);
 
 /// The caller of a console page.
 #[derive(Clone, Debug)]
@@ -96,19 +90,7 @@ pub(super) async fn log_in(gate: &Gate, origin: &Origin, fields: &str) -> Result
         let value = fields.split('&').find_map(|field| field.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default();
         Secret::new(percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy().trim())
     };
-    if !gate.is_current() {
-        return Err(not_ready("it is starting"));
-    }
-    let (Ok(user), Some(secret)) = (Name::new(field("user").expose()), gate.secret.get()) else {
-        return Err(v1::Error::new(ErrorCode::AuthenticationFailed, "invalid user or password"));
-    };
-    let ((verifier, generation), password) = (gate.verifier(secret, Mechanism::Sha256, &user), field("password"));
-    let check = async {
-        let turn = HASHING.acquire().await.ok()?;
-        let hashed = tidelog_raft::blocking(move || (verifier.matches(&password), drop(turn))).await;
-        hashed.ok()?.0.then_some(())
-    };
-    gate.log_in(secret, (user, generation), (origin.address, "/login"), check).await.map(|((), token)| token)
+    gate.check_password(field("user").expose(), field("password"), (origin.address, "/login")).await
 }
 
 /// Returns the header that stores a session in the browser, or removes it.

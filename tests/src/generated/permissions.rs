@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use tidelog_raft::metadata::security::built_in_roles;
 use tidelog_server::access::calls::CALLS;
+use tidelog_server::kafka::apis::{APIS, KafkaApi};
 
 use super::{cell, check};
 
@@ -40,6 +41,10 @@ fn the_list_of_permissions_is_current() {
         for call in calls {
             let _ = writeln!(text, "| `{}` | {} |", call.method, cell(call.needs));
         }
+    }
+    text += "\n## Kafka\n\n| API | Versions | Needs |\n|---|---|---|\n";
+    for KafkaApi { name, versions, needs, .. } in APIS {
+        let _ = writeln!(text, "| `{name}` | {} to {} | {} |", versions.start(), versions.end(), cell(needs));
     }
     check("docs/PERMISSIONS.md", &(text + HTTP));
 }

@@ -102,10 +102,10 @@ fn malformed() -> Vec<Row> {
 fn forbidden() -> Vec<Row> {
     let attributes = |bits: u16| edited(&[(at::ATTRIBUTES, &bits.to_be_bytes())]);
     let of_producer = |epoch: [u8; 2]| edited(&[(at::PRODUCER_ID, &7_i64.to_be_bytes()), (at::PRODUCER_EPOCH, &epoch)]);
-    let (code, codec) = (ErrorCode::InvalidRecord, ErrorCode::UnsupportedCompressionType);
+    let code = ErrorCode::InvalidRecord;
     vec![
-        refused("codec 2, snappy", codec, attributes(2)),
-        refused("codec 4, zstd", codec, attributes(4)),
+        refused("plain records that claim to be snappy", code, attributes(2)),
+        refused("plain records that claim to be zstd", code, attributes(4)),
         refused("codec 7, which is undefined", code, attributes(7)),
         refused("a control batch", code, attributes(0x20)),
         refused("the broker's append time", code, attributes(0x08)),

@@ -88,7 +88,7 @@ impl Matrix {
         let Secured { admin, client, .. } = &self.secured;
         let topics = admin.list_topics(false).await.unwrap().into_iter().map(|topic| topic.name);
         let groups = admin.list_groups().await.unwrap().into_iter().map(|group| group.group_id);
-        let names: Vec<String> = topics.map(|topic| topic.to_string()).chain(groups.map(|id| id.to_string())).collect();
+        let names: Vec<String> = topics.map(|topic| topic.to_string()).chain(groups).collect();
         let queues = client.queues().await.unwrap();
         let records = v1::ListRecordsRequest { queue: "emails".to_owned(), ..Default::default() };
         let group = v1::DescribeGroupRequest { group_id: "billing".to_owned() };

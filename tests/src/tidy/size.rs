@@ -6,7 +6,7 @@ use super::source::Source;
 const FILE_LINES_MAX: usize = 500;
 
 /// The folders of generated code, which is exempt from the size limit.
-pub(super) const GENERATED: [&str; 2] = ["proto/src/generated/", "raft/src/generated/"];
+pub(super) const GENERATED: [&str; 3] = ["proto/src/generated/", "raft/src/generated/", "server/src/generated/"];
 
 /// Finds files above the limit.
 pub(super) fn complaints(sources: &[Source]) -> Vec<String> {

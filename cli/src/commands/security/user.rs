@@ -63,6 +63,7 @@ pub(crate) enum UserCommand {
     /// The user gets a new password and the role admin, and loses its other roles, its rules, tokens and certificates.
     /// It is created if it does not exist. The audit log records the reset, and `tidelog cluster health` shows it for a
     /// week.
+    #[command(override_usage = "tidelog user reset-admin [OPTIONS] --data-dir <DIR> [NAME]")]
     #[command(after_help = "Example:
   tidelog user reset-admin --data-dir /var/lib/tidelog")]
     ResetAdmin {

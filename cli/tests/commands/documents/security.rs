@@ -94,7 +94,7 @@ fn every_example_about_security_works() {
 struct Application {
     producer: Process,
     consumer: Process,
-    stop: mpsc::Sender<()>,
+    stop: mpsc::SyncSender<()>,
     /// Returns the number after the last one that was sent.
     sender: JoinHandle<u64>,
 }
@@ -104,7 +104,7 @@ impl Application {
         let command = |line: &str| user.shell(&user.replaced(&format!("exec tidelog {line} {options}")));
         let mut producer = Process::spawn(command("produce orders --partitioner round-robin").stdin(Stdio::piped()));
         let consumer = Process::spawn(&mut command("consume orders --group billing -o start >> consumed"));
-        let (mut input, (stop, stopped)) = (producer.0.stdin.take().unwrap(), mpsc::channel());
+        let (mut input, (stop, stopped)) = (producer.0.stdin.take().unwrap(), mpsc::sync_channel(0));
         let sender = thread::spawn(move || {
             let continues = |_: &u64| stopped.recv_timeout(Duration::from_millis(5)) == Err(RecvTimeoutError::Timeout);
             let numbers = (first..).take_while(continues).inspect(|number| writeln!(input, "{number}").unwrap());

@@ -80,14 +80,6 @@ fn fields_that_only_a_broker_sets_are_refused() {
 }
 
 #[test]
-fn unsupported_codecs_are_refused() {
-    for codec in [Compression::Snappy, Compression::Zstd] {
-        let result = validate_with(22, &[codec.number()]);
-        assert_eq!(result, Err(ProduceError::UnsupportedCodec(codec)));
-    }
-}
-
-#[test]
 fn a_produced_batch_must_have_one_record_for_each_offset() {
     let counts = |record_count, last_offset_delta| ProduceError::RecordCount { record_count, last_offset_delta };
     assert_eq!(validate_with(57, &1_i32.to_be_bytes()), Err(counts(1, 1)));

@@ -195,10 +195,21 @@ fn a_batch_without_records_is_empty_with_any_codec() {
 }
 
 #[test]
-fn unsupported_codecs_are_refused_by_name() {
+fn zstd_frames_are_read_up_to_the_limit() {
+    // A frame with a window of 128 KiB, and blocks whose headers hold the size, the kind and a mark on the last one.
+    let frame = |blocks: &[u8]| raw_batch(4, 0, 1, &[b"\x28\xb5\x2f\xfd\x00\x38", blocks].concat());
+    let stored = [&[u8::try_from(EMPTY_RECORD.len() << 3 | 1).unwrap(), 0, 0], &EMPTY_RECORD[..]].concat();
+    assert_eq!(read_all(frame(&stored).into()).unwrap().len(), 1);
+    let repeated_zeros = [[2, 0, 16, 0].repeat(40), vec![3, 0, 16, 0]].concat();
+    let too_large = DecompressError::OutputLimit { output_bytes_max: 4 << 20 };
+    assert_eq!(first_error(frame(&repeated_zeros)), BatchError::Decompress(too_large));
+}
+
+#[test]
+fn damaged_snappy_and_zstd_are_refused_by_name() {
     for codec in [Compression::Snappy, Compression::Zstd] {
         let error = first_error(raw_batch(codec.number().into(), 0, 1, &EMPTY_RECORD));
-        assert_eq!(error, BatchError::Decompress(DecompressError::UnsupportedCodec(codec)));
+        assert_eq!(error, BatchError::Decompress(DecompressError::Damaged(codec)));
     }
 }
 

@@ -84,10 +84,10 @@ fn a_damaged_batch_does_not_get_a_valid_crc() {
 }
 
 #[test]
-fn unsupported_codecs_are_refused() {
+fn damaged_records_are_refused() {
     let batch = RecordBatch::parse(raw_batch(2, 0, 1, &[0; 20]).into()).unwrap();
     let error = retain_records(&batch, DecodeLimits::DEFAULT, |_| true).unwrap_err();
-    assert_eq!(error, DecompressError::UnsupportedCodec(Compression::Snappy).into());
+    assert_eq!(error, DecompressError::Damaged(Compression::Snappy).into());
 }
 
 proptest! {

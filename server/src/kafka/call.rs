@@ -1,0 +1,69 @@
+//! The context of a request, and conversions that many handlers need.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::ids::{PartitionId, TopicName};
+use tonic::Request;
+
+use super::failure::Failure;
+use crate::access::Access;
+use crate::admin::AdminService;
+use crate::replicas::Node;
+
+/// A request that is being served.
+pub(super) struct Call {
+    pub(super) node: Arc<Node>,
+    pub(super) access: Access,
+    pub(super) version: i16,
+    pub(super) client_id: String,
+    pub(super) address: IpAddr,
+}
+
+impl Call {
+    pub(super) fn admin(&self) -> AdminService {
+        AdminService::new(Arc::clone(&self.node))
+    }
+
+    /// Wraps a message for a handler of gRPC, as a request of this caller.
+    pub(super) fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        request.extensions_mut().insert(self.access.clone());
+        request
+    }
+}
+
+/// Cuts a name that is too long for a topic, so that it stays invalid. A request can name it for thousands of
+/// partitions, and each may get a copy.
+pub(super) fn shortened(name: &str) -> &str {
+    &name[..name.ceil_char_boundary(250)]
+}
+
+pub(super) fn topic_ref(name: &str) -> v1::TopicRef {
+    v1::TopicRef { by: Some(v1::topic_ref::By::Name(shortened(name).to_owned())) }
+}
+
+pub(super) fn selector(name: &str) -> Result<TopicSelector, Failure> {
+    let invalid = |error| Failure::new(ErrorCode::InvalidTopic, format!("{error}"));
+    TopicName::new(shortened(name)).map(TopicSelector::Name).map_err(invalid)
+}
+
+/// Converts a partition number. A negative one becomes one that no topic has.
+pub(super) fn partition_id(number: i32) -> PartitionId {
+    PartitionId::new(u32::try_from(number).unwrap_or(i32::MAX.unsigned_abs()))
+}
+
+/// Converts an offset, ID or count to Kafka's signed type. Valid ones fit.
+pub(super) fn signed<T: From<i8>>(number: impl TryInto<T>) -> T {
+    number.try_into().unwrap_or_else(|_| T::from(-1))
+}
+
+/// Returns one result for each of `count` items. If the whole call has failed, each item gets that error.
+pub(super) fn each<T>(count: usize, results: Result<Vec<T>, tonic::Status>) -> Vec<Result<T, Failure>> {
+    match results.map_err(Failure::from) {
+        Ok(results) => results.into_iter().map(Ok).collect(),
+        Err(failure) => (0..count).map(|_| Err(failure.clone())).collect(),
+    }
+}

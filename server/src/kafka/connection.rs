@@ -1,0 +1,230 @@
+//! One connection of a Kafka client.
+//!
+//! Responses follow the order of their requests. Produce requests overlap, so that a batch does not wait for the sync
+//! of the one before it. Any other request starts when all earlier ones are answered, as in Kafka.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes};
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Fuse, FusedFuture as _};
+use tidelog_proto::security::AccessMode;
+use tokio::io::{AsyncWriteExt as _, BufReader, ReadHalf, WriteHalf};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+use tonic::transport::server::Connected as _;
+
+use super::apis::{self, APIS};
+use super::call::Call;
+use super::codec::{Api as _, Writer, api_versions, fetch as fetch_messages};
+use super::fetch::{self, Places};
+use super::frames::{self, Closing, Frame, Header, LOGIN_BYTES_MAX, Limits, REQUEST_BYTES_MAX};
+use super::produce::Producing;
+use super::sasl::Sasl;
+use crate::access::Access;
+use crate::access::audit::Kind;
+use crate::access::calls::Usage;
+use crate::access::layer::take;
+use crate::access::quota::Rate;
+use crate::config::TlsMode;
+use crate::data_plane::ended;
+use crate::replicas::Node;
+use crate::transport::listener::{Caller, Connection};
+
+/// A connection without requests is closed after this time, as in Kafka.
+const IDLE: Duration = Duration::from_secs(600);
+
+type Input = BufReader<ReadHalf<Connection>>;
+
+/// The state of a connection.
+struct Client {
+    node: Arc<Node>,
+    caller: Caller,
+    output: WriteHalf<Connection>,
+    sasl: Sasl,
+    producing: Producing,
+    places: Places,
+    large_requests: Arc<Semaphore>,
+    /// The read of the next request, which owns the input until it has completed.
+    reading: Fuse<BoxFuture<'static, Result<(Frame, Input), Closing>>>,
+    /// A request that arrived while the one before it was served.
+    next: Option<(Frame, Input)>,
+}
+
+/// Serves a connection until it ends.
+pub(super) async fn serve(node: Arc<Node>, stream: Connection, large_requests: Arc<Semaphore>) {
+    let (caller, _counted) = (stream.connect_info(), node.path.metrics.stream("Kafka"));
+    let (input, output) = tokio::io::split(stream);
+    let (sasl, producing, places, reading) = (Sasl::default(), Producing::default(), Places::new(), Fuse::terminated());
+    let mut client = Client { node, caller, output, sasl, producing, places, large_requests, reading, next: None };
+    client.read(BufReader::new(input));
+    let Err(reason) = client.run().await;
+    if !matches!(reason, Closing::Ended) {
+        client.node.path.strangers.note_closed(&reason, client.caller.origin.address);
+    }
+    // Lets TLS send its last record.
+    drop(timeout(Duration::from_secs(1), client.output.shutdown()).await);
+}
+
+impl Client {
+    async fn run(&mut self) -> Result<std::convert::Infallible, Closing> {
+        let (gate, origin, mut ending) = (&self.node.path.gate, &self.caller.origin, self.node.path.ending());
+        if gate.config.tls == TlsMode::Required && !origin.is_encrypted {
+            gate.record_login(Kind::Unauthenticated, None, origin.address, "(Kafka)", "no TLS");
+            return Err(Closing::Unauthenticated("this broker requires TLS".to_owned()));
+        }
+        tokio::select! {
+            () = self.node.joined() => {}
+            () = ended(&mut ending) => return Err(Closing::Ended),
+        }
+        let bytes_max = self.node.config.connection_in_flight_bytes_max as usize;
+        loop {
+            if let Some((frame, input)) = self.next.take_if(|_| self.producing.has_room(bytes_max)) {
+                self.handle(frame, input).await?;
+                continue;
+            }
+            let read = tokio::select! {
+                response = self.producing.next(), if !self.producing.is_idle() => {
+                    self.write(response?).await?;
+                    continue;
+                }
+                read = &mut self.reading, if !self.reading.is_terminated() => read,
+                () = ended(&mut ending) => Err(Closing::Ended),
+            };
+            match read {
+                Ok(next) => self.next = Some(next),
+                // A client with acks=0 disconnects right after its last request, whose records must still be stored.
+                Err(reason) => return self.drain().await.and(Err(reason)),
+            }
+        }
+    }
+
+    /// Begins to read the next request.
+    fn read(&mut self, mut input: Input) {
+        let (config, large_requests) = (&self.node.config, Arc::clone(&self.large_requests));
+        let is_known = self.sasl.caller().is_some() || self.caller.origin.certificate.is_some();
+        let limits = if is_known || self.node.path.gate.settings().0 != AccessMode::Login {
+            Limits { bytes_max: REQUEST_BYTES_MAX, idle: IDLE, transfer: config.request_timeout }
+        } else {
+            Limits { bytes_max: LOGIN_BYTES_MAX, idle: config.handshake_timeout, transfer: config.handshake_timeout }
+        };
+        let read = async move { Ok((frames::read(&mut input, limits, &large_requests).await?, input)) };
+        self.reading = read.boxed().fuse();
+    }
+
+    async fn handle(&mut self, Frame { bytes, room }: Frame, input: Input) -> Result<(), Closing> {
+        if self.sasl.expects_bare_token() {
+            let response = self.sasl.bare_token(&self.node, &self.caller.origin, &bytes).await?;
+            self.read(input);
+            return self.write(Some(response)).await;
+        }
+        let request_bytes = bytes.len();
+        let (header, rest) = Header::read(bytes)?;
+        let api = APIS.iter().find(|api| api.key == header.key);
+        let api = api.ok_or(Closing::Unsupported { key: header.key, version: header.version })?;
+        if api.usage != Usage::Produce {
+            self.drain().await?;
+        }
+        if header.key == api_versions::Request::KEY {
+            self.read(input);
+            return self.write(Some(apis::versions(&self.node, &header, rest)?)).await;
+        }
+        if Sasl::serves(&header) {
+            let (response, outcome) = self.sasl.serve(&self.node, &self.caller.origin, &header, rest).await?;
+            // The produce session holds the previous credentials.
+            self.producing = Producing::default();
+            self.read(input);
+            return self.write(Some(response)).await.and(outcome);
+        }
+        let (access, version, address) = (self.access(api.name)?, header.version, self.caller.origin.address);
+        let call = Call { node: Arc::clone(&self.node), access, version, client_id: header.client_id.clone(), address };
+        self.read(input);
+        match api.usage {
+            Usage::Produce => {
+                let mut throttled = std::pin::pin!(throttle(&call, Rate::ProduceBytes, request_bytes));
+                if (&mut throttled).now_or_never().is_none() {
+                    // Earlier batches must not hold the broker's budget while this client waits.
+                    self.drain().await?;
+                    throttled.await;
+                }
+                let request = header.request(rest)?;
+                self.producing.push(&call, &self.caller, (header, request), (request_bytes, room));
+                Ok(())
+            }
+            usage => {
+                let response = self.respond(&call, &header, rest, usage).await?;
+                self.write(Some(response)).await
+            }
+        }
+    }
+
+    /// Serves a request that is not Produce. Gives up if the client disconnects, as the request may wait for minutes.
+    async fn respond(&mut self, call: &Call, header: &Header, rest: Bytes, usage: Usage) -> Result<Writer, Closing> {
+        let (places, mut ending) = (&mut self.places, call.node.path.ending());
+        let mut response = std::pin::pin!(async {
+            if usage == Usage::Fetch {
+                let response = fetch::fetch(call, places, header.request(rest)?).await;
+                let response = header.response::<fetch_messages::Request>(&response);
+                throttle(call, Rate::FetchBytes, response.remaining()).await;
+                return Ok(response);
+            }
+            throttle(call, Rate::Requests, (usage == Usage::Request).into()).await;
+            Ok(apis::serve(call, header, rest)?.await)
+        });
+        loop {
+            tokio::select! {
+                biased;
+                response = &mut response => return response,
+                read = &mut self.reading, if !self.reading.is_terminated() => self.next = Some(read?),
+                () = ended(&mut ending) => return Err(Closing::Ended),
+            }
+        }
+    }
+
+    /// Returns the caller of a request: the user of the last login, or else that of the certificate.
+    fn access(&self, call: &'static str) -> Result<Access, Closing> {
+        let (gate, origin) = (&self.node.path.gate, &self.caller.origin);
+        let refused = |reason: &str| Closing::Unauthenticated(reason.to_owned());
+        let caller = match self.sasl.caller() {
+            _ if self.sasl.is_in_progress() => return Err(refused("the login is not complete")),
+            Some(caller) => caller.clone(),
+            None => gate.authenticate(None, origin, call, false).map_err(|_| refused("a login by SASL is required"))?,
+        };
+        gate.note_if_anonymous(&caller.0, origin.address);
+        let access = Access::new(gate, caller, Some(origin.address), call);
+        access.authenticated().map(|()| access).map_err(|_| refused("its credentials have expired or are revoked"))
+    }
+
+    /// Answers all Produce requests. If the client has gone, their records are stored nevertheless.
+    async fn drain(&mut self) -> Result<(), Closing> {
+        let mut written = Ok(());
+        while !self.producing.is_idle() {
+            let response = self.producing.next().await?;
+            if written.is_ok() {
+                written = self.write(response).await;
+            }
+        }
+        written
+    }
+
+    async fn write(&mut self, response: Option<Writer>) -> Result<(), Closing> {
+        let Some(mut response) = response else { return Ok(()) };
+        let written = async {
+            self.output.write_all_buf(&mut response).await?;
+            self.output.flush().await
+        };
+        Ok(timeout(IDLE, written).await.map_err(|_| Closing::Ended)??)
+    }
+}
+
+/// Waits until the caller's quota allows `amount`.
+async fn throttle(call: &Call, rate: Rate, mut amount: usize) {
+    while let Some(user) = call.access.identity().user().filter(|_| amount > 0) {
+        let (taken, wait) = take(&call.node.path.gate, user, rate, amount);
+        amount -= taken;
+        if !wait.is_zero() {
+            sleep(wait).await;
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Errors as Kafka clients know them.
+
+use bytes::Bytes;
+use tidelog_proto::api::{decode_status_details, v1};
+use tidelog_proto::error_code::ErrorCode;
+use tonic::Status;
+
+use crate::access::permit::Denied;
+use crate::consumer_groups::classic::Refusal;
+
+pub(super) const NOT_COORDINATOR: i16 = 16;
+pub(super) const INVALID_REQUIRED_ACKS: i16 = 21;
+pub(super) const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
+pub(super) const ILLEGAL_SASL_STATE: i16 = 34;
+pub(super) const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
+pub(super) const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
+pub(super) const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
+
+/// One of Kafka's error codes, with a message for the responses that have room for one. The default is no error.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Failure {
+    pub(super) code: i16,
+    pub(super) message: Option<String>,
+}
+
+impl Failure {
+    pub(super) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        v1::Error::new(code, message).into()
+    }
+
+    pub(super) fn of<T>(result: Result<T, impl Into<Self>>) -> Self {
+        result.err().map(Into::into).unwrap_or_default()
+    }
+
+    /// Converts an error of a group's coordinator. Clients look for another one only after NOT_COORDINATOR.
+    pub(super) fn of_coordinator(error: impl Into<Self>) -> Self {
+        use ErrorCode::{CoordinatorNotAvailable, LeaderNotAvailable, NotLeader, RequestTimedOut, StorageError};
+        let failure = error.into();
+        let moved = [CoordinatorNotAvailable, LeaderNotAvailable, NotLeader, RequestTimedOut, StorageError];
+        if moved.map(code).contains(&failure.code) { Self { code: NOT_COORDINATOR, ..failure } } else { failure }
+    }
+}
+
+/// Returns Kafka's number of an error. Codes below 1000 are the same in both protocols.
+pub(super) fn code(code: ErrorCode) -> i16 {
+    let known = match code {
+        ErrorCode::DiskFull | ErrorCode::CorruptLog => ErrorCode::StorageError,
+        ErrorCode::Overloaded | ErrorCode::QueueStateFull => ErrorCode::RequestTimedOut,
+        // After SESSION_ENDED, the next request closes the connection, and the client authenticates again.
+        ErrorCode::FetchFromLeader | ErrorCode::SessionEnded => ErrorCode::NotLeader,
+        other => other,
+    };
+    i16::try_from(v1::Error::new(known, "").code).unwrap_or(-1)
+}
+
+impl From<v1::Error> for Failure {
+    fn from(error: v1::Error) -> Self {
+        Self { code: error.known_code().map_or(-1, code), message: Some(error.message) }
+    }
+}
+
+impl From<Box<v1::Error>> for Failure {
+    fn from(error: Box<v1::Error>) -> Self {
+        (*error).into()
+    }
+}
+
+impl From<Option<v1::Error>> for Failure {
+    fn from(error: Option<v1::Error>) -> Self {
+        error.map(Self::from).unwrap_or_default()
+    }
+}
+
+impl From<Denied> for Failure {
+    fn from(denied: Denied) -> Self {
+        v1::Error::from(denied).into()
+    }
+}
+
+impl From<Status> for Failure {
+    fn from(status: Status) -> Self {
+        let error = decode_status_details(Bytes::copy_from_slice(status.details()));
+        error.map_or_else(|| Self { code: -1, message: Some(status.message().to_owned()) }, Self::from)
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        let code = match refusal {
+            Refusal::NotCoordinator => NOT_COORDINATOR,
+            Refusal::IllegalGeneration => 22,
+            Refusal::InconsistentProtocol => 23,
+            Refusal::UnknownMember => 25,
+            Refusal::Rebalancing => 27,
+            Refusal::MemberIdRequired => 79,
+            Refusal::Full => 81,
+            Refusal::Fenced => 82,
+            Refusal::TooLarge => -1,
+        };
+        Self { code, message: None }
+    }
+}

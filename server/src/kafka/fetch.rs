@@ -1,0 +1,186 @@
+//! `Fetch`. Fetch sessions are declined, so every request names all its partitions.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tidelog_log::{LogIdentity, ReadPlace};
+use tidelog_proto::api::{Position, v1};
+use tidelog_proto::ids::Offset;
+use tidelog_raft::ProduceError;
+use tokio::time::{Instant, sleep_until};
+
+use super::call::{Call, partition_id, selector, signed};
+use super::codec::{Records, fetch};
+use super::failure::{FETCH_SESSION_ID_NOT_FOUND, Failure};
+use crate::access::permission::ReadTopic;
+use crate::access::permit::Permit;
+use crate::fetch::locate;
+use crate::fetch::read::read_batches;
+use crate::partitions::hosted::HostedPartition;
+
+/// The maximum size of the batches in a response, unless its first batch is larger.
+const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// Where the previous request of a connection has stopped reading. It saves a lookup in the index.
+pub(super) type Places = BTreeMap<LogIdentity, ReadPlace>;
+
+/// A partition of a request.
+struct Reading {
+    partition: Arc<HostedPartition>,
+    permit: Permit<ReadTopic>,
+    place: ReadPlace,
+    /// How many more bytes the response may have of this partition.
+    room: usize,
+    batches: Vec<Bytes>,
+}
+
+pub(super) async fn fetch(call: &Call, places: &mut Places, request: fetch::Request) -> fetch::Response {
+    if request.session_epoch > 0 {
+        return fetch::Response { error_code: FETCH_SESSION_ID_NOT_FOUND, ..Default::default() };
+    }
+    let wait = Duration::from_millis(request.max_wait_ms.max(0).unsigned_abs().into());
+    let deadline = Instant::now() + wait.min(call.node.config.request_timeout);
+    let (mut earlier, mut readings) = (std::mem::take(places), Vec::new());
+    for topic in &request.topics {
+        for partition in &topic.partitions {
+            readings.push(open(call, &mut earlier, &topic.topic, partition).await);
+        }
+    }
+    let (bytes_max, mut bytes) = (size(request.max_bytes).min(RESPONSE_BYTES_MAX), 0);
+    loop {
+        let mut is_complete = false;
+        for slot in &mut readings {
+            let Ok(reading) = slot else {
+                is_complete = true;
+                continue;
+            };
+            match reading.read(call, bytes_max.saturating_sub(bytes), bytes == 0).await {
+                Ok(read) => (bytes, is_complete) = (bytes + read, is_complete || reading.has_more()),
+                Err(failure) => (*slot, is_complete) = (Err(failure), true),
+            }
+        }
+        if is_complete || bytes >= size(request.min_bytes) || Instant::now() >= deadline {
+            break;
+        }
+        let mut changes: FuturesUnordered<_> = readings.iter().flatten().map(Reading::changed).collect();
+        tokio::select! {
+            Some(()) = changes.next() => {}
+            () = sleep_until(deadline) => {}
+        }
+    }
+    let mut readings = readings.into_iter();
+    let responses = request.topics.into_iter().map(|fetch::FetchTopic { topic, partitions }| {
+        let partitions = partitions.iter().zip(readings.by_ref()).map(|(asked, reading)| {
+            let found = reading.map_or_else(failed, |reading| reading.finish(places));
+            let aborted_transactions = (request.isolation_level == 1).then(Vec::new);
+            fetch::PartitionData { partition_index: asked.partition, aborted_transactions, ..found }
+        });
+        fetch::FetchableTopicResponse { topic, partitions: partitions.collect() }
+    });
+    fetch::Response { responses: responses.collect(), ..Default::default() }
+}
+
+fn size(bytes: i32) -> usize {
+    usize::try_from(bytes).unwrap_or(0)
+}
+
+fn failed(failure: Failure) -> fetch::PartitionData {
+    fetch::PartitionData { error_code: failure.code, high_watermark: -1, ..Default::default() }
+}
+
+async fn open(
+    call: &Call,
+    earlier: &mut Places,
+    topic: &str,
+    asked: &fetch::FetchPartition,
+) -> Result<Reading, Failure> {
+    let path = &call.node.path;
+    let (partition, permit) = locate::find(path, &call.access, &selector(topic)?, partition_id(asked.partition))?;
+    check_leader(call, &partition)?;
+    // A negative offset becomes one that no log has.
+    let offset = Offset::new(u64::try_from(asked.fetch_offset).unwrap_or(i64::MAX.unsigned_abs()));
+    let log = partition.log();
+    if !(log.reader().log_start_offset()..=*log.high_watermark().borrow()).contains(&offset) {
+        locate::locate(path, &partition, Position::Offset(offset)).await?;
+    }
+    let place = earlier.remove(&log.identity()).filter(|place| place.offset() == offset);
+    let (place, room) = (place.unwrap_or_else(|| ReadPlace::at(offset)), size(asked.partition_max_bytes));
+    Ok(Reading { partition, permit, place, room, batches: Vec::new() })
+}
+
+fn check_leader(call: &Call, partition: &HostedPartition) -> Result<(), Box<v1::Error>> {
+    let leadership = *partition.log().leadership().borrow();
+    let elsewhere = || locate::log_error(&call.node.path, partition, &ProduceError::NotLeader(leadership));
+    if leadership.is_serving { Ok(()) } else { Err(elsewhere()) }
+}
+
+impl Reading {
+    fn high_watermark(&self) -> Offset {
+        *self.partition.log().high_watermark().borrow()
+    }
+
+    fn has_more(&self) -> bool {
+        self.place.offset() < self.high_watermark()
+    }
+
+    /// Adds at most `room` bytes, and returns how many it has read. The first batch of a response may exceed all
+    /// limits, because the consumer could otherwise never pass it.
+    async fn read(&mut self, call: &Call, room: usize, is_first: bool) -> Result<usize, Failure> {
+        call.access.renew(&mut self.permit)?;
+        check_leader(call, &self.partition)?;
+        let room = room.min(self.room);
+        // Compaction may have removed all records of a read.
+        while self.has_more() && (room > 0 || is_first) {
+            let (path, partition, from) =
+                (Arc::clone(&call.node.path), Arc::clone(&self.partition), self.place.offset());
+            let (limit, max_bytes) = (self.high_watermark(), room.max(1) as u64);
+            let mut place = std::mem::replace(&mut self.place, ReadPlace::at(from));
+            let is_cached = partition.log().reader().has_in_memory(&place, max_bytes);
+            let read =
+                move || read_batches(&path, &partition, (limit, max_bytes), &mut place, None).map(|it| (it, place));
+            let (found, place) =
+                if is_cached { read() } else { call.node.path.blocking.run(read).await.ok_or_else(locate::ending)? }?;
+            let bytes = found.batches.iter().map(Bytes::len).sum();
+            if bytes > room && !is_first {
+                // The batch is left out but counts, so that a request reads little more than one response.
+                return Ok(bytes);
+            }
+            (self.place, self.room) = (place, self.room.saturating_sub(bytes));
+            self.batches.extend(found.batches);
+            if bytes > 0 || found.next_offset <= from {
+                return Ok(bytes);
+            }
+        }
+        Ok(0)
+    }
+
+    /// Waits until the partition has more records, or this broker no longer leads it.
+    async fn changed(&self) {
+        let (mut high_watermark, mut leadership) =
+            (self.partition.log().high_watermark(), self.partition.log().leadership());
+        let is_stopped = tokio::select! {
+            risen = high_watermark.wait_for(|end| *end > self.place.offset()) => risen.is_err(),
+            moved = leadership.wait_for(|leadership| !leadership.is_serving) => moved.is_err(),
+        };
+        if is_stopped {
+            pending::<()>().await;
+        }
+    }
+
+    fn finish(self, places: &mut Places) -> fetch::PartitionData {
+        let (high_watermark, log) = (signed(self.high_watermark().get()), self.partition.log());
+        places.insert(log.identity(), self.place);
+        fetch::PartitionData {
+            high_watermark,
+            last_stable_offset: high_watermark,
+            log_start_offset: signed(log.reader().log_start_offset().get()),
+            records: Records(self.batches),
+            ..Default::default()
+        }
+    }
+}

@@ -1,0 +1,128 @@
+"""What the scripts of this folder share: a cluster of `tidelog dev`, and the installation of Kafka's clients."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+# Downloads stay here between runs.
+CACHE = Path(os.environ.get("KAFKA_INTEROP_CLIENTS", HERE / "../../../target/kafka-clients")).resolve()
+KAFKA = "4.1.2"
+
+
+class Skipped(Exception):
+    """A client cannot be installed."""
+
+
+def run(*command, **options):
+    """Runs a command that must succeed, and returns its output."""
+    done = subprocess.run(
+        [str(word) for word in command], capture_output=True, text=True, **{"timeout": 600, **options}
+    )
+    assert done.returncode == 0, f"{command}: {done.stdout[-2000:]}{done.stderr[-2000:]}"
+    return done.stdout
+
+
+def until(what, holds, seconds=120):
+    deadline = time.monotonic() + seconds
+    while not holds():
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
+        time.sleep(0.2)
+
+
+def installed(name, files, *commands):
+    """Runs commands in a folder of the cache, unless they have succeeded before. Returns the folder."""
+    folder, recipe = CACHE / name, repr((files, commands))
+    folder.mkdir(parents=True, exist_ok=True)
+    if not (folder / "recipe").exists() or (folder / "recipe").read_text() != recipe:
+        for file, text in files.items():
+            (folder / file).write_text(text)
+        try:
+            for command in commands:
+                run(*command, cwd=folder, timeout=1800)
+        except (AssertionError, OSError) as error:
+            raise Skipped(f"cannot install {name}: {str(error)[-300:]}") from error
+        (folder / "recipe").write_text(recipe)
+    return folder
+
+
+def python(*packages):
+    """Returns a Python with these packages."""
+    commands = [sys.executable, "-m", "venv", "."], ["bin/pip", "install", "--retries", "1", *packages]
+    return installed(packages[0].split("=")[0], {}, *commands) / "bin/python"
+
+
+def java(main):
+    """Returns the command for a main class of Kafka, such as `tools.TopicCommand`."""
+    jars = [
+        ("org.apache.kafka", name, KAFKA) for name in ("kafka-tools", "kafka_2.13", "connect-file", "kafka-streams")
+    ]
+    listed = "".join(
+        f"<dependency><groupId>{group}</groupId><artifactId>{name}</artifactId><version>{version}</version>"
+        "</dependency>"
+        for group, name, version in [*jars, ("org.slf4j", "slf4j-simple", "1.7.36")]
+    )
+    pom = (
+        "<project><modelVersion>4.0.0</modelVersion><groupId>t</groupId><artifactId>t</artifactId>"
+        f"<version>1</version><dependencies>{listed}</dependencies></project>"
+    )
+    folder = installed("java", {"pom.xml": pom}, ["mvn", "-q", "dependency:copy-dependencies", "-DoutputDirectory=lib"])
+    main = main if main.startswith("kafka.") else f"org.apache.kafka.{main}"
+    return ["java", "-Xmx1g", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", f"{folder}/lib/*", main]
+
+
+class Cluster:
+    """Brokers of `tidelog dev`, with a home directory of their own. `configs` apply to each."""
+
+    def __init__(self, program, brokers=3, **configs):
+        self.program, self.home, self.started = Path(program).resolve(), Path(tempfile.mkdtemp()), []
+        configs = {f"TIDELOG_{key.upper()}": str(value) for key, value in {"disk_reserve_bytes": 0, **configs}.items()}
+        self.environment = {"HOME": str(self.home), **configs}
+        self.tidelog("dev", "up", "-n", brokers)
+        self.bootstrap = ",".join(broker["address"] for broker in self.objects("broker", "dev", "status"))
+
+    def tidelog(self, *arguments, **options):
+        return run(self.program, *arguments, env=self.environment, **options)
+
+    def objects(self, kind, *arguments):
+        found = map(json.loads, self.tidelog(*arguments, "--output", "json").splitlines())
+        return [it for it in found if it["type"] == kind]
+
+    def start(self, name, *command):
+        """Starts a program that runs until the cluster ends. Its output goes to the file `name`."""
+        with open(self.home / name, "w") as output, open(self.home / f"{name}.log", "w") as log:
+            self.started.append(subprocess.Popen([str(word) for word in command], stdout=output, stderr=log))
+        return self.started[-1]
+
+    def lines(self, name):
+        """Returns the complete lines of a file."""
+        return (self.home / name).read_text().split("\n")[:-1] if (self.home / name).exists() else []
+
+    def end_programs(self):
+        for program in self.started:
+            program.kill()
+            program.wait()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, failure, *_):
+        self.end_programs()
+        for log in self.home.glob("*.log") if failure else []:
+            print(f"{log.name}: {log.read_text()[-1500:]}", file=sys.stderr)
+        self.tidelog("dev", "purge", "--yes")
+        shutil.rmtree(self.home)
+
+
+def each(checks, names):
+    """Runs the named checks, or all, and reports those that were skipped."""
+    for name in names or checks:
+        try:
+            print(f"{name}: {checks[name]() or 'ok'}", flush=True)
+        except Skipped as reason:
+            print(f"SKIPPED: {name} ({reason})", flush=True)

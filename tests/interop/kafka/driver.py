@@ -1,0 +1,72 @@
+"""The driver of clients.py for the clients in Python: driver.py CLIENT produce|consume BOOTSTRAP TOPIC"""
+
+import asyncio
+import itertools
+import os
+import sys
+import time
+
+client, command, bootstrap, topic = sys.argv[1:]
+GROUP = {"group_id": topic, "auto_offset_reset": "earliest", "session_timeout_ms": 6000, "heartbeat_interval_ms": 1000}
+
+
+def show(value):
+    os.write(1, b"%d\n" % int(value))
+
+
+def numbers():
+    for number in itertools.count():
+        time.sleep(0.003)
+        yield number
+
+
+def kafka_python():
+    from kafka import KafkaConsumer, KafkaProducer
+
+    if command == "consume":
+        for record in KafkaConsumer(topic, bootstrap_servers=bootstrap.split(","), **GROUP):
+            show(record.value)
+    producer = KafkaProducer(bootstrap_servers=bootstrap.split(","), compression_type="lz4", enable_idempotence=True)
+    for number in numbers():
+        producer.send(topic, b"%d" % number, partition=number % 3).add_callback(lambda _, number=number: show(number))
+
+
+def confluent_kafka():
+    from confluent_kafka import Consumer, Producer
+
+    if command == "consume":
+        settings = {key.replace("_", "."): value for key, value in GROUP.items()}
+        consumer = Consumer(
+            {"bootstrap.servers": bootstrap, "partition.assignment.strategy": "cooperative-sticky", **settings}
+        )
+        consumer.subscribe([topic])
+        while True:
+            if (record := consumer.poll(1)) is not None and not record.error():
+                show(record.value())
+    producer = Producer({"bootstrap.servers": bootstrap, "compression.type": "zstd", "enable.idempotence": True})
+    for number in numbers():
+        producer.produce(
+            topic, b"%d" % number, partition=number % 3, on_delivery=lambda error, it: error or show(it.value())
+        )
+        producer.poll(0)
+
+
+async def aiokafka():
+    from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
+
+    if command == "consume":
+        async with AIOKafkaConsumer(topic, bootstrap_servers=bootstrap, **GROUP) as consumer:
+            async for record in consumer:
+                show(record.value)
+    async with AIOKafkaProducer(
+        bootstrap_servers=bootstrap, compression_type="gzip", enable_idempotence=True
+    ) as producer:
+        for number in numbers():
+            sent = await producer.send(topic, b"%d" % number, partition=number % 3)
+            sent.add_done_callback(lambda sent, number=number: sent.exception() or show(number))
+            await asyncio.sleep(0)
+
+
+{"kafka-python": kafka_python, "confluent-kafka": confluent_kafka, "aiokafka": lambda: asyncio.run(aiokafka())}[
+    client
+]()

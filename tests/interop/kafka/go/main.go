@@ -1,0 +1,89 @@
+// The driver of clients.py for the clients in Go: driver franz-go|sarama produce|consume BOOTSTRAP TOPIC
+package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/IBM/sarama"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+var consumes, brokers, topic = os.Args[2] == "consume", strings.Split(os.Args[3], ","), os.Args[4]
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		log.Fatal(err)
+	}
+	return value
+}
+
+func produce(send func(value string, partition int32)) {
+	for number := int32(0); ; number++ {
+		send(strconv.Itoa(int(number)), number%3)
+		time.Sleep(3 * time.Millisecond)
+	}
+}
+
+func franz() {
+	if consumes {
+		client := must(kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.ConsumerGroup(topic), kgo.ConsumeTopics(topic),
+			kgo.SessionTimeout(6*time.Second), kgo.HeartbeatInterval(time.Second)))
+		for {
+			client.PollFetches(context.Background()).EachRecord(func(it *kgo.Record) { fmt.Println(string(it.Value)) })
+		}
+	}
+	client := must(kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.RecordPartitioner(kgo.ManualPartitioner())))
+	produce(func(value string, partition int32) {
+		record := &kgo.Record{Topic: topic, Partition: partition, Value: []byte(value)}
+		client.Produce(context.Background(), record, func(_ *kgo.Record, err error) {
+			if err == nil {
+				fmt.Println(value)
+			}
+		})
+	})
+}
+
+type printer struct{}
+
+func (printer) Setup(sarama.ConsumerGroupSession) error   { return nil }
+func (printer) Cleanup(sarama.ConsumerGroupSession) error { return nil }
+func (printer) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama.ConsumerGroupClaim) error {
+	for record := range claim.Messages() {
+		fmt.Println(string(record.Value))
+		session.MarkMessage(record, "")
+	}
+	return nil
+}
+
+func withSarama() {
+	config := sarama.NewConfig()
+	config.Consumer.Offsets.Initial = sarama.OffsetOldest
+	config.Producer.Return.Successes, config.Producer.Return.Errors = true, false
+	config.Producer.Compression, config.Producer.Partitioner = sarama.CompressionZSTD, sarama.NewManualPartitioner
+	config.Producer.RequiredAcks, config.Producer.Retry.Max = sarama.WaitForAll, 50
+	if consumes {
+		group := must(sarama.NewConsumerGroup(brokers, topic, config))
+		for {
+			log.Print(group.Consume(context.Background(), []string{topic}, printer{}))
+		}
+	}
+	producer := must(sarama.NewAsyncProducer(brokers, config))
+	go func() {
+		for record := range producer.Successes() {
+			fmt.Println(record.Value)
+		}
+	}()
+	produce(func(value string, partition int32) {
+		producer.Input() <- &sarama.ProducerMessage{Topic: topic, Partition: partition, Value: sarama.StringEncoder(value)}
+	})
+}
+
+func main() {
+	map[string]func(){"franz-go": franz, "sarama": withSarama}[os.Args[1]]()
+}

@@ -1,0 +1,66 @@
+"""Runs Kafka's performance tools against Tidelog and Apache Kafka in turns: speed.py TIDELOG [ROUNDS]
+
+Both have one broker and a topic of one partition. Prints MB/s: the median, and the range of the rounds.
+"""
+
+import re
+import socket
+import statistics
+import sys
+
+from cluster import Cluster, java, run, until
+
+# The configs of a topic with which each system syncs before it acknowledges, and with which it does not.
+DURABILITY = {
+    "synced": {"Tidelog": [], "Kafka": ["--config", "flush.messages=1"]},
+    "not synced": {"Tidelog": ["--config", "flush_mode=interval"], "Kafka": []},
+}
+RECORDS = {1024: 400_000, 100: 2_000_000}
+
+
+def start_kafka(cluster):
+    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as two:
+        address, controller = (f"127.0.0.1:{it.getsockname()[1]}" for it in (one, two))
+    (file := cluster.home / "kafka.properties").write_text(
+        f"process.roles=broker,controller\nnode.id=1\ncontroller.quorum.bootstrap.servers={controller}\n"
+        f"listeners=PLAINTEXT://{address},CONTROLLER://{controller}\ncontroller.listener.names=CONTROLLER\n"
+        f"log.dirs={cluster.home}/kafka\noffsets.topic.replication.factor=1\ngroup.initial.rebalance.delay.ms=0\n"
+        "log.segment.delete.delay.ms=0\n"
+    )
+    run(*java("kafka.tools.StorageTool"), "format", "--standalone", "-t", "A" * 21 + "Q", "-c", file)
+    cluster.start("kafka-output", *java("kafka.Kafka"), file)
+    until("Kafka listens", lambda: socket.socket().connect_ex(("127.0.0.1", int(address.split(":")[1]))) == 0)
+    return address
+
+
+def turn(address, topic, configs, size):
+    """Yields the speed of producing, and of consuming."""
+    topics = [*java("tools.TopicCommand"), "--bootstrap-server", address, "--topic", topic]
+    if address == cluster.bootstrap:
+        # Kafka's tool refuses the names of configs that it does not know.
+        cluster.tidelog("topic", "create", topic, "--partitions", 1, *configs)
+    else:
+        run(*topics, "--create", "--partitions", 1, *configs)
+    load = f"--topic {topic} --num-records {RECORDS[size]} --record-size {size} --throughput -1 --producer-props"
+    settings = f"bootstrap.servers={address} acks=all linger.ms=5 batch.size=131072"
+    yield float(
+        re.findall(r"([\d.]+) MB/sec", run(*java("tools.ProducerPerformance"), *f"{load} {settings}".split()))[-1]
+    )
+    load = f"--bootstrap-server {address} --topic {topic} --messages {RECORDS[size]}"
+    # The column fetch.MB.sec leaves out the time to join the group.
+    yield float(run(*java("tools.ConsumerPerformance"), *load.split()).splitlines()[-1].split(",")[8])
+    run(*topics, "--delete")
+
+
+with Cluster(sys.argv[1], brokers=1) as cluster:
+    addresses, rows = {"Tidelog": cluster.bootstrap, "Kafka": start_kafka(cluster)}, {}
+    for number in range(int(sys.argv[2]) if sys.argv[2:] else 3):
+        for size, (durability, configs) in ((size, it) for size in RECORDS for it in DURABILITY.items()):
+            for system, address in addresses.items():
+                produced, consumed = turn(address, f"t-{number}-{size}-{durability[0]}", configs[system], size)
+                rows.setdefault(f"produce {size} B, {durability}", {}).setdefault(system, []).append(produced)
+                rows.setdefault(f"consume {size} B", {}).setdefault(system, []).append(consumed)
+    print("| MB/s | Tidelog | Kafka |\n|---|---|---|")
+    for row, systems in sorted(rows.items(), reverse=True):
+        cells = (f"{statistics.median(it):.0f} ({min(it):.0f} to {max(it):.0f})" for it in systems.values())
+        print(f"| {row} | {' | '.join(cells)} |")

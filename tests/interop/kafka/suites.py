@@ -1,0 +1,81 @@
+"""Runs the test suites of Kafka clients against a broker: suites.py TIDELOG [SUITE...]
+
+A suite fails if a test in `passing/SUITE.txt` does not pass. Tests that pass for the first time are added there. The
+suites in Python need a clone of their repository, in the folder that KAFKA_INTEROP_SOURCES names.
+"""
+
+import os
+import re
+import subprocess
+import sys
+from functools import partial
+from pathlib import Path
+
+from cluster import HERE, Cluster, Skipped, each, installed, python
+
+
+def output(command, folder, **variables):
+    environment = os.environ | {name: str(value) for name, value in variables.items()}
+    return subprocess.run([str(word) for word in command], cwd=folder, env=environment, capture_output=True, text=True)
+
+
+def pytest(repository, packages, files, **variables):
+    folder = Path(os.environ.get("KAFKA_INTEROP_SOURCES", ".")) / repository.split("/")[1]
+    if not folder.exists():
+        raise Skipped(f"git clone https://github.com/{repository} {folder}")
+    command = [
+        python(*packages, "pytest", "pytest-timeout"),
+        "-m",
+        "pytest",
+        "-v",
+        "--timeout=60",
+        "--timeout-method=signal",
+        *files,
+    ]
+    text = output(command, folder, **variables).stdout
+    print(text, file=open(os.environ.get("KAFKA_INTEROP_REPORT", os.devnull), "a"))
+    return {name: state == "PASSED" for name, state in re.findall(r"^\S*/(\S+\.py::.+?) ([A-Z]{5,})\b", text, re.M)}
+
+
+def kafka_python(cluster):
+    # The other files start a Kafka of their own.
+    files = [f"test/integration/test_{part}_integration.py" for part in ("admin", "consumer", "producer")]
+    packages = ["pytest-mock", "py", "lz4", "xxhash", "zstandard", "python-snappy"]
+    variables = {"KAFKA_URI": f"kafka://{cluster.bootstrap}", "KAFKA_VERSION": "3.0.0", "KAFKA_ROOT": cluster.home}
+    return pytest("dpkp/kafka-python", packages, files, **variables)
+
+
+def confluent_kafka(cluster):
+    # The other folders need a schema registry or share groups.
+    files = [f"tests/integration/{part}" for part in ("admin", "consumer", "producer")]
+    # This test downloads and starts a Kafka of its own.
+    files.append("--ignore=tests/integration/admin/test_describe_operations.py")
+    packages = ["trivup", "confluent-kafka[avro,json,protobuf,schemaregistry]==2.16.2", "pytest-asyncio"]
+    return pytest("confluentinc/confluent-kafka-python", packages, files, BROKERS=cluster.bootstrap)
+
+
+def franz_go(cluster):
+    package = "github.com/twmb/franz-go/pkg/kgo"
+    build = ["go", "get", "-t", f"{package}@v1.22.3"], ["go", "test", "-c", package]
+    folder, results = installed("kgo", {"go.mod": "module suite\n"}, *build), {}
+    variables = {"KGO_SEEDS": cluster.bootstrap, "KGO_TEST_RF": 1, "KGO_TEST_RECORDS": 20000}
+    # One process for each test, because a test that hangs ends its process.
+    for name in output(["./kgo.test", "-test.list", "^Test"], folder, **variables).stdout.split():
+        text = output(["./kgo.test", "-test.v", "-test.timeout=90s", f"-test.run=^{name}$"], folder, **variables).stdout
+        results[name] = f"--- PASS: {name} " in text
+        print(text[-3000:] * (not results[name]), file=open(os.environ.get("KAFKA_INTEROP_REPORT", os.devnull), "a"))
+    return results
+
+
+def check(name, suite):
+    with Cluster(sys.argv[1], brokers=1, auto_create_topics="true", num_partitions=4) as cluster:
+        results = suite(cluster)
+    file, passed = HERE / f"passing/{name}.txt", {test for test, has_passed in results.items() if has_passed}
+    known = set(file.read_text().splitlines()) if file.exists() else set()
+    file.write_text("".join(f"{test}\n" for test in sorted(known | passed)))
+    assert known <= passed, f"these tests no longer pass: {sorted(known - passed)}"
+    return f"{len(passed)} of {len(results)} pass"
+
+
+SUITES = {"kafka-python": kafka_python, "confluent-kafka": confluent_kafka, "franz-go": franz_go}
+each({name: partial(check, name, suite) for name, suite in SUITES.items()}, sys.argv[2:])

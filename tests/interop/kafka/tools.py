@@ -1,0 +1,213 @@
+"""Runs Kafka's tools, Connect, Streams and kcat against brokers: tools.py TIDELOG [CHECK...]"""
+
+import json
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import urllib.request
+
+from cluster import HERE, Cluster, Skipped, each, java, run, until
+
+LINES = "".join(f"line {number} {'text ' * (number % 50)}\n" for number in range(2000))
+PASSWORD = "a password for this test"
+
+
+def kcat(*arguments, **options):
+    if not shutil.which("kcat"):
+        raise Skipped("kcat is not installed")
+    return run("kcat", *arguments, **options)
+
+
+def with_kcat():
+    with Cluster(sys.argv[1]) as cluster:
+        for codec in ("none", "gzip", "snappy", "lz4", "zstd"):
+            cluster.tidelog("topic", "create", codec, "-p", 1)
+            kcat("-b", cluster.bootstrap, "-P", "-t", codec, "-z", codec, "-H", "h=1", input=LINES)
+            assert kcat("-b", cluster.bootstrap, "-C", "-t", codec, "-e", "-q") == LINES
+            assert cluster.tidelog("consume", codec, "-o", ":end") == LINES
+        assert len(json.loads(kcat("-b", cluster.bootstrap, "-L", "-J"))["brokers"]) == 3
+        assert kcat("-b", cluster.bootstrap, "-G", "g", "-o", "beginning", "-e", "-q", "zstd") == LINES
+        assert "offset 0" in kcat("-b", cluster.bootstrap, "-Q", "-t", "zstd:0:1")
+
+
+def console():
+    with Cluster(sys.argv[1]) as cluster:
+
+        def tool(name, line, **options):
+            return run(*java(f"tools.{name}"), "--bootstrap-server", cluster.bootstrap, *line.split(), **options)
+
+        def groups(line):
+            return tool("consumer.group.ConsumerGroupCommand", line)
+
+        tool("TopicCommand", "--create --topic t --partitions 1 --replication-factor 3 --config retention.ms=-1")
+        tool("ConsoleProducer", "--topic t --compression-codec snappy", input=LINES)
+        assert tool("consumer.ConsoleConsumer", "--topic t --group g --from-beginning --max-messages 2000") == LINES
+        tool("TopicCommand", "--alter --topic t --partitions 2")
+        run(
+            *java("kafka.admin.ConfigCommand"),
+            "--bootstrap-server",
+            cluster.bootstrap,
+            "--topic",
+            "t",
+            "--alter",
+            "--add-config",
+            "max.message.bytes=2000000",
+        )
+        described = tool("TopicCommand", "--describe --topic t")
+        assert all(part in described for part in ["PartitionCount: 2", "retention.ms=-1", "bytes=2000000"]), described
+        assert tool("GetOffsetShell", "--topic t").split() == ["t:0:2000", "t:1:0"]
+        assert groups("--list").split() == ["g"] and "2000" in groups("--describe --group g")
+        groups("--reset-offsets --group g --topic t:0 --to-offset 1999 --execute")
+        assert cluster.tidelog("consume", "t", "--group", "g", "-n", 1).startswith("line 1999")
+        groups("--delete --group g")
+        tool("TopicCommand", "--delete --topic t")
+        assert "t" not in tool("TopicCommand", "--list").split()
+
+
+def verifiable():
+    """Kafka's own checks of producers and consumers, while a broker is killed."""
+    with Cluster(sys.argv[1]) as cluster:
+
+        def events(file, name):
+            return [event for event in map(json.loads, cluster.lines(file)) if event["name"] == name]
+
+        def consumed():
+            return {event["value"] for file in "ab" for event in events(file, "record_data")}
+
+        cluster.tidelog("topic", "create", "t", "-p", 3)
+        where = ["--bootstrap-server", cluster.bootstrap, "--topic", "t"]
+        for name in "ab":
+            cluster.start(name, *java("tools.VerifiableConsumer"), *where, "--group-id", "g", "--verbose")
+        load = ["--max-messages", 10000, "--throughput", 500, "--acks", -1]
+        producer = cluster.start("p", *java("tools.VerifiableProducer"), *where, *load)
+        until("records are consumed", lambda: len(consumed()) > 1000)
+        cluster.tidelog("dev", "kill", 1)
+        producer.wait(120)
+        acknowledged = {event["value"] for event in events("p", "producer_send_success")}
+        until("all acknowledged records are consumed", lambda: acknowledged <= consumed())
+        assert acknowledged <= set(cluster.tidelog("consume", "t", "-o", ":end").split()) and len(acknowledged) > 5000
+        return f"{len(acknowledged)} of 10000 acknowledged, all consumed"
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+def properties(path, settings):
+    path.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
+    return path
+
+
+def connect():
+    """A distributed worker copies a file through a topic, and continues after a restart."""
+    with Cluster(sys.argv[1]) as cluster:
+        rest, text = f"http://127.0.0.1:{free_port()}", "org.apache.kafka.connect.storage.StringConverter"
+        settings = {
+            "bootstrap.servers": cluster.bootstrap,
+            "group.id": "connect",
+            "listeners": rest,
+            "key.converter": text,
+            "value.converter": text,
+            "plugin.discovery": "service_load",
+            "offset.storage.partitions": 2,
+            "scheduled.rebalance.max.delay.ms": 0,
+            **{f"{kind}.storage.topic": f"connect-{kind}" for kind in ("config", "offset", "status")},
+        }
+        worker = [*java("connect.cli.ConnectDistributed"), properties(cluster.home / "worker", settings)]
+
+        def put(kind, settings):
+            body = json.dumps({"connector.class": f"FileStream{kind}", "file": str(cluster.home / kind), **settings})
+            request = urllib.request.Request(f"{rest}/connectors/{kind}/config", body.encode(), method="PUT")
+            request.add_header("content-type", "application/json")
+            try:
+                return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request)
+            except OSError:
+                return None
+
+        cluster.tidelog("topic", "create", "t", "-p", 1)
+        for rounds in (1, 2):
+            with open(cluster.home / "Source", "a") as source:
+                source.write(LINES)
+            started = cluster.start("worker-output", *worker)
+            until("the connectors exist", lambda: put("Source", {"topic": "t"}) and put("Sink", {"topics": "t"}))
+            until("the file is copied", lambda: cluster.lines("Sink") == (LINES * rounds).splitlines())
+            started.terminate()
+            started.wait(60)
+
+
+def streams():
+    """A word count, which needs a repartition topic and a compacted changelog."""
+    with Cluster(sys.argv[1]) as cluster:
+        for topic in ("text", "counts"):
+            cluster.tidelog("topic", "create", topic, "-p", 2)
+        cluster.tidelog("produce", "text", input=LINES)
+        cluster.start("streams", *java("")[:-1], HERE / "WordCount.java", cluster.bootstrap, cluster.home / "state")
+        expected = f"text={LINES.count('text')}"
+        until(
+            "all words are counted",
+            lambda: expected in cluster.tidelog("consume", "counts", "-o", ":end", "-f", "%k=%v\n"),
+        )
+
+
+def transactions():
+    with Cluster(sys.argv[1], brokers=1) as cluster:
+        cluster.tidelog("topic", "create", "t")
+        load = "--topic t --num-records 1 --record-size 1 --throughput -1 --transactional-id a --producer-props"
+        commands = [[*java("tools.ProducerPerformance"), *load.split(), f"bootstrap.servers={cluster.bootstrap}"]]
+        commands += [["kcat", "-b", cluster.bootstrap, "-P", "-t", "t", "-X", "transactional.id=a"]] * bool(
+            shutil.which("kcat")
+        )
+        for command in commands:
+            done = subprocess.run(command, input="a\n", capture_output=True, text=True, timeout=25)
+            assert done.returncode != 0 and "does not support transactions" in done.stderr, done
+
+
+def logins():
+    """Every mechanism of SASL, over TLS."""
+    with Cluster(sys.argv[1], brokers=1) as cluster:
+        home, address = cluster.home, f"127.0.0.1:{free_port()}"
+        (home / "password").write_text(PASSWORD)
+        os.chmod(home / "password", 0o600)
+        serve = f"serve --data-dir {home}/data --listen {address} --http 127.0.0.1:0 --tls required"
+        cluster.start("broker", cluster.program, *serve.split(), "--admin-password-file", home / "password")
+        until("the broker serves", lambda: cluster.lines("broker"))
+        (home / "ca.pem").write_text(cluster.tidelog("cluster", "ca", "--data-dir", home / "data"))
+        cluster.environment |= {"TIDELOG_BOOTSTRAP": address, "TIDELOG_CA_FILE": str(home / "ca.pem")}
+        cluster.tidelog("login", "--user", "admin", "--password-stdin", input=PASSWORD)
+        cluster.tidelog("topic", "create", "t")
+        token = cluster.tidelog("token", "create").strip()
+        for mechanism, password in [
+            ("SCRAM-SHA-256", PASSWORD),
+            ("SCRAM-SHA-512", PASSWORD),
+            ("PLAIN", PASSWORD),
+            ("PLAIN", token),
+        ]:
+            module = "plain.Plain" if mechanism == "PLAIN" else "scram.Scram"
+            login = (
+                f'org.apache.kafka.common.security.{module}LoginModule required username="admin" password="{password}";'
+            )
+            settings = {"security.protocol": "SASL_SSL", "sasl.mechanism": mechanism}
+            own = {"sasl.jaas.config": login, "ssl.truststore.type": "PEM", "ssl.truststore.location": home / "ca.pem"}
+            run(
+                *java("tools.ConsoleProducer"),
+                "--bootstrap-server",
+                address,
+                "--topic",
+                "t",
+                "--producer.config",
+                properties(home / "java", settings | own),
+                input="java\n",
+            )
+            own = {"sasl.username": "admin", "sasl.password": password, "ssl.ca.location": home / "ca.pem"}
+            kcat("-b", address, "-F", properties(home / "kcat", settings | own), "-P", "-t", "t", input="kcat\n")
+        assert cluster.tidelog("consume", "t", "-o", ":end") == "java\nkcat\n" * 4
+        cluster.environment.pop("TIDELOG_BOOTSTRAP")
+
+
+CHECKS = {"kcat": with_kcat} | {
+    check.__name__: check for check in (console, verifiable, connect, streams, transactions, logins)
+}
+each(CHECKS, sys.argv[2:])
