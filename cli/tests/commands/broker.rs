@@ -1,13 +1,14 @@
 //! Runs a broker as a child process, and kills it when the test ends.
 
-use std::net::TcpListener;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Mutex;
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 
 use crate::process::{Lines, Process};
 use crate::shell::Shell;
@@ -32,10 +33,17 @@ impl Deref for Broker {
     }
 }
 
-/// Returns addresses that no process is listening on.
+/// Returns addresses that no process is listening on. On Linux, a socket that does not listen stays bound to each, so
+/// that the system gives the port to no other test. A broker can still listen there.
 pub(crate) fn free_addresses<const N: usize>() -> [String; N] {
-    let listeners = std::array::from_fn::<_, N, _>(|_| TcpListener::bind("127.0.0.1:0").unwrap());
-    listeners.map(|listener| listener.local_addr().unwrap().to_string())
+    static RESERVED: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
+    let sockets = std::array::from_fn::<_, N, _>(|_| TcpSocket::new_v4().unwrap());
+    let addresses = sockets.each_ref().map(|socket| {
+        socket.set_reuseaddr(true).and_then(|()| socket.bind(([127, 0, 0, 1], 0).into())).unwrap();
+        socket.local_addr().unwrap().to_string()
+    });
+    RESERVED.lock().unwrap().extend(sockets.into_iter().filter(|_| cfg!(target_os = "linux")));
+    addresses
 }
 
 /// Builds a `tidelog serve` command. `configs` is a space-separated list of `key=value` pairs.

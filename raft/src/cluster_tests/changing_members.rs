@@ -15,7 +15,7 @@ use crate::replica_id::ReplicaId;
 /// Coordinators could not apply that entry, so every replica of the group stopped, even after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumer_groups_stay_available_while_a_replica_joins() {
-    let machines = Machines::new(4).await;
+    let machines = Machines::new(4);
     let brokers = machines.start_all();
     let initial_voters = replicas(1..=3);
     let mut groups = Vec::new();
@@ -49,7 +49,7 @@ async fn consumer_groups_stay_available_while_a_replica_joins() {
 /// unregistered the new replica, which then got no messages from its leader until a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reopened_replica_stays_reachable_when_the_closed_one_is_dropped_late() {
-    let machines = Machines::new(3).await;
+    let machines = Machines::new(3);
     let brokers = machines.start_all();
     let initial_voters = replicas(1..=3);
     let groups = [brokers[0].open(&initial_voters).await, brokers[1].open(&initial_voters).await];

@@ -34,7 +34,7 @@ async fn records_have_the_append_time_of_their_entry_on_every_replica() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn brokers_measure_how_far_their_clocks_differ() {
-    let machines = Machines::new(2).await;
+    let machines = Machines::new(2);
     let ahead = RunningMachine::new(SimulatedEnvironment::new(1));
     ahead.machine.set_now_ms(RealEnvironment::new().now_ms() + 3_600_000);
     let first = machines.start_on(Arc::new(ahead.machine.clone()), 1, None);

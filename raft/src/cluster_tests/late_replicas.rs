@@ -49,7 +49,7 @@ async fn compact(group: &Group) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_that_missed_deleted_records_resumes_after_them() {
-    let machines = Machines::new(3).await;
+    let machines = Machines::new(3);
     let mut brokers = machines.start_all();
     let cluster = brokers[0].host.me().identity.cluster_id;
     let initial_voters = replicas(1..=3);
@@ -82,7 +82,7 @@ async fn replica_that_missed_deleted_records_resumes_after_them() {
 /// durable. After a crash between those two steps, the replica could not be opened.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_opens_without_the_snapshot_of_its_purge_mark() {
-    let machines = Machines::new(1).await;
+    let machines = Machines::new(1);
     let broker = machines.start(1, None);
     let group = broker.open(&replicas(1..=1)).await;
     let config = LogConfig { segment_bytes: 4096, ..LogConfig::default() };
@@ -103,7 +103,7 @@ async fn replica_opens_without_the_snapshot_of_its_purge_mark() {
 /// When a follower loses its disk, the leader must forget how far that follower had replicated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rebuilt_replica_of_two_counts_only_after_it_has_caught_up() {
-    let machines = Machines::new(2).await;
+    let machines = Machines::new(2);
     let first = machines.start(1, None);
     let cluster = Some(first.host.me().identity.cluster_id);
     let second = machines.start(2, cluster);
@@ -138,7 +138,7 @@ async fn rebuilt_replica_of_two_counts_only_after_it_has_caught_up() {
 /// Compaction removes entries, but the remaining records must still reach new replicas.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn late_replica_of_a_compacted_topic_gets_every_remaining_record() {
-    let machines = Machines::new(3).await;
+    let machines = Machines::new(3);
     let brokers = machines.start_all();
     let initial_voters = replicas(1..=3);
     let groups = [brokers[0].open(&initial_voters).await, brokers[1].open(&initial_voters).await];
@@ -248,7 +248,7 @@ async fn damaged_segment_is_repaired_from_other_replicas() {
 /// Offset commits are deleted from the log once a snapshot covers them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn late_replica_of_a_coordinator_gets_all_committed_offsets() {
-    let machines = Machines::new(3).await;
+    let machines = Machines::new(3);
     let brokers = machines.start_all();
     let initial_voters = replicas(1..=3);
     let open = |broker: usize| brokers[broker].open_kind(&initial_voters, GroupKind::ConsumerGroups);

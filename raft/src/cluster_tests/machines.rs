@@ -1,6 +1,8 @@
 //! Test fixtures: brokers that each have their own directory and port, and the replicas that run on them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::batch::{ProducerStamp, RecordBatch};
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId};
-use tokio::net::TcpListener;
+use tokio::net::TcpSocket;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Server;
@@ -51,18 +53,29 @@ impl Drop for Broker {
 pub(crate) struct Machines {
     pub(crate) dir: TempDir,
     pub(crate) addresses: BTreeMap<BrokerId, Address>,
+    /// Sockets that are bound but do not listen. They keep other tests from the port of a broker that is down. Only
+    /// Linux lets the broker bind the port as well.
+    _reserved: Vec<TcpSocket>,
+}
+
+fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address).map(|()| socket)
 }
 
 impl Machines {
-    pub(crate) async fn new(count: u32) -> Self {
+    pub(crate) fn new(count: u32) -> Self {
         log_for_tests();
-        let mut addresses = BTreeMap::new();
+        let (mut addresses, mut reserved) = (BTreeMap::new(), Vec::new());
         for id in 1..=count {
-            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-            let address = listener.local_addr().expect("it is bound").to_string();
+            let socket = bound(([127, 0, 0, 1], 0).into()).expect("a port");
+            let address = socket.local_addr().expect("it is bound").to_string();
             addresses.insert(BrokerId::new(id), Address::new(address).expect("an address"));
+            reserved.push(socket);
         }
-        Self { dir: tempfile::tempdir().expect("a directory"), addresses }
+        reserved.retain(|_| cfg!(target_os = "linux"));
+        Self { dir: tempfile::tempdir().expect("a directory"), addresses, _reserved: reserved }
     }
 
     /// Starts a broker. It joins the cluster `cluster_id`, or creates a new cluster if that is `None`.
@@ -79,13 +92,8 @@ impl Machines {
         let host = Host::open(disk, &dir, broker_id, config).expect("it opens");
         let address = self.addresses[&broker_id].as_str().to_owned();
         let address = address.parse().expect("an address");
-        let bind = || {
-            let socket = tokio::net::TcpSocket::new_v4()?;
-            socket.set_reuseaddr(true)?;
-            socket.bind(address)?;
-            socket.listen(64)
-        };
-        // Retry the bind: while the broker was down, a connection of another test may have taken its port.
+        let bind = || bound(address)?.listen(64);
+        // Retry the bind: the broker's previous threads may not have closed their listener yet.
         let tries =
             std::iter::repeat_with(|| bind().inspect_err(|_| std::thread::park_timeout(Duration::from_millis(10))));
         let listener = tries.take(1000).find_map(Result::ok).expect("its own port");
@@ -159,7 +167,7 @@ pub(crate) fn sequenced(sequence: u32, value: &str) -> RecordBatch {
 
 /// Starts three brokers, each with a replica of the same partition.
 pub(crate) async fn three_replicas() -> (Machines, Vec<Broker>, [Group; 3]) {
-    let machines = Machines::new(3).await;
+    let machines = Machines::new(3);
     let brokers = machines.start_all();
     let groups = open_on(&brokers).await;
     (machines, brokers, groups)

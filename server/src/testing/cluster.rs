@@ -16,7 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ use futures_util::future::{BoxFuture, try_join_all};
 use tempfile::TempDir;
 use tidelog_proto::api::TopicSelector;
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicName};
+use tokio::net::TcpSocket;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, sleep};
 
@@ -55,6 +56,8 @@ struct TestBroker {
     /// The broker's address, which stays the same across restarts.
     address: SocketAddr,
     running: Option<Running>,
+    /// Is bound but does not listen, so that the system gives the port to no other socket while the broker is down.
+    _reserved: Option<TcpSocket>,
 }
 
 #[derive(Debug)]
@@ -107,19 +110,26 @@ impl TestCluster {
         async move {
             let configs = configs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
             let mut cluster = Self { path, _temporary: temporary, configs, brokers: BTreeMap::new() };
-            let first = cluster.run(1, None, None).await?;
-            let address = first.broker.address();
-            cluster.brokers.insert(1, TestBroker { address, running: Some(first) });
-            let others = (2..=count).map(|id| cluster.run(id, None, Some(address)));
-            let others = try_join_all(others).await?;
-            for (id, running) in (2..).zip(others) {
-                let address = running.broker.address();
-                cluster.brokers.insert(id, TestBroker { address, running: Some(running) });
-            }
+            let first = cluster.add(1, None).await?;
+            let others = try_join_all((2..=count).map(|id| cluster.add(id, Some(first.address)))).await?;
+            cluster.brokers.extend((1..).zip([first].into_iter().chain(others)));
             cluster.wait_for_voters().await?;
             Ok(cluster)
         }
         .boxed()
+    }
+
+    /// Starts a broker for the first time, on a free port.
+    async fn add(&self, id: u32, join: Option<SocketAddr>) -> Result<TestBroker, TestClusterError> {
+        let reserve = || {
+            let socket = TcpSocket::new_v4()?;
+            socket.set_reuseaddr(true)?;
+            socket.bind((Ipv4Addr::LOCALHOST, 0).into()).map(|()| socket)
+        };
+        // Only Linux lets the broker bind the port as well.
+        let reserved = cfg!(target_os = "linux").then(reserve).transpose().map_err(TestClusterError::Io)?;
+        let running = self.run(id, reserved.as_ref().and_then(|socket| socket.local_addr().ok()), join).await?;
+        Ok(TestBroker { address: running.broker.address(), running: Some(running), _reserved: reserved })
     }
 
     /// Starts a broker with its own threads.
