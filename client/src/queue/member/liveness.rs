@@ -12,15 +12,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::Frame;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::connection::pool::KEEP_ALIVE_TIMEOUT;
 
-/// An idle stream is probed after this many consecutive checks have found no traffic. By default, that is every 29 s.
-/// A broker pings a connection after 30 s of silence, so the probe saves the broker that ping.
-const IDLE_CHECKS: u32 = 13;
+/// An idle stream is probed at the first check after this many keep-alive intervals of silence: by default, after 28 to
+/// 30 s. A broker pings a connection after 30 s of silence, so the probe saves the broker that ping.
+const IDLE_INTERVALS: u32 = 7;
 
 /// A stream counts as idle after this many consecutive checks have found no traffic.
 const CHECKS_UNTIL_IDLE: u32 = 3;
@@ -45,7 +45,8 @@ impl Liveness {
     }
 
     /// Waits until the stream is found to be broken. Calls `probe` when the stream has been silent for too long. If no
-    /// answer arrives in time, returns how long it waited for the answer. Calls `idle` whenever the stream becomes idle.
+    /// answer arrives in time, returns how long it waited for the answer. Calls `idle` whenever the stream becomes
+    /// idle.
     pub(super) async fn broken(
         &self,
         interval: Duration,
@@ -54,17 +55,23 @@ impl Liveness {
         idle: impl Fn(),
     ) -> Duration {
         let (mut silent_checks, mut timeout) = (0, connect_timeout.max(KEEP_ALIVE_TIMEOUT));
+        let mut silent_since = Instant::now();
         loop {
+            let previous_check = Instant::now();
             sleep(interval / 2).await;
-            if !self.has_received.swap(false, Ordering::Relaxed) {
+            if self.has_received.swap(false, Ordering::Relaxed) {
+                silent_since = previous_check;
+            } else {
                 silent_checks += 1;
                 if silent_checks == CHECKS_UNTIL_IDLE {
                     idle();
                 }
-                if !self.has_sent.swap(false, Ordering::Relaxed) && silent_checks < IDLE_CHECKS {
+                let is_due = silent_since.elapsed() >= interval.saturating_mul(IDLE_INTERVALS);
+                if !self.has_sent.swap(false, Ordering::Relaxed) && !is_due {
                     continue;
                 }
                 probe();
+                silent_since = Instant::now();
                 sleep(timeout).await;
                 if !self.has_received.swap(false, Ordering::Relaxed) {
                     return timeout;
@@ -104,19 +111,18 @@ mod tests {
     /// With a longer interval, a broker would ping each idle member and then answer its probe as well.
     #[tokio::test(start_paused = true)]
     async fn an_idle_stream_is_probed_before_the_broker_would_ping() {
-        let (liveness, last) = (Liveness::default(), Cell::new(tokio::time::Instant::now()));
-        liveness.has_received.store(true, Ordering::Relaxed);
-        let broken = liveness.broken(
-            KEEP_ALIVE_INTERVAL,
-            Duration::ZERO,
-            || {
-                assert!(last.replace(tokio::time::Instant::now()).elapsed() < Duration::from_secs(30));
+        for (has_received, connect_timeout) in [(true, 0), (false, 5), (false, 10)] {
+            let (liveness, last) = (Liveness::default(), Cell::new(Instant::now()));
+            liveness.note_request();
+            liveness.has_received.store(has_received, Ordering::Relaxed);
+            let probe = || {
+                assert!(last.replace(Instant::now()).elapsed() < Duration::from_secs(30));
                 liveness.has_received.store(true, Ordering::Relaxed);
-            },
-            || (),
-        );
-        assert!(timeout(Duration::from_secs(100), broken).await.is_err());
-        assert!(last.get().elapsed() < Duration::from_secs(30));
+            };
+            let broken = liveness.broken(KEEP_ALIVE_INTERVAL, Duration::from_secs(connect_timeout), probe, || ());
+            assert!(timeout(Duration::from_secs(100), broken).await.is_err());
+            assert!(last.get().elapsed() < Duration::from_secs(30));
+        }
     }
 
     #[tokio::test(start_paused = true)]

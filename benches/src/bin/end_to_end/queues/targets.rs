@@ -143,6 +143,6 @@ fn idle(tidelog: &Tidelog, scale: &Scale) -> Outcome<Vec<f64>> {
     let joined = tidelog.runtime.block_on(async { tokio::time::timeout(PATIENCE, join).await });
     joined.map_err(|_| "the idle members did not join in time")??;
     // Measure the steady state: a client closes its unused connections some seconds after it has joined.
-    tidelog.runtime.block_on(async { tokio::time::sleep(Duration::from_secs(scale.idle_seconds / 3)).await });
+    tidelog.runtime.block_on(async { tokio::time::sleep(Duration::from_secs(scale.idle_seconds * 2 / 3)).await });
     Ok(vec![without_members, percent()? - without_members])
 }
