@@ -1,8 +1,10 @@
 //! Every path of the HTTP port, for each kind of caller.
 
+use serde_json::Value;
+
 use super::{PASSWORD, secured, token};
 use crate::broker::Broker;
-use crate::http::{ask, post};
+use crate::http::{ask, post, text};
 use crate::process::poll;
 
 const PAGES: &str = "/ /brokers /alerts /topics /groups /groups/payroll /queues/payslips /queues/payslips/dlq";
@@ -55,25 +57,86 @@ fn each_path_serves_what_the_rules_of_its_caller_allow() {
         assert!(get(&broker, path, &root).1.contains("confidential"), "{path}");
     }
 
-    let (http, create) = (&broker.http_address, ("/topics", "name=new&partitions=1"));
-    for header in [anonymous, &invalid, &nothing, &monitor] {
-        submit(&broker, create, http, header);
-    }
-    assert_eq!(submit(&broker, create, "other.example", &root).0, 403);
-    admin.refuses("topic describe new", "new");
-    submit(&broker, create, http, &root);
-    admin.done("topic describe new");
-    for (event, principal, call) in [
-        ("unauthenticated", "(anonymous)", "/metrics"),
-        ("refused", "nothing", "/metrics"),
-        ("change", "root", "CreateTopics"),
-    ] {
+    for (event, principal, call) in [("unauthenticated", "(anonymous)", "/metrics"), ("refused", "nothing", "/metrics")]
+    {
         poll("the event is in the audit log", || {
             let events = admin.run("consume __audit -o :end").objects();
             events
                 .iter()
                 .find(|it| it["event"] == event && it["principal"] == principal && it["call"] == call)
                 .map(drop)
+        });
+    }
+}
+
+/// Every form that changes the cluster, with valid fields, in an order in which each succeeds.
+const FORMS: [(&str, &str); 19] = [
+    ("/topics", "name=new&partitions=1"),
+    ("/topics/new/records", "value=a"),
+    ("/topics/new/configs", "key=retention_ms&value=3600000"),
+    ("/topics/new/start", "partition=0&before=1&confirmation=new"),
+    ("/topics/new/deletion", "confirmation=new"),
+    ("/groups/billing/offsets", "orders%2F0=0"),
+    ("/queues", "name=other&topic=orders"),
+    ("/queues/other/offsets", "0=0"),
+    ("/queues/other/deletion", "confirmation=other"),
+    ("/queues/emails/configs", "key=lock_ms&value=2m"),
+    ("/queues/emails/pause", ""),
+    ("/queues/emails/resume", ""),
+    ("/queues/emails/tasks", "value=f&delay=1h"),
+    ("/queues/emails/tasks/0/5/cancel", ""),
+    ("/queues/emails/dlq/0/0/edit", "value=fixed"),
+    ("/queues/emails/dlq/0/1/redrive", ""),
+    ("/queues/emails/dlq/0/2/drop", ""),
+    ("/queues/emails/dlq/redrive", "dry_run=redrive&ends=4"),
+    ("/queues/emails/dlq/drop", "ends=5&confirmation=emails"),
+];
+
+#[test]
+fn each_form_changes_nothing_without_its_permission() {
+    let (broker, admin) = secured("");
+    admin.done("topic create orders -p 1");
+    admin.done("queue create emails --topic orders");
+    admin.produce("orders", "a\nb\nc\nd\ne\n");
+    admin.done("consume orders -g billing -o start -n 1");
+    assert_eq!(admin.run("queue consume emails -n 5 --exec 'exit 65'").code, 0);
+    poll("the dead letters are written", || (admin.json("queue dlq emails", "dead_letter").len() == 5).then_some(()));
+    let [nothing, root] = ["nothing", "root --role admin"].map(|user| bearer(&token(&admin, user)));
+    let (anonymous, invalid, stale) = ("accept: */*", bearer("tidelog_invalid"), "cookie: tidelog-local=tidelog_s_x");
+    let state = || {
+        let fields = |line: &str, keys: &str| {
+            let objects = admin.run(&format!("{line} --output json")).objects();
+            Vec::from_iter(
+                objects.iter().flat_map(|it| keys.split(' ').filter_map(|key| it.get(key))).map(Value::to_string),
+            )
+        };
+        [
+            fields("topic describe new", "high_watermark log_start_offset value"),
+            fields("topic describe orders", "high_watermark"),
+            fields("group describe billing", "offset"),
+            fields("queue describe emails", "state value cancelled"),
+            fields("queue describe other", "state first_unsettled_offset"),
+            vec![admin.done("queue dlq emails -f %v")],
+        ]
+    };
+    let (http, mut before) = (&broker.http_address, state());
+    for (number, form) in FORMS.into_iter().enumerate() {
+        // Each form has a user of its own, which identifies its refusal in the audit log.
+        let monitor = bearer(&token(&admin, &format!("monitor-{number} --role monitor")));
+        for header in [anonymous, &invalid, stale, &nothing, &monitor] {
+            let (status, answer) = submit(&broker, form, http, header);
+            assert!(status >= 400 || answer.contains("location: /login"), "{form:?}, {header}: {answer}");
+        }
+        assert_eq!(submit(&broker, form, "other.example", &root).0, 403, "{form:?}");
+        assert_eq!(state(), before, "{form:?}");
+        let (status, answer) = submit(&broker, form, http, &root);
+        assert_eq!(status, 303, "{form:?}: {}", text(&answer));
+        before = poll(form.0, || Some(state()).filter(|after| *after != before && *after == state()));
+    }
+    for (number, (path, _)) in FORMS.into_iter().enumerate() {
+        poll(path, || {
+            let (events, user) = (admin.run("consume __audit -o :end").objects(), format!("monitor-{number}"));
+            events.iter().find(|it| it["event"] == "refused" && it["principal"] == user).map(drop)
         });
     }
 }
