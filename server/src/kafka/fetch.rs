@@ -59,8 +59,11 @@ pub(super) async fn fetch(call: &Call, places: &mut Places, request: fetch::Requ
                 is_complete = true;
                 continue;
             };
+            // If the read stops before this offset, it has reached a limit. Later records are no reason to stop
+            // waiting.
+            let end = reading.high_watermark();
             match reading.read(call, bytes_max.saturating_sub(bytes), bytes == 0).await {
-                Ok(read) => (bytes, is_complete) = (bytes + read, is_complete || reading.has_more()),
+                Ok(read) => (bytes, is_complete) = (bytes + read, is_complete || reading.place.offset() < end),
                 Err(failure) => (*slot, is_complete) = (Err(failure), true),
             }
         }
