@@ -116,7 +116,7 @@ async fn isolated_leader_acknowledges_nothing_and_rejoins_as_follower() {
 /// A stalled disk affects only its own broker, which reports the stall and can transfer its leadership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_with_a_stalled_disk_transfers_leadership() {
-    let machines = Machines::new(3).await;
+    let machines = Machines::new(3);
     let disk = RunningMachine::new(SimulatedEnvironment::new(1));
     let first = machines.start_on(Arc::new(disk.machine.clone()), 1, None);
     let cluster = Some(first.host.me().identity.cluster_id);
@@ -204,7 +204,7 @@ async fn idle_group_fails_over_quickly_and_keeps_the_new_leader_when_the_old_one
 /// Moves an idle group off its leader's broker, by replacing that replica with one on a new broker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_moves_to_another_broker_without_a_long_loss_of_leadership() {
-    let machines = Machines::new(4).await;
+    let machines = Machines::new(4);
     let brokers = machines.start_all();
     let mut groups = Vec::from(open_on(&brokers).await);
     for sequence in 0..10 {
@@ -278,7 +278,7 @@ async fn last_replica_continues_alone_as_a_new_incarnation() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn brokers_join_and_metadata_survive_the_loss_of_the_founder() {
-    let machines = Machines::new(3).await;
+    let machines = Machines::new(3);
     let mut brokers = machines.start_all();
     let mut metadata: Vec<MetadataGroup> = Vec::new();
     for broker in &brokers {

@@ -2,7 +2,7 @@
 
 pub(crate) mod brokers;
 pub(crate) mod change;
-mod checks;
+pub(crate) mod checks;
 pub(crate) mod describe;
 pub(crate) mod metadata_calls;
 pub(crate) mod producer_ids;

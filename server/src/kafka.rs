@@ -11,8 +11,9 @@
 //! - `sasl`: logins
 //! - `metadata`, `produce`, `fetch`, `list_offsets`: records
 //! - `groups`, `offsets`, `group_admin`: consumer groups
-//! - `topics`, `configs`: administration
+//! - `topics`, `configs`, `replicas`, `acls`: administration
 
+mod acls;
 pub mod apis;
 mod call;
 pub(crate) mod codec;
@@ -27,6 +28,7 @@ mod list_offsets;
 mod metadata;
 mod offsets;
 mod produce;
+mod replicas;
 mod sasl;
 #[cfg(test)]
 mod tests;

@@ -20,6 +20,6 @@ pub(crate) mod startup;
 mod tokens;
 pub(crate) mod trust;
 pub(crate) mod upkeep;
-mod users;
+pub(crate) mod users;
 
 pub use error::SecurityStartError;

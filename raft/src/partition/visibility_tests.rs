@@ -68,7 +68,7 @@ async fn snapshot_is_visible_only_after_the_log_restarts() {
 /// a full disk therefore acknowledged entries that existed only in memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vote_does_not_acknowledge_unsynced_entries() {
-    let machines = Machines::new(2).await;
+    let machines = Machines::new(2);
     let disk = RunningMachine::new(SimulatedEnvironment::new(1));
     let first = machines.start(1, None);
     let second = machines.start_on(Arc::new(disk.machine.clone()), 2, Some(first.host.me().identity.cluster_id));

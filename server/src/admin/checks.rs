@@ -21,7 +21,7 @@ use crate::reply_error;
 const ITEMS_MAX: usize = 1000;
 
 /// Rejects a call with too many items.
-pub(super) fn check_count(field: &str, count: usize) -> Result<(), Status> {
+pub(crate) fn check_count(field: &str, count: usize) -> Result<(), Status> {
     reply_error::check_limit("items_max", ITEMS_MAX, count, || format!("{field} has {count} items"))
 }
 

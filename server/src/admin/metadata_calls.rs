@@ -133,7 +133,7 @@ async fn create_missing(node: &Node, access: &Access, selectors: &[Result<TopicS
         .collect();
     for name in &names {
         let topic = v1::NewTopic { name: name.as_str().to_owned(), ..Default::default() };
-        if let Err(error) = topics::create::create(node, access, &topic, false).await
+        if let Err(error) = topics::create::create(node, access, &topic, &[], false).await
             && error.known_code() != Some(ErrorCode::TopicAlreadyExists)
         {
             tracing::warn!(topic = %name, error = %error.message, "failed to create topic automatically");

@@ -44,6 +44,7 @@ pub(crate) async fn create(node: &Node) -> Result<(), v1::Error> {
         // Not needed for this topic: the function `grow` adds replicas as brokers join, whatever the cluster version.
         replicas_wanted: None,
         configs: &configs,
+        assigned: &[],
         validate_only: false,
     };
     create_planned(node, plan).await.map(drop)

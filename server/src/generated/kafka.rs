@@ -30,6 +30,40 @@ pub(crate) mod alter_configs {
     }
 }
 
+pub(crate) mod alter_partition_reassignments {
+    use super::*;
+    api!("AlterPartitionReassignments", key 45, versions 0..=0, flexible 0);
+    messages! {
+        Request {
+            [0..=0] timeout_ms: i32 = 60000;
+            [0..=0] topics: Vec<ReassignableTopic>;
+        }
+        ReassignableTopic {
+            [0..=0] name: String;
+            [0..=0] partitions: Vec<ReassignablePartition>;
+        }
+        ReassignablePartition {
+            [0..=0] partition_index: i32;
+            [0..=0] replicas: Option<Vec<i32>>;
+        }
+        Response {
+            [0..=0] throttle_time_ms: i32;
+            [0..=0] error_code: i16;
+            [0..=0] error_message: Option<String>;
+            [0..=0] responses: Vec<ReassignableTopicResponse>;
+        }
+        ReassignableTopicResponse {
+            [0..=0] name: String;
+            [0..=0] partitions: Vec<ReassignablePartitionResponse>;
+        }
+        ReassignablePartitionResponse {
+            [0..=0] partition_index: i32;
+            [0..=0] error_code: i16;
+            [0..=0] error_message: Option<String>;
+        }
+    }
+}
+
 pub(crate) mod api_versions {
     use super::*;
     api!("ApiVersions", key 18, versions 0..=4, flexible 3);
@@ -47,6 +81,33 @@ pub(crate) mod api_versions {
             [0..=4] api_key: i16;
             [0..=4] min_version: i16;
             [0..=4] max_version: i16;
+        }
+    }
+}
+
+pub(crate) mod create_acls {
+    use super::*;
+    api!("CreateAcls", key 30, versions 1..=3, flexible 2);
+    messages! {
+        Request {
+            [1..=3] creations: Vec<AclCreation>;
+        }
+        AclCreation {
+            [1..=3] resource_type: i8;
+            [1..=3] resource_name: String;
+            [1..=3] resource_pattern_type: i8 = 3;
+            [1..=3] principal: String;
+            [1..=3] host: String;
+            [1..=3] operation: i8;
+            [1..=3] permission_type: i8;
+        }
+        Response {
+            [1..=3] throttle_time_ms: i32;
+            [1..=3] results: Vec<AclCreationResult>;
+        }
+        AclCreationResult {
+            [1..=3] error_code: i16;
+            [1..=3] error_message: Option<String>;
         }
     }
 }
@@ -127,6 +188,45 @@ pub(crate) mod create_topics {
     }
 }
 
+pub(crate) mod delete_acls {
+    use super::*;
+    api!("DeleteAcls", key 31, versions 1..=3, flexible 2);
+    messages! {
+        Request {
+            [1..=3] filters: Vec<DeleteAclsFilter>;
+        }
+        DeleteAclsFilter {
+            [1..=3] resource_type_filter: i8;
+            [1..=3] resource_name_filter: Option<String>;
+            [1..=3] pattern_type_filter: i8 = 3;
+            [1..=3] principal_filter: Option<String>;
+            [1..=3] host_filter: Option<String>;
+            [1..=3] operation: i8;
+            [1..=3] permission_type: i8;
+        }
+        Response {
+            [1..=3] throttle_time_ms: i32;
+            [1..=3] filter_results: Vec<DeleteAclsFilterResult>;
+        }
+        DeleteAclsFilterResult {
+            [1..=3] error_code: i16;
+            [1..=3] error_message: Option<String>;
+            [1..=3] matching_acls: Vec<DeleteAclsMatchingAcl>;
+        }
+        DeleteAclsMatchingAcl {
+            [1..=3] error_code: i16;
+            [1..=3] error_message: Option<String>;
+            [1..=3] resource_type: i8;
+            [1..=3] resource_name: String;
+            [1..=3] pattern_type: i8 = 3;
+            [1..=3] principal: String;
+            [1..=3] host: String;
+            [1..=3] operation: i8;
+            [1..=3] permission_type: i8;
+        }
+    }
+}
+
 pub(crate) mod delete_groups {
     use super::*;
     api!("DeleteGroups", key 42, versions 0..=2, flexible 2);
@@ -199,6 +299,40 @@ pub(crate) mod delete_topics {
             [6..=6] topic_id: Uuid;
             [1..=6] error_code: i16;
             [5..=6] error_message: Option<String>;
+        }
+    }
+}
+
+pub(crate) mod describe_acls {
+    use super::*;
+    api!("DescribeAcls", key 29, versions 1..=3, flexible 2);
+    messages! {
+        Request {
+            [1..=3] resource_type_filter: i8;
+            [1..=3] resource_name_filter: Option<String>;
+            [1..=3] pattern_type_filter: i8 = 3;
+            [1..=3] principal_filter: Option<String>;
+            [1..=3] host_filter: Option<String>;
+            [1..=3] operation: i8;
+            [1..=3] permission_type: i8;
+        }
+        Response {
+            [1..=3] throttle_time_ms: i32;
+            [1..=3] error_code: i16;
+            [1..=3] error_message: Option<String>;
+            [1..=3] resources: Vec<DescribeAclsResource>;
+        }
+        DescribeAclsResource {
+            [1..=3] resource_type: i8;
+            [1..=3] resource_name: String;
+            [1..=3] pattern_type: i8 = 3;
+            [1..=3] acls: Vec<AclDescription>;
+        }
+        AclDescription {
+            [1..=3] principal: String;
+            [1..=3] host: String;
+            [1..=3] operation: i8;
+            [1..=3] permission_type: i8;
         }
     }
 }
@@ -301,6 +435,42 @@ pub(crate) mod describe_groups {
             [0..=5] client_host: String;
             [0..=5] member_metadata: Bytes;
             [0..=5] member_assignment: Bytes;
+        }
+    }
+}
+
+pub(crate) mod describe_log_dirs {
+    use super::*;
+    api!("DescribeLogDirs", key 35, versions 1..=4, flexible 2);
+    messages! {
+        Request {
+            [1..=4] topics: Option<Vec<DescribableLogDirTopic>>;
+        }
+        DescribableLogDirTopic {
+            [1..=4] topic: String;
+            [1..=4] partitions: Vec<i32>;
+        }
+        Response {
+            [1..=4] throttle_time_ms: i32;
+            [3..=4] error_code: i16;
+            [1..=4] results: Vec<DescribeLogDirsResult>;
+        }
+        DescribeLogDirsResult {
+            [1..=4] error_code: i16;
+            [1..=4] log_dir: String;
+            [1..=4] topics: Vec<DescribeLogDirsTopic>;
+            [4..=4] total_bytes: i64 = -1;
+            [4..=4] usable_bytes: i64 = -1;
+        }
+        DescribeLogDirsTopic {
+            [1..=4] name: String;
+            [1..=4] partitions: Vec<DescribeLogDirsPartition>;
+        }
+        DescribeLogDirsPartition {
+            [1..=4] partition_index: i32;
+            [1..=4] partition_size: i64;
+            [1..=4] offset_lag: i64;
+            [1..=4] is_future_key: bool;
         }
     }
 }
@@ -573,6 +743,37 @@ pub(crate) mod list_offsets {
             [1..=7] timestamp: i64 = -1;
             [1..=7] offset: i64 = -1;
             [4..=7] leader_epoch: i32 = -1;
+        }
+    }
+}
+
+pub(crate) mod list_partition_reassignments {
+    use super::*;
+    api!("ListPartitionReassignments", key 46, versions 0..=0, flexible 0);
+    messages! {
+        Request {
+            [0..=0] timeout_ms: i32 = 60000;
+            [0..=0] topics: Option<Vec<ListPartitionReassignmentsTopics>>;
+        }
+        ListPartitionReassignmentsTopics {
+            [0..=0] name: String;
+            [0..=0] partition_indexes: Vec<i32>;
+        }
+        Response {
+            [0..=0] throttle_time_ms: i32;
+            [0..=0] error_code: i16;
+            [0..=0] error_message: Option<String>;
+            [0..=0] topics: Vec<OngoingTopicReassignment>;
+        }
+        OngoingTopicReassignment {
+            [0..=0] name: String;
+            [0..=0] partitions: Vec<OngoingPartitionReassignment>;
+        }
+        OngoingPartitionReassignment {
+            [0..=0] partition_index: i32;
+            [0..=0] replicas: Vec<i32>;
+            [0..=0] adding_replicas: Vec<i32>;
+            [0..=0] removing_replicas: Vec<i32>;
         }
     }
 }

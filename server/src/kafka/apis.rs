@@ -12,7 +12,7 @@ use super::call::Call;
 use super::codec::{self, Api, Writer, api_versions};
 use super::failure::code;
 use super::frames::{Closing, Header};
-use super::{configs, group_admin, groups, list_offsets, metadata, offsets, produce, topics};
+use super::{acls, configs, group_admin, groups, list_offsets, metadata, offsets, produce, replicas, topics};
 use crate::access::calls::Usage;
 use crate::replicas::Node;
 
@@ -87,6 +87,12 @@ apis! {
     describe_configs: Request, configs::describe, => "`describe-configs` on each topic, or on `cluster` for a broker";
     alter_configs: Request, configs::replace, => "`alter-configs` on each topic";
     incremental_alter_configs: Request, configs::alter, => "`alter-configs` on each topic";
+    alter_partition_reassignments: Request, replicas::reassign, => "`alter` on `cluster`";
+    list_partition_reassignments: Request, replicas::list_reassignments, => "lists the topics with `describe`";
+    describe_log_dirs: Request, replicas::describe_log_dirs, => "`describe` on `cluster` and on the topics to list";
+    create_acls: Request, acls::create, => "`alter` on `security`";
+    describe_acls: Request, acls::describe, => "`describe` on `security`";
+    delete_acls: Request, acls::delete, => "`alter` on `security`";
 }
 
 /// Answers `ApiVersions`. An unknown version gets the list in version 0, so that the client can choose another.

@@ -1,11 +1,12 @@
 //! The context of a request, and conversions that many handlers need.
 
+use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::ids::{PartitionId, TopicName};
+use tidelog_proto::ids::{BrokerId, PartitionId, TopicName};
 use tonic::Request;
 
 use super::failure::Failure;
@@ -25,6 +26,12 @@ pub(super) struct Call {
 impl Call {
     pub(super) fn admin(&self) -> AdminService {
         AdminService::new(Arc::clone(&self.node))
+    }
+
+    /// Waits until the broker has joined its cluster. Returns the caller's access, which audits `request`.
+    pub(super) async fn access_for(&self, request: &(impl Debug + Sync)) -> Access {
+        self.node.joined().await;
+        self.access.clone().about(request)
     }
 
     /// Wraps a message for a handler of gRPC, as a request of this caller.
@@ -53,6 +60,11 @@ pub(super) fn selector(name: &str) -> Result<TopicSelector, Failure> {
 /// Converts a partition number. A negative one becomes one that no topic has.
 pub(super) fn partition_id(number: i32) -> PartitionId {
     PartitionId::new(u32::try_from(number).unwrap_or(i32::MAX.unsigned_abs()))
+}
+
+/// Converts a broker ID. A negative one becomes one that no broker has.
+pub(super) fn broker_id(number: i32) -> BrokerId {
+    BrokerId::new(u32::try_from(number).unwrap_or(u32::MAX))
 }
 
 /// Converts an offset, ID or count to Kafka's signed type. Valid ones fit.

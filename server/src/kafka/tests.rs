@@ -1,6 +1,7 @@
 //! Kafka's protocol on a real broker. `tests/interop/kafka` checks the wire format with the clients of others.
 
 mod access;
+mod admin;
 mod client;
 mod groups;
 mod hostile;

@@ -3,17 +3,29 @@
 use bytes::Bytes;
 use tidelog_proto::api::v1::admin_server::Admin as _;
 use tidelog_proto::api::{TopicSelector, v1};
-use tidelog_proto::error_code::ErrorCode;
+use tidelog_raft::metadata::Assignment;
 
-use super::call::{Call, each, partition_id, signed, topic_ref};
+use super::call::{Call, broker_id, each, partition_id, signed, topic_ref};
 use super::codec::{create_partitions, create_topics, delete_records, delete_topics};
 use super::configs;
 use super::failure::Failure;
 use crate::admin::describe;
+use crate::admin::topics::create::create_assigned_topics;
+use crate::admin::topics::create_partitions::create_assigned_partitions;
 
-fn manual_assignment() -> Failure {
-    let message = "brokers place new partitions themselves; to move one afterwards, run: tidelog cluster reassign";
-    Failure::new(ErrorCode::InvalidReplicaAssignment, message)
+fn assignment(broker_ids: &[i32]) -> Assignment {
+    Assignment { brokers: broker_ids.iter().copied().map(broker_id).collect() }
+}
+
+/// Returns the brokers of a new topic's partitions, in order. A partition whose number is out of sequence gets an
+/// unknown broker, which is refused.
+fn assignments(topic: &create_topics::CreatableTopic) -> Vec<Assignment> {
+    let mut sent = Vec::from_iter(&topic.assignments);
+    sent.sort_by_key(|partition| partition.partition_index);
+    let numbered = (0..).zip(sent);
+    numbered
+        .map(|(index, sent)| assignment(if sent.partition_index == index { &sent.broker_ids } else { &[-1] }))
+        .collect()
 }
 
 /// Converts a count of which -1 stands for the default. Other negative counts become 0, which is refused.
@@ -22,21 +34,25 @@ fn count(number: i32) -> Option<u32> {
 }
 
 pub(super) async fn create(call: &Call, request: create_topics::Request) -> create_topics::Response {
-    let placed = request.topics.iter().filter(|topic| topic.assignments.is_empty()).map(|topic| v1::NewTopic {
+    let assigned = Vec::from_iter(request.topics.iter().map(assignments));
+    let new = request.topics.iter().zip(&assigned).map(|(topic, assigned)| v1::NewTopic {
         name: topic.name.clone(),
-        partition_count: count(topic.num_partitions),
-        replication_factor: count(topic.replication_factor.into()),
+        partition_count: count(topic.num_partitions).or_else(|| assigned.first().and(assigned.len().try_into().ok())),
+        replication_factor: match assigned.first() {
+            Some(first) => first.brokers.len().try_into().ok(),
+            None => count(topic.replication_factor.into()),
+        },
         configs: Vec::from_iter(topic.configs.iter().filter_map(|config| {
             let change = configs::change(&topic.name, &config.name, config.value.as_deref())?;
             Some(v1::NewConfig { key: change.key, value: change.value? })
         })),
     });
-    let asked = v1::CreateTopicsRequest { topics: placed.collect(), validate_only: request.validate_only };
-    let (count, created) = (asked.topics.len(), call.admin().create_topics(call.request(asked)).await);
-    let mut results = each(count, created.map(|response| response.into_inner().results)).into_iter();
-    let topics = request.topics.into_iter().map(|topic| {
-        let result = topic.assignments.is_empty().then(|| results.next()).flatten();
-        let failure = match result.unwrap_or_else(|| Err(manual_assignment())).map(|result| result.result) {
+    let asked = v1::CreateTopicsRequest { topics: new.collect(), validate_only: request.validate_only };
+    let access = call.access_for(&asked).await;
+    let created = create_assigned_topics(&call.node, &access, asked, &assigned).await;
+    let results = each(assigned.len(), created.map(|response| response.results));
+    let topics = request.topics.into_iter().zip(results).map(|(topic, result)| {
+        let failure = match result.map(|result| result.result) {
             Ok(Some(v1::create_topics_result::Result::Created(created))) => {
                 return create_topics::CreatableTopicResult {
                     topic_id: created.topic_id[..].try_into().unwrap_or_default(),
@@ -78,17 +94,17 @@ pub(super) async fn delete(call: &Call, request: delete_topics::Request) -> dele
 }
 
 pub(super) async fn create_partitions(call: &Call, request: create_partitions::Request) -> create_partitions::Response {
-    let is_placed =
-        |topic: &create_partitions::CreatePartitionsTopic| topic.assignments.as_ref().is_none_or(Vec::is_empty);
-    let topics = request.topics.iter().filter(|topic| is_placed(topic)).map(|topic| v1::TopicPartitionCount {
+    let assigned = request.topics.iter().map(|topic| topic.assignments.iter().flatten());
+    let assigned = Vec::from_iter(assigned.map(|sent| sent.map(|it| assignment(&it.broker_ids)).collect()));
+    let topics = request.topics.iter().map(|topic| v1::TopicPartitionCount {
         topic: Some(topic_ref(&topic.name)),
         partition_count: count(topic.count).unwrap_or(0),
     });
     let asked = v1::CreatePartitionsRequest { topics: topics.collect(), validate_only: request.validate_only };
-    let (count, created) = (asked.topics.len(), call.admin().create_partitions(call.request(asked)).await);
-    let mut results = each(count, created.map(|response| response.into_inner().results)).into_iter();
-    let results = request.topics.into_iter().map(|topic| {
-        let result = is_placed(&topic).then(|| results.next()).flatten().unwrap_or_else(|| Err(manual_assignment()));
+    let access = call.access_for(&asked).await;
+    let created = create_assigned_partitions(&call.node, &access, asked, &assigned).await;
+    let results = each(assigned.len(), created.map(|response| response.results));
+    let results = request.topics.into_iter().zip(results).map(|(topic, result)| {
         let Failure { code, message } = result.map_or_else(Failure::from, |result| result.error.into());
         create_partitions::CreatePartitionsTopicResult { name: topic.name, error_code: code, error_message: message }
     });

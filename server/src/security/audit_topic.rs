@@ -78,6 +78,7 @@ async fn write(node: &Node, records: &[String]) -> Result<(), v1::Error> {
             replication_factor: REPLICAS.min(brokers),
             replicas_wanted: (brokers < REPLICAS).then_some(REPLICAS),
             configs: &configs,
+            assigned: &[],
             validate_only: false,
         };
         return create_planned(node, plan).await.and_then(|_| Err(failed("the topic is new")));

@@ -111,7 +111,7 @@ pub(super) async fn list_roles(
     })
 }
 
-pub(super) async fn change_rules(node: &Node, access: Access, request: v1::ChangeRulesRequest) -> Changed {
+pub(crate) async fn change_rules(node: &Node, access: Access, request: v1::ChangeRulesRequest) -> Changed {
     let permit = access.permit::<AlterSecurity>(())?;
     let (add, remove) = (rules("add", &request.add)?, rules("remove", &request.remove)?);
     change::apply(
@@ -144,7 +144,7 @@ pub(super) async fn check_access(
     })
 }
 
-fn described(node: &Node, _: &Permit<DescribeSecurity>) -> Arc<Security> {
+pub(crate) fn described(node: &Node, _: &Permit<DescribeSecurity>) -> Arc<Security> {
     node.path.gate.settings().1
 }
 

@@ -57,23 +57,26 @@ def python(*packages):
     return installed(packages[0].split("=")[0], {}, *commands) / "bin/python"
 
 
-def java(main):
-    """Returns the command for a main class of Kafka, such as `tools.TopicCommand`."""
-    jars = [
-        ("org.apache.kafka", name, KAFKA) for name in ("kafka-tools", "kafka_2.13", "connect-file", "kafka-streams")
-    ]
+def jars(name, *artifacts):
+    """Returns the class path of Maven artifacts, each `GROUP:NAME:VERSION`, with their dependencies."""
     listed = "".join(
-        f"<dependency><groupId>{group}</groupId><artifactId>{name}</artifactId><version>{version}</version>"
-        "</dependency>"
-        for group, name, version in [*jars, ("org.slf4j", "slf4j-simple", "1.7.36")]
+        "<dependency><groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version></dependency>".format(*parts)
+        for parts in (artifact.split(":") for artifact in artifacts)
     )
     pom = (
         "<project><modelVersion>4.0.0</modelVersion><groupId>t</groupId><artifactId>t</artifactId>"
         f"<version>1</version><dependencies>{listed}</dependencies></project>"
     )
-    folder = installed("java", {"pom.xml": pom}, ["mvn", "-q", "dependency:copy-dependencies", "-DoutputDirectory=lib"])
+    folder = installed(name, {"pom.xml": pom}, ["mvn", "-q", "dependency:copy-dependencies", "-DoutputDirectory=lib"])
+    return f"{folder}/lib/*"
+
+
+def java(main, *artifacts):
+    """Returns the command for a main class of Kafka, such as `tools.TopicCommand`, with further Maven artifacts."""
+    own = (f"org.apache.kafka:{it}:{KAFKA}" for it in ("kafka-tools", "kafka_2.13", "connect-file", "kafka-streams"))
+    path = [jars("java", *own, "org.slf4j:slf4j-simple:1.7.36"), *(jars(it.split(":")[1], it) for it in artifacts)]
     main = main if main.startswith("kafka.") else f"org.apache.kafka.{main}"
-    return ["java", "-Xmx1g", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", f"{folder}/lib/*", main]
+    return ["java", "-Xmx1g", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", ":".join(path), main]
 
 
 class Cluster:

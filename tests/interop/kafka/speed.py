@@ -1,6 +1,7 @@
 """Runs Kafka's performance tools against Tidelog and Apache Kafka in turns: speed.py TIDELOG [ROUNDS]
 
-Both have one broker and a topic of one partition. Prints MB/s: the median, and the range of the rounds.
+Both have one broker and a topic of one partition. Prints MB/s: the median, and the range of the rounds. A first,
+uncounted turn lets Kafka's broker compile its code.
 """
 
 import re
@@ -54,6 +55,8 @@ def turn(address, topic, configs, size):
 
 with Cluster(sys.argv[1], brokers=1) as cluster:
     addresses, rows = {"Tidelog": cluster.bootstrap, "Kafka": start_kafka(cluster)}, {}
+    for system, address in addresses.items():
+        list(turn(address, "warm-up", DURABILITY["synced"][system], 1024))
     for number in range(int(sys.argv[2]) if sys.argv[2:] else 3):
         for size, (durability, configs) in ((size, it) for size in RECORDS for it in DURABILITY.items()):
             for system, address in addresses.items():

@@ -4,14 +4,16 @@ A suite fails if a test in `passing/SUITE.txt` does not pass. Tests that pass fo
 suites in Python need a clone of their repository, in the folder that KAFKA_INTEROP_SOURCES names.
 """
 
+import json
 import os
 import re
 import subprocess
 import sys
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from cluster import HERE, Cluster, Skipped, each, installed, python
+from cluster import HERE, Cluster, Skipped, each, installed, java, python, until
 
 
 def output(command, folder, **variables):
@@ -67,8 +69,49 @@ def franz_go(cluster):
     return results
 
 
+def verifiable(cluster):
+    """The clients of Kafka's system tests, while a broker is killed. They report events, which are judged here."""
+
+    def events(files, name):
+        return [event for file in files for event in map(json.loads, cluster.lines(file)) if event["name"] == name]
+
+    def positions(files, name):
+        return {(event["partition"], event["offset"], event["value"]) for event in events(files, name)}
+
+    def committed():
+        commits = (it for event in events("ab", "offsets_committed") if event["success"] for it in event["offsets"])
+        return sum(dict(sorted((it["partition"], it["offset"]) for it in commits)).values())
+
+    cluster.tidelog("topic", "create", "t", "-p", 3)
+    where = ["--bootstrap-server", cluster.bootstrap, "--topic", "t"]
+    for name in "ab":
+        cluster.start(name, *java("tools.VerifiableConsumer"), *where, "--group-id", "g", "--verbose")
+    until(
+        "both consumers have partitions",
+        lambda: events("a", "partitions_assigned") and events("b", "partitions_assigned"),
+    )
+    load = ["--max-messages", 10000, "--throughput", 500, "--acks", -1]
+    producer = cluster.start("p", *java("tools.VerifiableProducer"), *where, *load)
+    until("records are consumed", lambda: len(events("ab", "record_data")) > 1000)
+    cluster.tidelog("dev", "kill", 1)
+    producer.wait(120)
+    lines = cluster.tidelog("consume", "t", "-o", ":end", "-f", "%p %o %v\n").splitlines()
+    stored = {(int(partition), int(offset), value) for partition, offset, value in map(str.split, lines)}
+    with suppress(AssertionError):
+        until("all offsets are committed", lambda: committed() == len(stored))
+    acknowledged = positions("p", "producer_send_success")
+    return {
+        "VerifiableProducer: acknowledgements continue after the kill": len(acknowledged) > 5000,
+        "VerifiableProducer: each acknowledged record is at its offset": acknowledged <= stored,
+        "VerifiableProducer: no record is stored twice": len({value for *_, value in stored}) == len(lines),
+        "VerifiableConsumer: the group reads exactly the stored records": positions("ab", "record_data") == stored,
+        "VerifiableConsumer: the group commits the end of each partition": committed() == len(stored),
+    }
+
+
 def check(name, suite):
-    with Cluster(sys.argv[1], brokers=1, auto_create_topics="true", num_partitions=4) as cluster:
+    brokers = 3 if suite is verifiable else 1
+    with Cluster(sys.argv[1], brokers, auto_create_topics="true", num_partitions=4) as cluster:
         results = suite(cluster)
     file, passed = HERE / f"passing/{name}.txt", {test for test, has_passed in results.items() if has_passed}
     known = set(file.read_text().splitlines()) if file.exists() else set()
@@ -77,5 +120,10 @@ def check(name, suite):
     return f"{len(passed)} of {len(results)} pass"
 
 
-SUITES = {"kafka-python": kafka_python, "confluent-kafka": confluent_kafka, "franz-go": franz_go}
+SUITES = {
+    "kafka-python": kafka_python,
+    "confluent-kafka": confluent_kafka,
+    "franz-go": franz_go,
+    "verifiable": verifiable,
+}
 each({name: partial(check, name, suite) for name, suite in SUITES.items()}, sys.argv[2:])

@@ -1,12 +1,15 @@
-"""Runs Kafka's tools, Connect, Streams and kcat against brokers: tools.py TIDELOG [CHECK...]"""
+"""Runs Kafka's tools, Connect, Debezium, Streams and kcat against brokers: tools.py TIDELOG [CHECK...]"""
 
+import glob
 import json
 import os
 import shutil
 import socket
 import subprocess
 import sys
+import tempfile
 import urllib.request
+from pathlib import Path
 
 from cluster import HERE, Cluster, Skipped, each, java, run, until
 
@@ -66,29 +69,32 @@ def console():
         assert "t" not in tool("TopicCommand", "--list").split()
 
 
-def verifiable():
-    """Kafka's own checks of producers and consumers, while a broker is killed."""
+def administration():
+    """ACLs, reassignments and log directories."""
     with Cluster(sys.argv[1]) as cluster:
 
-        def events(file, name):
-            return [event for event in map(json.loads, cluster.lines(file)) if event["name"] == name]
+        def tool(name, line):
+            return run(*java(f"tools.{name}"), "--bootstrap-server", cluster.bootstrap, *line.split())
 
-        def consumed():
-            return {event["value"] for file in "ab" for event in events(file, "record_data")}
+        cluster.tidelog("user", "create", "ana", "--no-password")
+        rules = "--allow-principal User:ana --consumer --topic team- --group team- --resource-pattern-type prefixed"
+        tool("AclCommand", f"--add {rules}")
+        assert "topic:team-*" in cluster.tidelog("acl", "list")
+        assert "principal=User:ana, host=*, operation=READ" in tool("AclCommand", "--list")
+        tool("AclCommand", f"--remove --force {rules}")
+        assert "team-" not in cluster.tidelog("acl", "list")
 
-        cluster.tidelog("topic", "create", "t", "-p", 3)
-        where = ["--bootstrap-server", cluster.bootstrap, "--topic", "t"]
-        for name in "ab":
-            cluster.start(name, *java("tools.VerifiableConsumer"), *where, "--group-id", "g", "--verbose")
-        load = ["--max-messages", 10000, "--throughput", 500, "--acks", -1]
-        producer = cluster.start("p", *java("tools.VerifiableProducer"), *where, *load)
-        until("records are consumed", lambda: len(consumed()) > 1000)
-        cluster.tidelog("dev", "kill", 1)
-        producer.wait(120)
-        acknowledged = {event["value"] for event in events("p", "producer_send_success")}
-        until("all acknowledged records are consumed", lambda: acknowledged <= consumed())
-        assert acknowledged <= set(cluster.tidelog("consume", "t", "-o", ":end").split()) and len(acknowledged) > 5000
-        return f"{len(acknowledged)} of 10000 acknowledged, all consumed"
+        tool("TopicCommand", "--create --topic t --replica-assignment 2:1")
+        cluster.tidelog("produce", "t", input=LINES)
+        (plan := cluster.home / "plan").write_text(
+            json.dumps({"version": 1, "partitions": [{"topic": "t", "partition": 0, "replicas": [3, 2]}]})
+        )
+        reassign = "reassign.ReassignPartitionsCommand", f"--reassignment-json-file {plan}"
+        tool(reassign[0], f"{reassign[1]} --execute")
+        verify = reassign[0], f"{reassign[1]} --verify --preserve-throttles"
+        until("the partition has moved", lambda: "t-0 is completed" in tool(*verify))
+        described = json.loads(tool("LogDirsCommand", "--describe --topic-list t --broker-list 3").splitlines()[-1])
+        assert described["brokers"][0]["logDirs"][0]["partitions"][0]["size"] > 0, described
 
 
 def free_port():
@@ -101,31 +107,41 @@ def properties(path, settings):
     return path
 
 
+def connect_worker(cluster, converter, *libraries):
+    """Returns the command of a distributed worker, and a function that tries to create a connector."""
+    rest = f"http://127.0.0.1:{free_port()}"
+    settings = {
+        "bootstrap.servers": cluster.bootstrap,
+        "group.id": "connect",
+        "listeners": rest,
+        "plugin.discovery": "service_load",
+        "offset.storage.partitions": 2,
+        "scheduled.rebalance.max.delay.ms": 0,
+        **{f"{part}.converter": f"org.apache.kafka.connect.{converter}" for part in ("key", "value")},
+        **{f"{part}.converter.schemas.enable": "false" for part in ("key", "value")},
+        **{f"{kind}.storage.topic": f"connect-{kind}" for kind in ("config", "offset", "status")},
+    }
+
+    def put(name, connector):
+        request = urllib.request.Request(f"{rest}/connectors/{name}/config", json.dumps(connector).encode())
+        request.method = "PUT"
+        request.add_header("content-type", "application/json")
+        try:
+            return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request)
+        except OSError:
+            return None
+
+    return [*java("connect.cli.ConnectDistributed", *libraries), properties(cluster.home / "worker", settings)], put
+
+
 def connect():
     """A distributed worker copies a file through a topic, and continues after a restart."""
     with Cluster(sys.argv[1]) as cluster:
-        rest, text = f"http://127.0.0.1:{free_port()}", "org.apache.kafka.connect.storage.StringConverter"
-        settings = {
-            "bootstrap.servers": cluster.bootstrap,
-            "group.id": "connect",
-            "listeners": rest,
-            "key.converter": text,
-            "value.converter": text,
-            "plugin.discovery": "service_load",
-            "offset.storage.partitions": 2,
-            "scheduled.rebalance.max.delay.ms": 0,
-            **{f"{kind}.storage.topic": f"connect-{kind}" for kind in ("config", "offset", "status")},
-        }
-        worker = [*java("connect.cli.ConnectDistributed"), properties(cluster.home / "worker", settings)]
+        worker, put_connector = connect_worker(cluster, "storage.StringConverter")
 
         def put(kind, settings):
-            body = json.dumps({"connector.class": f"FileStream{kind}", "file": str(cluster.home / kind), **settings})
-            request = urllib.request.Request(f"{rest}/connectors/{kind}/config", body.encode(), method="PUT")
-            request.add_header("content-type", "application/json")
-            try:
-                return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request)
-            except OSError:
-                return None
+            file = {"connector.class": f"FileStream{kind}", "file": str(cluster.home / kind)}
+            return put_connector(kind, file | settings)
 
         cluster.tidelog("topic", "create", "t", "-p", 1)
         for rounds in (1, 2):
@@ -136,6 +152,57 @@ def connect():
             until("the file is copied", lambda: cluster.lines("Sink") == (LINES * rounds).splitlines())
             started.terminate()
             started.wait(60)
+
+
+def debezium():
+    """All changes of a table in PostgreSQL arrive in order, while a broker is killed and the worker restarts."""
+    found = [shutil.which("initdb"), *glob.glob("/usr/lib/postgresql/*/bin/initdb")]
+    if not (initdb := next(filter(None, found), None)):
+        raise Skipped("PostgreSQL is not installed")
+    # PostgreSQL refuses to run as root.
+    account, port = {"user": "nobody", "cwd": "/"} if os.getuid() == 0 else {}, free_port()
+    with tempfile.TemporaryDirectory() as folder, Cluster(sys.argv[1]) as cluster:
+        worker, put = connect_worker(
+            cluster, "json.JsonConverter", "io.debezium:debezium-connector-postgres:3.4.1.Final"
+        )
+        shutil.chown(folder, account.get("user", os.getuid()))
+        run(initdb, "--username", "test", "--no-sync", folder, **account)
+        control = [Path(initdb).resolve().with_name("pg_ctl"), "-D", folder, "-l", f"{folder}/log"]
+        run(*control, "-o", f"-h 127.0.0.1 -p {port} -k {folder} -c wal_level=logical", "start", **account)
+
+        def sql(statement):
+            return run("psql", "-h", "127.0.0.1", "-p", port, "-U", "test", "-Atc", statement, "postgres").strip()
+
+        def changes():
+            if "db.public.t" not in cluster.tidelog("topic", "list"):
+                return []
+            values = map(json.loads, cluster.tidelog("consume", "db.public.t", "-o", ":end").splitlines())
+            # A source connector delivers at least once.
+            return list(dict.fromkeys(value["after"]["id"] for value in values))
+
+        database = {"hostname": "127.0.0.1", "port": port, "user": "test", "dbname": "postgres"}
+        connector = {
+            "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
+            "plugin.name": "pgoutput",
+            "topic.prefix": "db",
+            "topic.creation.default.partitions": 1,
+            "topic.creation.default.replication.factor": 3,
+            **{f"database.{key}": value for key, value in database.items()},
+        }
+        try:
+            sql("create table t (id int primary key); insert into t select generate_series(1, 1000)")
+            for last in (5000, 10_000):
+                started = cluster.start("worker-output", *worker)
+                until("the connector exists", lambda: put("db", connector))
+                until("it streams", lambda: sql("select active from pg_replication_slots") == "t" and changes())
+                sql(f"insert into t select generate_series((select max(id) + 1 from t), {last})")
+                cluster.tidelog("dev", "kill", last // 5000)
+                until("all changes arrive", lambda: changes() == list(range(1, last + 1)))
+                cluster.tidelog("dev", "start", last // 5000)
+                started.terminate()
+                started.wait(90)
+        finally:
+            run(*control, "-m", "immediate", "stop", **account)
 
 
 def streams():
@@ -208,6 +275,6 @@ def logins():
 
 
 CHECKS = {"kcat": with_kcat} | {
-    check.__name__: check for check in (console, verifiable, connect, streams, transactions, logins)
+    check.__name__: check for check in (console, administration, connect, debezium, streams, transactions, logins)
 }
 each(CHECKS, sys.argv[2:])

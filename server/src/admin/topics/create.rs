@@ -6,7 +6,9 @@
 use tidelog_proto::api::{self, TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{TopicId, TopicName};
-use tidelog_raft::metadata::{ClusterVersion, CreateTopic, MetadataCommand, MetadataLimit, canonical_config, place};
+use tidelog_raft::metadata::{
+    Assignment, ClusterVersion, CreateTopic, MetadataCommand, MetadataLimit, MetadataState, canonical_config, place,
+};
 use tonic::Status;
 
 use crate::access::permit::Permit;
@@ -21,11 +23,23 @@ pub(crate) async fn create_topics(
     access: &Access,
     request: v1::CreateTopicsRequest,
 ) -> Result<v1::CreateTopicsResponse, Status> {
+    create_assigned_topics(node, access, request, &[]).await
+}
+
+/// Creates the requested topics. `assigned` has the brokers of each topic's partitions; where it has none, this broker
+/// chooses them.
+pub(crate) async fn create_assigned_topics(
+    node: &Node,
+    access: &Access,
+    request: v1::CreateTopicsRequest,
+    assigned: &[Vec<Assignment>],
+) -> Result<v1::CreateTopicsResponse, Status> {
     check_count("topics", request.topics.len())?;
     check_distinct("topics", request.topics.iter().map(|topic| Some(&topic.name)))?;
     let mut results = Vec::with_capacity(request.topics.len());
-    for topic in &request.topics {
-        let result = match create(node, access, topic, request.validate_only).await {
+    for (number, topic) in request.topics.iter().enumerate() {
+        let assigned = assigned.get(number).map_or(&[][..], Vec::as_slice);
+        let result = match create(node, access, topic, assigned, request.validate_only).await {
             Ok(created) => v1::create_topics_result::Result::Created(created),
             Err(error) => v1::create_topics_result::Result::Error(Box::new(error)),
         };
@@ -45,6 +59,7 @@ pub(crate) async fn create(
     node: &Node,
     access: &Access,
     topic: &v1::NewTopic,
+    assigned: &[Assignment],
     validate_only: bool,
 ) -> Result<v1::CreatedTopic, v1::Error> {
     let name =
@@ -67,6 +82,7 @@ pub(crate) async fn create(
             .replication_factor
             .unwrap_or_else(|| defaults.default_replication_factor.min(broker_count)),
         replicas_wanted: is_noted.then_some(defaults.default_replication_factor),
+        assigned,
         configs: &topic.configs,
         validate_only,
     };
@@ -89,14 +105,24 @@ pub(crate) struct TopicPlan<'a> {
     pub(crate) replication_factor: u32,
     /// Replicas per partition once enough brokers have joined; `None`: the same as `replication_factor`.
     pub(crate) replicas_wanted: Option<u32>,
+    /// The brokers of each partition; empty: this broker chooses them.
+    pub(crate) assigned: &'a [Assignment],
     pub(crate) configs: &'a [v1::NewConfig],
     pub(crate) validate_only: bool,
 }
 
 /// Chooses brokers for the partitions, and creates the topic.
 pub(crate) async fn create_planned(node: &Node, plan: TopicPlan<'_>) -> Result<v1::CreatedTopic, v1::Error> {
-    let TopicPlan { permit, internal, partition_count, replication_factor, replicas_wanted, configs, validate_only } =
-        plan;
+    let TopicPlan {
+        permit,
+        internal,
+        partition_count,
+        replication_factor,
+        replicas_wanted,
+        configs,
+        validate_only,
+        ..
+    } = plan;
     let state = node.metadata.state().borrow().clone();
     if partition_count == 0 {
         return Err(v1::Error::new(ErrorCode::InvalidPartitions, "a topic needs at least 1 partition, not 0"));
@@ -104,8 +130,7 @@ pub(crate) async fn create_planned(node: &Node, plan: TopicPlan<'_>) -> Result<v
     // Check the limit first, so that a huge partition count cannot cause a huge allocation.
     let count = usize::try_from(partition_count).unwrap_or(usize::MAX);
     MetadataLimit::PartitionsPerTopic.check(count).map_err(|passed| v1::Error::from(&passed))?;
-    let assignments =
-        place(&state.broker_loads(), partition_count, replication_factor).map_err(|error| v1::Error::from(&error))?;
+    let assignments = assignments(&state, plan.assigned, partition_count, replication_factor)?;
     let configs = configs.iter().map(|config| canonical_config(config.key.clone(), Some(config.value.clone())));
     let topic_id = random_topic_id(node);
     let configs = configs.collect();
@@ -114,6 +139,21 @@ pub(crate) async fn create_planned(node: &Node, plan: TopicPlan<'_>) -> Result<v
     change::apply(node, permit, &MetadataCommand::CreateTopic(command), validate_only).await?;
     let topic_id = if validate_only { bytes::Bytes::new() } else { describe::id_bytes(topic_id) };
     Ok(v1::CreatedTopic { topic_id, partition_count, replication_factor, replicas_wanted })
+}
+
+/// Returns the brokers of `count` new partitions: those that the client has assigned, or else the least loaded.
+pub(super) fn assignments(
+    state: &MetadataState,
+    assigned: &[Assignment],
+    count: u32,
+    replication_factor: u32,
+) -> Result<Vec<Assignment>, v1::Error> {
+    if assigned.is_empty() {
+        return place(&state.broker_loads(), count, replication_factor).map_err(|error| v1::Error::from(&error));
+    }
+    let message = || format!("the request assigns {} of {count} new partitions", assigned.len());
+    let is_complete = u32::try_from(assigned.len()) == Ok(count);
+    is_complete.then(|| assigned.to_vec()).ok_or_else(|| v1::Error::new(ErrorCode::InvalidReplicaAssignment, message()))
 }
 
 /// Generates a random UUID, version 4.

@@ -4,7 +4,7 @@ use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::PartitionId;
 use tidelog_proto::text::Counted;
-use tidelog_raft::metadata::{MetadataCommand, MetadataLimit, place};
+use tidelog_raft::metadata::{Assignment, MetadataCommand, MetadataLimit};
 use tonic::Status;
 
 use crate::access::Access;
@@ -19,12 +19,24 @@ pub(crate) async fn create_partitions(
     access: &Access,
     request: v1::CreatePartitionsRequest,
 ) -> Result<v1::CreatePartitionsResponse, Status> {
+    create_assigned_partitions(node, access, request, &[]).await
+}
+
+/// Adds partitions to the requested topics. `assigned` has the brokers of each topic's new partitions; where it has
+/// none, this broker chooses them.
+pub(crate) async fn create_assigned_partitions(
+    node: &Node,
+    access: &Access,
+    request: v1::CreatePartitionsRequest,
+    assigned: &[Vec<Assignment>],
+) -> Result<v1::CreatePartitionsResponse, Status> {
     check_count("topics", request.topics.len())?;
     let state = node.metadata.state().borrow().clone();
     check_distinct("topics", request.topics.iter().map(|topic| known_id(&state, access, topic.topic.as_ref())))?;
     let mut results = Vec::with_capacity(request.topics.len());
     for (place, topic) in request.topics.iter().enumerate() {
-        let error = create(node, access, place, topic, request.validate_only).await.err();
+        let assigned = assigned.get(place).map_or(&[][..], Vec::as_slice);
+        let error = create(node, access, place, topic, assigned, request.validate_only).await.err();
         results.push(v1::CreatePartitionsResult { error });
     }
     if !request.validate_only {
@@ -39,6 +51,7 @@ async fn create(
     access: &Access,
     number: usize,
     request: &v1::TopicPartitionCount,
+    assigned: &[Assignment],
     validate_only: bool,
 ) -> Result<(), v1::Error> {
     let (topic, permit) = find_topic::<AlterTopic>(node, access, request.topic.as_ref(), &format!("topics[{number}]"))?;
@@ -50,8 +63,8 @@ async fn create(
     };
     let count = usize::try_from(wanted).unwrap_or(usize::MAX);
     MetadataLimit::PartitionsPerTopic.check(count).map_err(|passed| v1::Error::from(&passed))?;
-    let loads = node.metadata.state().borrow().broker_loads();
-    let assignments = place(&loads, more, topic.replication_factor).map_err(|error| v1::Error::from(&error))?;
+    let state = node.metadata.state().borrow().clone();
+    let assignments = super::create::assignments(&state, assigned, more, topic.replication_factor)?;
     let command =
         MetadataCommand::CreatePartitions { topic_id: topic.id, first_partition: PartitionId::new(has), assignments };
     change::apply(node, &permit, &command, validate_only).await?;

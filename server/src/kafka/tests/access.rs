@@ -2,14 +2,19 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
+use tempfile::TempDir;
 use tidelog_proto::security::scram::{ClientLogin, Mechanism};
 use tidelog_proto::security::{Name, Secret};
 use tidelog_raft::metadata::MetadataCommand;
-use tidelog_raft::metadata::security::SecurityCommand;
+use tidelog_raft::metadata::security::{SecurityCommand, Token};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::client::{Client, batch, create, errors, fetch, produce, start};
+use super::admin::{acl, filter};
+use super::client::{Client, batch, create, encoded, errors, fetch, framed, produce, start};
 use super::groups::{commit, find, join};
 use crate::Broker;
+use crate::access::tokens::new_api_token;
+use crate::clock::now_ms;
 use crate::kafka::apis::APIS;
 use crate::kafka::codec::*;
 
@@ -79,6 +84,15 @@ impl Matrix<'_> {
         self.check(&[29], incremental_alter_configs::Request { resources: vec![resource], validate_only: false }).await;
     }
 
+    async fn cluster(&mut self) {
+        self.check(&[31], alter_partition_reassignments::Request::default()).await;
+        self.check(&[], list_partition_reassignments::Request::default()).await;
+        self.check(&[31], describe_log_dirs::Request::default()).await;
+        self.check(&[31], create_acls::Request { creations: vec![acl("t", 3)] }).await;
+        self.check(&[31], describe_acls::Request::default()).await;
+        self.check(&[31], delete_acls::Request { filters: vec![filter(None, 1)] }).await;
+    }
+
     async fn groups(&mut self) {
         let group_id = || "g".to_owned();
         self.check(&[30], find_coordinator::Request { coordinator_keys: vec![group_id()], ..Default::default() }).await;
@@ -96,12 +110,46 @@ impl Matrix<'_> {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_api_needs_a_login_and_its_permission() {
+async fn secured() -> (Broker, TempDir) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, PASSWORD).unwrap();
     assert_eq!(file.as_file().metadata().unwrap().permissions().mode() & 0o077, 0);
-    let (broker, _dir) = start(&[("admin_password_file", file.path().to_str().unwrap())]).await;
+    start(&[("admin_password_file", file.path().to_str().unwrap())]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_logs_in_after_a_handshake_of_either_version() {
+    let (broker, _dir) = secured().await;
+    let ((id, hash, valid), (.., unknown)) = (new_api_token(), new_api_token());
+    let (user, description) = (Name::new("admin").unwrap(), String::new());
+    let token = Token { user, hash, roles: [].into(), expires_ms: now_ms() + 3_600_000, description };
+    let create_token = MetadataCommand::Security(SecurityCommand::CreateToken { id, token, now_ms: now_ms() });
+    broker.node().metadata().propose(&create_token).await.unwrap();
+    let handshake = sasl_handshake::Request { mechanism: "OAUTHBEARER".to_owned() };
+    for (token, is_valid) in [(valid, true), (unknown, false)] {
+        let message = format!("n,,\x01auth=Bearer {}\x01\x01", token.expose());
+        let (mut new, mut old) = (Client::of(&broker).await, Client::of(&broker).await);
+        new.call(handshake.clone()).await;
+        let response = new.call(sasl_authenticate::Request { auth_bytes: message.clone().into() }).await;
+        assert_eq!((response.error_code, response.session_lifetime_ms > 0), (if is_valid { 0 } else { 58 }, is_valid));
+        // After version 0, a token and its answer have no header.
+        old.0.write_all(&[framed(&encoded(0, &handshake)), framed(message.as_bytes())].concat()).await.unwrap();
+        assert_eq!(old.receive_in::<sasl_handshake::Request>(0).await.unwrap().error_code, 0);
+        assert_eq!(old.0.read_u32().await.ok(), is_valid.then_some(0));
+        for (name, client) in [("new", &mut new), ("old", &mut old)] {
+            if is_valid {
+                assert_eq!(errors(&client.call(create(name, 1)).await), [0; 0]);
+            } else {
+                assert_eq!(client.frame().await, None);
+            }
+        }
+    }
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_api_needs_a_login_and_its_permission() {
+    let (broker, _dir) = secured().await;
     let (name, security) = (Name::new("ana").unwrap(), broker.node().metadata().security());
     let verifiers = security.borrow().users.values().next().unwrap().verifiers.clone();
     let change = async |command| broker.node().metadata().propose(&MetadataCommand::Security(command)).await.unwrap();
@@ -118,6 +166,7 @@ async fn every_api_needs_a_login_and_its_permission() {
 
     let mut matrix = Matrix { broker: &broker, ana, checked: vec!["ApiVersions", "SaslHandshake", "SaslAuthenticate"] };
     matrix.topics().await;
+    matrix.cluster().await;
     matrix.groups().await;
     APIS.iter().for_each(|api| assert!(matrix.checked.contains(&api.name), "{api:?}"));
     // A login replaces the one before it, also for the batches of a connection.

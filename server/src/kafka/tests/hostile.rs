@@ -217,6 +217,8 @@ async fn every_row_has_its_expected_result() {
         describe_cluster describe_configs describe_groups fetch find_coordinator heartbeat incremental_alter_configs
         init_producer_id join_group leave_group list_groups list_offsets metadata offset_commit offset_delete
         offset_fetch offset_for_leader_epoch produce sasl_authenticate sasl_handshake sync_group
+        alter_partition_reassignments list_partition_reassignments describe_log_dirs
+        create_acls describe_acls delete_acls
     }
     let response = client.call(produce("t", 0, batch("a", 1))).await;
     assert_eq!(response.responses[0].partition_responses[0].base_offset, 0, "no row has stored a record");

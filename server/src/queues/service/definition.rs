@@ -256,7 +256,7 @@ async fn dead_letter_topic(node: &Node, access: &Access, name: &str, source: &To
         replication_factor: Some(source.replication_factor),
         configs: configs.into(),
     };
-    match create(node, access, &topic, false).await {
+    match create(node, access, &topic, &[], false).await {
         Ok(created) => api::topic_id("topic_id", &created.topic_id).map_err(|error| error.into_error("")),
         // Ignore the error if a concurrent call has created the topic meanwhile.
         Err(error) => known(node).ok_or(error),

@@ -1,0 +1,104 @@
+//! `AlterPartitionReassignments`, `ListPartitionReassignments` and `DescribeLogDirs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::admin_server::Admin as _;
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_raft::metadata::Topic;
+use tidelog_raft::{ReplicaId, ReplicatedLog as _};
+
+use super::call::{Call, broker_id, partition_id, signed, topic_ref};
+use super::codec::{
+    alter_partition_reassignments as alter, describe_log_dirs as log_dirs, list_partition_reassignments as list,
+};
+use super::failure::Failure;
+
+/// The partitions that a request names, by topic; `None` stands for all.
+struct Selection(Option<BTreeMap<String, BTreeSet<i32>>>);
+
+impl Selection {
+    fn of(topics: Option<impl Iterator<Item = (String, Vec<i32>)>>) -> Self {
+        Self(topics.map(|topics| topics.map(|(name, partitions)| (name, BTreeSet::from_iter(partitions))).collect()))
+    }
+
+    fn has(&self, topic: &Topic, partition: i32) -> bool {
+        self.0.as_ref().is_none_or(|named| named.get(topic.name.as_str()).is_some_and(|it| it.contains(&partition)))
+    }
+}
+
+pub(super) async fn reassign(call: &Call, request: alter::Request) -> alter::Response {
+    let mut assignments = Vec::new();
+    for topic in &request.topics {
+        assignments.extend(topic.partitions.iter().filter_map(|asked| {
+            Some(v1::ReplicaAssignment {
+                broker_ids: asked.replicas.as_ref()?.iter().map(|id| broker_id(*id).get()).collect(),
+                topic: Some(topic_ref(&topic.name)),
+                partition: partition_id(asked.partition_index).get(),
+            })
+        }));
+    }
+    let mut results = match call.admin().assign_replicas(call.request(v1::AssignReplicasRequest { assignments })).await
+    {
+        Ok(response) => response.into_inner().results.into_iter(),
+        Err(status) => {
+            let Failure { code, message } = status.into();
+            return alter::Response { error_code: code, error_message: message, ..Default::default() };
+        }
+    };
+    let responses = request.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.iter().map(|asked| {
+            let cancelled = || Failure::new(ErrorCode::InvalidRequest, "to cancel a move, assign the previous brokers");
+            let result = asked.replicas.as_ref().and_then(|_| results.next());
+            let Failure { code: error_code, message: error_message } =
+                result.map_or_else(cancelled, |it| it.error.into());
+            alter::ReassignablePartitionResponse { partition_index: asked.partition_index, error_code, error_message }
+        });
+        alter::ReassignableTopicResponse { partitions: partitions.collect(), name: topic.name }
+    });
+    alter::Response { responses: responses.collect(), ..Default::default() }
+}
+
+pub(super) async fn list_reassignments(call: &Call, request: list::Request) -> list::Response {
+    let state = call.node.metadata.state().borrow().clone();
+    let selection = Selection::of(request.topics.map(|all| all.into_iter().map(|it| (it.name, it.partition_indexes))));
+    let ids = |replicas: &[ReplicaId]| Vec::from_iter(replicas.iter().map(|it| signed::<i32>(it.broker().get())));
+    // `Metadata` shows the same to everyone that may describe a topic. `kafka-topics.sh` asks with each description.
+    let topics = state.topics().filter(|topic| call.access.sees_topic(topic.name.as_str())).map(|topic| {
+        let moving = (0..).zip(&topic.partitions).filter(|(index, it)| it.is_moving && selection.has(topic, *index));
+        let partitions = moving.map(|(partition_index, partition)| list::OngoingPartitionReassignment {
+            partition_index,
+            replicas: [ids(&partition.replicas), ids(&partition.leaving)].concat(),
+            adding_replicas: ids(&Vec::from_iter(partition.wanted_joining())),
+            removing_replicas: ids(&partition.leaving),
+        });
+        list::OngoingTopicReassignment { name: topic.name.to_string(), partitions: partitions.collect() }
+    });
+    list::Response { topics: topics.filter(|topic| !topic.partitions.is_empty()).collect(), ..Default::default() }
+}
+
+pub(super) async fn describe_log_dirs(call: &Call, request: log_dirs::Request) -> log_dirs::Response {
+    let data_dir = match call.admin().describe_broker(call.request(v1::DescribeBrokerRequest {})).await {
+        Ok(broker) => broker.into_inner().data_dir.unwrap_or_default(),
+        Err(status) => return log_dirs::Response { error_code: Failure::from(status).code, ..Default::default() },
+    };
+    let state = call.node.metadata.state().borrow().clone();
+    let selection = Selection::of(request.topics.map(|all| all.into_iter().map(|it| (it.topic, it.partitions))));
+    let topics = state.topics().filter(|topic| call.access.sees_topic(topic.name.as_str())).map(|topic| {
+        let selected = (0..).zip(topic.partitions()).filter(|(index, _)| selection.has(topic, *index));
+        let partitions = selected.filter_map(|(partition_index, (identity, _))| {
+            let open = call.node.partitions().get(&identity).cloned()?;
+            let partition_size = signed(open.group.reader().segments().iter().map(|it| it.log_bytes).sum::<u64>());
+            Some(log_dirs::DescribeLogDirsPartition { partition_index, partition_size, ..Default::default() })
+        });
+        log_dirs::DescribeLogDirsTopic { name: topic.name.to_string(), partitions: partitions.collect() }
+    });
+    let result = log_dirs::DescribeLogDirsResult {
+        error_code: 0,
+        log_dir: call.node.config.data_dir.display().to_string(),
+        topics: topics.filter(|topic| !topic.partitions.is_empty()).collect(),
+        total_bytes: signed(data_dir.total_bytes),
+        usable_bytes: signed(data_dir.free_bytes.saturating_sub(data_dir.reserve_bytes)),
+    };
+    log_dirs::Response { results: vec![result], ..Default::default() }
+}
