@@ -11,6 +11,10 @@ use super::{BATCH_BYTES_MAX, Compression, DecompressError, lz4, snappy};
 /// Zstd compresses repetitive records far beyond the usual ratio, so a batch may decompress to this size regardless.
 const ZSTD_BYTES_AT_ANY_RATIO: usize = 4 * 1024 * 1024;
 
+/// The most that a snappy or zstd batch may decompress to. Compaction rewrites these as LZ4, which may save nothing,
+/// and the result must still fit into a message of 8 MiB.
+const REWRITTEN_BYTES_MAX: usize = (8 * 1024 - 128) * 1024;
+
 /// The limits for decompressing a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DecodeLimits {
@@ -50,10 +54,10 @@ pub(super) fn decompress(codec: Compression, stored: Bytes, limits: DecodeLimits
         Compression::None => Ok(stored),
         Compression::Gzip => gunzip(&stored, output_bytes_max).map(Bytes::from),
         Compression::Lz4 => lz4::decode(&stored, output_bytes_max).map(Bytes::from),
-        Compression::Snappy => snappy::decode(&stored, output_bytes_max).map(Bytes::from),
+        Compression::Snappy => snappy::decode(&stored, output_bytes_max.min(REWRITTEN_BYTES_MAX)).map(Bytes::from),
         Compression::Zstd => {
             let floor = ZSTD_BYTES_AT_ANY_RATIO.min(limits.decompressed_bytes_max as usize);
-            unzstd(&stored, output_bytes_max.max(floor)).map(Bytes::from)
+            unzstd(&stored, output_bytes_max.max(floor).min(REWRITTEN_BYTES_MAX)).map(Bytes::from)
         }
     }
 }

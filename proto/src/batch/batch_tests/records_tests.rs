@@ -205,6 +205,18 @@ fn zstd_frames_are_read_up_to_the_limit() {
     assert_eq!(first_error(frame(&repeated_zeros)), BatchError::Decompress(too_large));
 }
 
+/// Otherwise, compaction could turn a batch into one that no message can carry.
+#[test]
+fn snappy_and_zstd_expand_no_further_than_a_message_allows() {
+    let too_large = BatchError::Decompress(DecompressError::OutputLimit { output_bytes_max: (8 << 20) - (128 << 10) });
+    // 16 KiB as they are, so that the ratio is allowed, and then 64 blocks of 128 KiB of zeros.
+    let zstd = [&b"\x28\xb5\x2f\xfd\x00\x38\0\0\x02"[..], &[7; 16 << 10], &[2, 0, 16, 0].repeat(63), &[3, 0, 16, 0]];
+    assert_eq!(first_error(raw_batch(4, 0, 1, &zstd.concat())), too_large);
+    // A length of 8 MiB and 1 byte, one literal, and then copies of 64 bytes.
+    let snappy = [&[0x81, 0x80, 0x80, 4, 0, 7][..], &[0xfe, 1, 0].repeat(128 << 10)];
+    assert_eq!(first_error(raw_batch(2, 0, 1, &snappy.concat())), too_large);
+}
+
 #[test]
 fn damaged_snappy_and_zstd_are_refused_by_name() {
     for codec in [Compression::Snappy, Compression::Zstd] {
