@@ -14,7 +14,7 @@ use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::queues_server::{Queues, QueuesServer};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::MemberId;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tonic::{Request, Response, Status, Streaming};
 
 use self::definition::{delete_queue, list_queues, put_queue, readable, task, unknown};
@@ -204,7 +204,7 @@ async fn serve(
     // Release the node before the long-lived stream is served: the broker cannot shut down while a stream holds a
     // reference to it.
     drop(node);
-    let outcome = forward(requests, stream, &task, &mut ending, revoked).await;
+    let outcome = forward(requests, (stream, answers), &task, &mut ending, revoked).await;
     match outcome {
         Ok(true) => drop(task.send(Command::Leave(stream)).await),
         _ => drop(task.send(Command::Lost(stream)).await),
@@ -216,12 +216,12 @@ async fn serve(
 /// if the stream ended for another reason.
 async fn forward(
     mut requests: Streaming<v1::ConsumeRequest>,
-    stream: StreamId,
+    (stream, answers): (StreamId, &Answers),
     task: &mpsc::Sender<Command>,
     ending: &mut watch::Receiver<bool>,
     revoked: impl Future<Output = Denied>,
 ) -> Result<bool, Status> {
-    let mut revoked = std::pin::pin!(revoked);
+    let (mut revoked, unread_probe) = (std::pin::pin!(revoked), Arc::new(Semaphore::new(1)));
     loop {
         let request = tokio::select! {
             denied = &mut revoked => return Err(denied.into()),
@@ -235,6 +235,15 @@ async fn forward(
             Some(v1::consume_request::Step::CreditRecords(total)) => Command::Grant { stream, total, drains: false },
             Some(v1::consume_request::Step::DrainRecords(total)) => Command::Grant { stream, total, drains: true },
             Some(v1::consume_request::Step::Settle(settlements)) => {
+                // An idle member probes its stream with an empty message. Answering it here saves waking the queue's
+                // task. If the previous answer is unread, that task answers, and limits the memory.
+                if settlements == v1::Settlements::default()
+                    && let Ok(permit) = Arc::clone(&unread_probe).try_acquire_owned()
+                {
+                    let settled = vec![v1::SettlementResult::default()];
+                    drop(answers.send(Ok((v1::ConsumeResponse { settled, ..Default::default() }, permit))));
+                    continue;
+                }
                 if settlements.items.len() > SETTLEMENTS_MAX {
                     let count = settlements.items.len();
                     let limit =

@@ -146,3 +146,19 @@ async fn undecodable_records_and_invalid_headers_become_dead_letters() {
     assert_continues(&queue).await;
     assert_eq!(letters(&queue, 5).await.iter().map(|letter| &*letter.cause).collect::<Vec<_>>(), expected);
 }
+
+#[tokio::test]
+async fn every_empty_settlement_is_answered_once() {
+    let (running, _client, queue) = start(&[]).await;
+    let open = v1::ConsumeOpen { queue: queue.name().to_owned(), member_id: "idle".to_owned(), ..Default::default() };
+    let settle = |sequence| Step::Settle(v1::Settlements { sequence, items: Vec::new() });
+    let steps = [Step::Open(open)].into_iter().chain([0; 1000].map(settle)).chain([settle(1)]);
+    let requests = stream::iter(steps.map(|step| v1::ConsumeRequest { step: Some(step) })).chain(stream::pending());
+    let mut responses = QueuesClient::new(channel(&running)).consume(requests).await.unwrap().into_inner();
+    let mut sequences = Vec::new();
+    while !sequences.contains(&1) {
+        let response = timeout(PATIENCE, responses.message()).await.unwrap().unwrap().unwrap();
+        sequences.extend(response.settled.iter().map(|result| result.sequence));
+    }
+    assert_eq!(sequences.len(), 1001);
+}
