@@ -198,7 +198,7 @@ def debezium():
                 sql(f"insert into t select generate_series((select max(id) + 1 from t), {last})")
                 cluster.tidelog("dev", "kill", last // 5000)
                 until("all changes arrive", lambda: changes() == list(range(1, last + 1)))
-                cluster.tidelog("dev", "start", last // 5000)
+                cluster.tidelog("dev", "restart", last // 5000)
                 started.terminate()
                 started.wait(90)
         finally:
