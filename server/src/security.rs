@@ -9,7 +9,7 @@
 //! - `audit_topic`: writes the audit log to its topic
 
 pub(crate) mod audit_topic;
-mod change;
+pub(crate) mod change;
 mod dial;
 mod error;
 mod files;

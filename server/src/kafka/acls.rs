@@ -1,16 +1,17 @@
 //! `CreateAcls`, `DescribeAcls` and `DeleteAcls`. An ACL is a rule of a user, or of a role that is not built in.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::security::{Effect, Grantee, Name, Operation, Pattern, Resource, ResourcePattern, Rule};
+use tidelog_proto::security::{Effect, Grantee, Name, Operation, Pattern, ResourcePattern, Rule};
+use tidelog_raft::metadata::security::SecurityCommand;
 
 use super::call::Call;
 use super::codec::{create_acls, delete_acls, describe_acls};
 use super::failure::Failure;
 use crate::access::permission::AlterSecurity;
 use crate::admin::checks::check_count;
+use crate::security::change::apply;
 use crate::security::users;
 
 /// In a filter, the value that every resource type, pattern type, operation or permission matches.
@@ -46,6 +47,7 @@ const fn operation_code(operation: Operation) -> i8 {
 }
 
 /// A rule and its holder.
+#[derive(Debug)]
 struct Acl {
     grantee: Grantee,
     rule: Rule,
@@ -143,38 +145,33 @@ fn all(call: &Call) -> Result<Vec<Acl>, Failure> {
     Ok(acls)
 }
 
-/// Checks a request of `count` changes before any of them is made.
-fn admit(call: &Call, count: usize) -> Result<(), Failure> {
-    if !call.access.may(Operation::Alter, Resource::Security) {
-        // Only a refusal goes through a permit here, because each change has its own event in the audit log.
-        call.access.permit::<AlterSecurity>(())?;
-    }
-    Ok(check_count("the request", count)?)
-}
-
 /// Adds or removes rules, in one change for each holder. Returns the result for each holder.
-async fn change(call: &Call, acls: Vec<&Acl>, adds: bool) -> BTreeMap<String, Failure> {
-    let mut rules = BTreeMap::<String, Vec<v1::Rule>>::new();
-    acls.into_iter().for_each(|acl| rules.entry(acl.grantee.to_string()).or_default().push((&acl.rule).into()));
+async fn change(call: &Call, acls: Vec<&Acl>, adds: bool) -> Result<BTreeMap<Grantee, Failure>, Failure> {
+    // One permit covers all changes, because one of them may remove the caller's own rule.
+    let permit = call.access_for(&acls).await.permit::<AlterSecurity>(())?;
+    let mut rules = BTreeMap::<Grantee, BTreeSet<Rule>>::new();
+    acls.into_iter().for_each(|acl| rules.entry(acl.grantee.clone()).or_default().extend([acl.rule.clone()]));
+    check_count("the list of affected users and roles", rules.len())?;
     let mut results = BTreeMap::new();
     for (grantee, rules) in rules {
-        let (add, remove) = if adds { (rules, Vec::new()) } else { (Vec::new(), rules) };
-        let request = v1::ChangeRulesRequest { grantee: grantee.clone(), add, remove };
-        let changed = users::change_rules(&call.node, call.access_for(&request).await, request).await;
-        results.insert(grantee, Failure::of(changed));
+        let (add, remove) = if adds { (rules, BTreeSet::new()) } else { (BTreeSet::new(), rules) };
+        let command = SecurityCommand::ChangeRules { grantee: grantee.clone(), add, remove };
+        results.insert(grantee, Failure::of(apply(&call.node, &permit, command).await));
     }
-    results
+    Ok(results)
 }
 
 pub(super) async fn create(call: &Call, request: create_acls::Request) -> create_acls::Response {
-    let admitted = admit(call, request.creations.len());
-    let acls: Vec<_> = request.creations.iter().map(|sent| admitted.clone().and_then(|()| Acl::parse(sent))).collect();
-    let changed = change(call, acls.iter().flatten().collect(), true).await;
-    let results = acls.into_iter().map(|acl| {
-        let Failure { code, message } = acl.map_or_else(Failure::from, |acl| changed[&acl.grantee.to_string()].clone());
-        create_acls::AclCreationResult { error_code: code, error_message: message }
-    });
-    create_acls::Response { results: results.collect(), throttle_time_ms: 0 }
+    let created = async {
+        check_count("creations", request.creations.len())?;
+        let acls = Vec::from_iter(request.creations.iter().map(Acl::parse));
+        let changed = change(call, acls.iter().flatten().collect(), true).await?;
+        Ok(acls.into_iter().map(|acl| acl.map_or_else(Failure::from, |acl| changed[&acl.grantee].clone())).collect())
+    };
+    let failures: Vec<Failure> = created.await.unwrap_or_else(|failure| vec![failure; request.creations.len()]);
+    let result =
+        |Failure { code, message }| create_acls::AclCreationResult { error_code: code, error_message: message };
+    create_acls::Response { results: failures.into_iter().map(result).collect(), throttle_time_ms: 0 }
 }
 
 pub(super) async fn describe(call: &Call, request: describe_acls::Request) -> describe_acls::Response {
@@ -206,25 +203,31 @@ pub(super) async fn describe(call: &Call, request: describe_acls::Request) -> de
 }
 
 pub(super) async fn delete(call: &Call, request: delete_acls::Request) -> delete_acls::Response {
-    let mut filter_results = vec![delete_acls::DeleteAclsFilterResult::default(); request.filters.len()];
-    match admit(call, request.filters.len()).and_then(|()| all(call)) {
-        Ok(acls) => {
-            // An ACL is listed for the first filter that matches it, so the response is no larger than all ACLs.
-            let first_filter = |acl: Acl| {
-                let described = acl.described();
-                Some((request.filters.iter().position(|filter| matches(filter, &described))?, acl))
-            };
-            let matched: Vec<_> = acls.into_iter().filter_map(first_filter).collect();
-            let changed = change(call, matched.iter().map(|(_, acl)| acl).collect(), false).await;
-            for (filter, acl) in matched {
-                let Failure { code: error_code, message: error_message } = changed[&acl.grantee.to_string()].clone();
-                let result = delete_acls::DeleteAclsMatchingAcl { error_code, error_message, ..acl.described() };
-                filter_results[filter].matching_acls.push(result);
-            }
-        }
-        Err(Failure { code, message }) => {
-            filter_results.iter_mut().for_each(|it| (it.error_code, it.error_message) = (code, message.clone()));
-        }
-    }
+    let filter_results = delete_matching(call, &request).await.unwrap_or_else(|Failure { code, message }| {
+        let failed =
+            delete_acls::DeleteAclsFilterResult { error_code: code, error_message: message, ..Default::default() };
+        vec![failed; request.filters.len()]
+    });
     delete_acls::Response { filter_results, throttle_time_ms: 0 }
+}
+
+async fn delete_matching(
+    call: &Call,
+    request: &delete_acls::Request,
+) -> Result<Vec<delete_acls::DeleteAclsFilterResult>, Failure> {
+    check_count("filters", request.filters.len())?;
+    // An ACL is listed for the first filter that matches it, so the response is no larger than all ACLs.
+    let first_filter = |acl: Acl| {
+        let described = acl.described();
+        Some((request.filters.iter().position(|filter| matches(filter, &described))?, acl))
+    };
+    let matched: Vec<_> = all(call)?.into_iter().filter_map(first_filter).collect();
+    let changed = change(call, matched.iter().map(|(_, acl)| acl).collect(), false).await?;
+    let mut results = vec![delete_acls::DeleteAclsFilterResult::default(); request.filters.len()];
+    for (filter, acl) in matched {
+        let Failure { code: error_code, message: error_message } = changed[&acl.grantee].clone();
+        let deleted = delete_acls::DeleteAclsMatchingAcl { error_code, error_message, ..acl.described() };
+        results[filter].matching_acls.push(deleted);
+    }
+    Ok(results)
 }

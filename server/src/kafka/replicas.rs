@@ -19,7 +19,11 @@ struct Selection(Option<BTreeMap<String, BTreeSet<i32>>>);
 
 impl Selection {
     fn of(topics: Option<impl Iterator<Item = (String, Vec<i32>)>>) -> Self {
-        Self(topics.map(|topics| topics.map(|(name, partitions)| (name, BTreeSet::from_iter(partitions))).collect()))
+        Self(topics.map(|topics| {
+            let mut named = BTreeMap::<_, BTreeSet<_>>::new();
+            topics.for_each(|(name, partitions)| named.entry(name).or_default().extend(partitions));
+            named
+        }))
     }
 
     fn has(&self, topic: &Topic, partition: i32) -> bool {

@@ -17,14 +17,14 @@ fn assignment(broker_ids: &[i32]) -> Assignment {
     Assignment { brokers: broker_ids.iter().copied().map(broker_id).collect() }
 }
 
-/// Returns the brokers of a new topic's partitions, in order. A partition whose number is out of sequence gets an
-/// unknown broker, which is refused.
+/// Returns the brokers of a new topic's partitions, in order. A partition whose number is out of sequence gets none,
+/// which is refused.
 fn assignments(topic: &create_topics::CreatableTopic) -> Vec<Assignment> {
     let mut sent = Vec::from_iter(&topic.assignments);
     sent.sort_by_key(|partition| partition.partition_index);
     let numbered = (0..).zip(sent);
     numbered
-        .map(|(index, sent)| assignment(if sent.partition_index == index { &sent.broker_ids } else { &[-1] }))
+        .map(|(index, sent)| assignment(if sent.partition_index == index { &sent.broker_ids } else { &[] }))
         .collect()
 }
 
@@ -38,10 +38,8 @@ pub(super) async fn create(call: &Call, request: create_topics::Request) -> crea
     let new = request.topics.iter().zip(&assigned).map(|(topic, assigned)| v1::NewTopic {
         name: topic.name.clone(),
         partition_count: count(topic.num_partitions).or_else(|| assigned.first().and(assigned.len().try_into().ok())),
-        replication_factor: match assigned.first() {
-            Some(first) => first.brokers.len().try_into().ok(),
-            None => count(topic.replication_factor.into()),
-        },
+        replication_factor: count(topic.replication_factor.into())
+            .or_else(|| assigned.iter().map(|partition| partition.brokers.len()).max()?.max(1).try_into().ok()),
         configs: Vec::from_iter(topic.configs.iter().filter_map(|config| {
             let change = configs::change(&topic.name, &config.name, config.value.as_deref())?;
             Some(v1::NewConfig { key: change.key, value: change.value? })

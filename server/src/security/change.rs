@@ -23,7 +23,7 @@ use crate::reply_error::{invalid_request, status};
 
 /// Applies a change, and waits until all online brokers have applied it too. A new token or rule therefore works at
 /// once on every broker, and a revoked one on none.
-pub(super) async fn apply(
+pub(crate) async fn apply(
     node: &Node,
     permit: &Permit<impl Permission>,
     command: SecurityCommand,

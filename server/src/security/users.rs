@@ -111,7 +111,7 @@ pub(super) async fn list_roles(
     })
 }
 
-pub(crate) async fn change_rules(node: &Node, access: Access, request: v1::ChangeRulesRequest) -> Changed {
+pub(super) async fn change_rules(node: &Node, access: Access, request: v1::ChangeRulesRequest) -> Changed {
     let permit = access.permit::<AlterSecurity>(())?;
     let (add, remove) = (rules("add", &request.add)?, rules("remove", &request.remove)?);
     change::apply(

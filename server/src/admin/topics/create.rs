@@ -6,6 +6,7 @@
 use tidelog_proto::api::{self, TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{TopicId, TopicName};
+use tidelog_proto::text::Counted;
 use tidelog_raft::metadata::{
     Assignment, ClusterVersion, CreateTopic, MetadataCommand, MetadataLimit, MetadataState, canonical_config, place,
 };
@@ -151,8 +152,12 @@ pub(super) fn assignments(
     if assigned.is_empty() {
         return place(&state.broker_loads(), count, replication_factor).map_err(|error| v1::Error::from(&error));
     }
-    let message = || format!("the request assigns {} of {count} new partitions", assigned.len());
-    let is_complete = u32::try_from(assigned.len()) == Ok(count);
+    let message = || {
+        let each = Counted(replication_factor.into(), "broker", "brokers");
+        format!("the request must assign {each} to each new partition ({count}), in order and without gaps")
+    };
+    let is_complete = u32::try_from(assigned.len()) == Ok(count)
+        && assigned.iter().all(|partition| u32::try_from(partition.brokers.len()) == Ok(replication_factor));
     is_complete.then(|| assigned.to_vec()).ok_or_else(|| v1::Error::new(ErrorCode::InvalidReplicaAssignment, message()))
 }
 

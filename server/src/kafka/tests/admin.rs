@@ -122,6 +122,9 @@ async fn clients_place_and_move_replicas() {
     for partitions in invalid {
         assert_eq!(errors(&client.call(assigned("t", partitions)).await), [39], "{partitions:?}");
     }
+    let mut contradictory = assigned("t", &[(0, &[1])]);
+    contradictory.topics[0].replication_factor = 3;
+    assert_eq!(errors(&client.call(contradictory).await), [39]);
     assert_eq!(errors(&client.call(assigned("t", &[(1, &[2]), (0, &[1])])).await), [0; 0]);
     for (count, expected) in [(4, &[39][..]), (3, &[])] {
         let assignments = Some(vec![create_partitions::CreatePartitionsAssignment { broker_ids: vec![2] }]);
