@@ -152,7 +152,7 @@ async fn every_empty_settlement_is_answered_once() {
     let (running, _client, queue) = start(&[]).await;
     let open = v1::ConsumeOpen { queue: queue.name().to_owned(), member_id: "idle".to_owned(), ..Default::default() };
     let settle = |sequence| Step::Settle(v1::Settlements { sequence, items: Vec::new() });
-    let steps = [Step::Open(open)].into_iter().chain([0; 1000].map(settle)).chain([settle(1)]);
+    let steps = [Step::Open(open)].into_iter().chain(std::iter::repeat_n(settle(0), 1000)).chain([settle(1)]);
     let requests = stream::iter(steps.map(|step| v1::ConsumeRequest { step: Some(step) })).chain(stream::pending());
     let mut responses = QueuesClient::new(channel(&running)).consume(requests).await.unwrap().into_inner();
     let mut sequences = Vec::new();
