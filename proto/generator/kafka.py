@@ -8,8 +8,8 @@ from pathlib import Path
 
 # The highest version of each API that brokers serve. Fields of later versions are left out.
 HIGHEST = {
-    "AlterConfigs": 2, "AlterPartitionReassignments": 0, "ApiVersions": 4, "CreateAcls": 3, "CreatePartitions": 3,
-    "CreateTopics": 7, "DeleteAcls": 3, "DeleteGroups": 2, "DeleteRecords": 2, "DeleteTopics": 6, "DescribeAcls": 3,
+    "AlterConfigs": 2, "AlterPartitionReassignments": 0, "ApiVersions": 4, "CreateAcls": 2, "CreatePartitions": 3,
+    "CreateTopics": 7, "DeleteAcls": 2, "DeleteGroups": 2, "DeleteRecords": 2, "DeleteTopics": 6, "DescribeAcls": 2,
     "DescribeCluster": 1, "DescribeConfigs": 4, "DescribeGroups": 5, "DescribeLogDirs": 4, "Fetch": 12,
     "FindCoordinator": 4, "Heartbeat": 4, "IncrementalAlterConfigs": 1, "InitProducerId": 4, "JoinGroup": 7,
     "LeaveGroup": 4, "ListGroups": 4, "ListOffsets": 7, "ListPartitionReassignments": 0, "Metadata": 12,

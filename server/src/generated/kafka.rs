@@ -87,27 +87,27 @@ pub(crate) mod api_versions {
 
 pub(crate) mod create_acls {
     use super::*;
-    api!("CreateAcls", key 30, versions 1..=3, flexible 2);
+    api!("CreateAcls", key 30, versions 1..=2, flexible 2);
     messages! {
         Request {
-            [1..=3] creations: Vec<AclCreation>;
+            [1..=2] creations: Vec<AclCreation>;
         }
         AclCreation {
-            [1..=3] resource_type: i8;
-            [1..=3] resource_name: String;
-            [1..=3] resource_pattern_type: i8 = 3;
-            [1..=3] principal: String;
-            [1..=3] host: String;
-            [1..=3] operation: i8;
-            [1..=3] permission_type: i8;
+            [1..=2] resource_type: i8;
+            [1..=2] resource_name: String;
+            [1..=2] resource_pattern_type: i8 = 3;
+            [1..=2] principal: String;
+            [1..=2] host: String;
+            [1..=2] operation: i8;
+            [1..=2] permission_type: i8;
         }
         Response {
-            [1..=3] throttle_time_ms: i32;
-            [1..=3] results: Vec<AclCreationResult>;
+            [1..=2] throttle_time_ms: i32;
+            [1..=2] results: Vec<AclCreationResult>;
         }
         AclCreationResult {
-            [1..=3] error_code: i16;
-            [1..=3] error_message: Option<String>;
+            [1..=2] error_code: i16;
+            [1..=2] error_message: Option<String>;
         }
     }
 }
@@ -190,39 +190,39 @@ pub(crate) mod create_topics {
 
 pub(crate) mod delete_acls {
     use super::*;
-    api!("DeleteAcls", key 31, versions 1..=3, flexible 2);
+    api!("DeleteAcls", key 31, versions 1..=2, flexible 2);
     messages! {
         Request {
-            [1..=3] filters: Vec<DeleteAclsFilter>;
+            [1..=2] filters: Vec<DeleteAclsFilter>;
         }
         DeleteAclsFilter {
-            [1..=3] resource_type_filter: i8;
-            [1..=3] resource_name_filter: Option<String>;
-            [1..=3] pattern_type_filter: i8 = 3;
-            [1..=3] principal_filter: Option<String>;
-            [1..=3] host_filter: Option<String>;
-            [1..=3] operation: i8;
-            [1..=3] permission_type: i8;
+            [1..=2] resource_type_filter: i8;
+            [1..=2] resource_name_filter: Option<String>;
+            [1..=2] pattern_type_filter: i8 = 3;
+            [1..=2] principal_filter: Option<String>;
+            [1..=2] host_filter: Option<String>;
+            [1..=2] operation: i8;
+            [1..=2] permission_type: i8;
         }
         Response {
-            [1..=3] throttle_time_ms: i32;
-            [1..=3] filter_results: Vec<DeleteAclsFilterResult>;
+            [1..=2] throttle_time_ms: i32;
+            [1..=2] filter_results: Vec<DeleteAclsFilterResult>;
         }
         DeleteAclsFilterResult {
-            [1..=3] error_code: i16;
-            [1..=3] error_message: Option<String>;
-            [1..=3] matching_acls: Vec<DeleteAclsMatchingAcl>;
+            [1..=2] error_code: i16;
+            [1..=2] error_message: Option<String>;
+            [1..=2] matching_acls: Vec<DeleteAclsMatchingAcl>;
         }
         DeleteAclsMatchingAcl {
-            [1..=3] error_code: i16;
-            [1..=3] error_message: Option<String>;
-            [1..=3] resource_type: i8;
-            [1..=3] resource_name: String;
-            [1..=3] pattern_type: i8 = 3;
-            [1..=3] principal: String;
-            [1..=3] host: String;
-            [1..=3] operation: i8;
-            [1..=3] permission_type: i8;
+            [1..=2] error_code: i16;
+            [1..=2] error_message: Option<String>;
+            [1..=2] resource_type: i8;
+            [1..=2] resource_name: String;
+            [1..=2] pattern_type: i8 = 3;
+            [1..=2] principal: String;
+            [1..=2] host: String;
+            [1..=2] operation: i8;
+            [1..=2] permission_type: i8;
         }
     }
 }
@@ -305,34 +305,34 @@ pub(crate) mod delete_topics {
 
 pub(crate) mod describe_acls {
     use super::*;
-    api!("DescribeAcls", key 29, versions 1..=3, flexible 2);
+    api!("DescribeAcls", key 29, versions 1..=2, flexible 2);
     messages! {
         Request {
-            [1..=3] resource_type_filter: i8;
-            [1..=3] resource_name_filter: Option<String>;
-            [1..=3] pattern_type_filter: i8 = 3;
-            [1..=3] principal_filter: Option<String>;
-            [1..=3] host_filter: Option<String>;
-            [1..=3] operation: i8;
-            [1..=3] permission_type: i8;
+            [1..=2] resource_type_filter: i8;
+            [1..=2] resource_name_filter: Option<String>;
+            [1..=2] pattern_type_filter: i8 = 3;
+            [1..=2] principal_filter: Option<String>;
+            [1..=2] host_filter: Option<String>;
+            [1..=2] operation: i8;
+            [1..=2] permission_type: i8;
         }
         Response {
-            [1..=3] throttle_time_ms: i32;
-            [1..=3] error_code: i16;
-            [1..=3] error_message: Option<String>;
-            [1..=3] resources: Vec<DescribeAclsResource>;
+            [1..=2] throttle_time_ms: i32;
+            [1..=2] error_code: i16;
+            [1..=2] error_message: Option<String>;
+            [1..=2] resources: Vec<DescribeAclsResource>;
         }
         DescribeAclsResource {
-            [1..=3] resource_type: i8;
-            [1..=3] resource_name: String;
-            [1..=3] pattern_type: i8 = 3;
-            [1..=3] acls: Vec<AclDescription>;
+            [1..=2] resource_type: i8;
+            [1..=2] resource_name: String;
+            [1..=2] pattern_type: i8 = 3;
+            [1..=2] acls: Vec<AclDescription>;
         }
         AclDescription {
-            [1..=3] principal: String;
-            [1..=3] host: String;
-            [1..=3] operation: i8;
-            [1..=3] permission_type: i8;
+            [1..=2] principal: String;
+            [1..=2] host: String;
+            [1..=2] operation: i8;
+            [1..=2] permission_type: i8;
         }
     }
 }
