@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_server::Admin as _;
 use tidelog_proto::error_code::ErrorCode;
+use tidelog_raft::ReplicaId;
 use tidelog_raft::metadata::Topic;
-use tidelog_raft::{ReplicaId, ReplicatedLog as _};
 
 use super::call::{Call, broker_id, partition_id, signed, topic_ref};
 use super::codec::{
@@ -92,7 +92,7 @@ pub(super) async fn describe_log_dirs(call: &Call, request: log_dirs::Request) -
         let selected = (0..).zip(topic.partitions()).filter(|(index, _)| selection.has(topic, *index));
         let partitions = selected.filter_map(|(partition_index, (identity, _))| {
             let open = call.node.partitions().get(&identity).cloned()?;
-            let partition_size = signed(open.group.reader().segments().iter().map(|it| it.log_bytes).sum::<u64>());
+            let partition_size = signed(open.log_bytes());
             Some(log_dirs::DescribeLogDirsPartition { partition_index, partition_size, ..Default::default() })
         });
         log_dirs::DescribeLogDirsTopic { name: topic.name.to_string(), partitions: partitions.collect() }

@@ -10,7 +10,6 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use tidelog_proto::ids::BrokerId;
-use tidelog_raft::ReplicatedLog as _;
 
 use crate::metrics::queues::QueueMetrics;
 use crate::metrics::{Label, Metrics, NAMES_MAX, OTHER_TOPICS};
@@ -127,7 +126,7 @@ impl Replicas {
                 *most = entries.max(*most);
             }
             if let Some(topic) = state.topic(identity.topic_id) {
-                let bytes: u64 = partition.group.reader().segments().iter().map(|segment| segment.log_bytes).sum();
+                let bytes = partition.log_bytes();
                 let name = topic.name.to_string();
                 let has_place = log_bytes.contains_key(&name) || log_bytes.len() < NAMES_MAX;
                 *log_bytes.entry(if has_place { name } else { OTHER_TOPICS.to_owned() }).or_default() += bytes;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use tidelog_raft::Group;
+use tidelog_raft::ReplicatedLog as _;
 
 use crate::consumer_groups::Coordination;
 use crate::partitions::hosted::HostedPartition;
@@ -19,4 +20,11 @@ pub(crate) struct OpenPartition {
     /// Whether the partition had other replicas when its configs were last applied. The log must be reconfigured when
     /// this changes, because a replicated partition must sync every commit.
     pub(crate) has_others: AtomicBool,
+}
+
+impl OpenPartition {
+    /// Returns the size of the replica's segments.
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.group.reader().segments().iter().map(|segment| segment.log_bytes).sum()
+    }
 }

@@ -19,7 +19,6 @@ use crate::alerts::Alert;
 use crate::broker::open_files;
 use crate::replicas::Node;
 use crate::replicas::health::PartitionHealth;
-use crate::replicas::open_partition::OpenPartition;
 use crate::reply_error;
 
 /// The maximum number of under-replicated or leaderless partitions that a response lists.
@@ -50,9 +49,6 @@ pub(crate) async fn describe_broker(
     let open: Vec<_> = node.partitions().values().cloned().collect();
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let leads = open.iter().filter(|partition| partition.group.leadership().borrow().is_serving).count();
-    let bytes_of = |partition: &Arc<OpenPartition>| -> u64 {
-        partition.group.reader().segments().iter().map(|segment| segment.log_bytes).sum()
-    };
     let environment = Arc::clone(node.host.environment());
     let dir = node.host.path().to_owned();
     let space = tidelog_raft::blocking(move || {
@@ -82,7 +78,7 @@ pub(crate) async fn describe_broker(
             total_bytes,
             free_bytes,
             reserve_bytes: node.config.disk_reserve_bytes,
-            log_bytes: open.iter().map(bytes_of).sum(),
+            log_bytes: open.iter().map(|partition| partition.log_bytes()).sum(),
         }),
         alerts,
         alerts_left_out,

@@ -73,6 +73,6 @@ fn replica(node: &Node, identity: LogIdentity) -> Option<v1::ReplicaDescription>
         log_start_offset: reader.log_start_offset().get(),
         high_watermark: open.group.high_watermark().borrow().get(),
         log_end_offset: reader.log_end_offset().get(),
-        log_bytes: reader.segments().iter().map(|segment| segment.log_bytes).sum(),
+        log_bytes: open.log_bytes(),
     })
 }

@@ -1,6 +1,8 @@
 //! Groups on a real coordinator. `consumer_groups::classic::tests` has the rules of rebalances.
 
-use super::client::{Client, create, errors, start};
+use std::time::Instant;
+
+use super::client::{Client, PATIENCE, create, errors, start};
 use crate::kafka::codec::{delete_groups, describe_groups, find_coordinator, heartbeat, join_group};
 use crate::kafka::codec::{leave_group, offset_commit, offset_fetch, sync_group};
 
@@ -32,7 +34,9 @@ pub(super) fn commit(member_id: &str, generation: i32, metadata: &str) -> offset
 pub(super) async fn find(client: &mut Client) {
     client.call(find_coordinator::Request { coordinator_keys: vec!["g".to_owned()], ..Default::default() }).await;
     let request = describe_groups::Request { groups: vec!["g".to_owned()], ..Default::default() };
+    let deadline = Instant::now() + PATIENCE;
     while !errors(&client.call(request.clone()).await).is_empty() {
+        assert!(Instant::now() < deadline, "the broker does not coordinate the group");
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
 }
