@@ -109,3 +109,8 @@ struct Readme;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/CLIENT.md")]
 struct Guide;
+
+/// Compiles the example of the manual for queues.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/QUEUES.md")]
+struct Queues;

@@ -92,6 +92,13 @@ impl Record {
     ///
     /// A batch belongs to only one trace, which it takes from its first sampled record. The context is not stored in
     /// the log. If consumers should continue the trace, add the context as a header.
+    ///
+    /// ```
+    /// use tidelog_client::{Record, TraceContext};
+    ///
+    /// let context = TraceContext::parse("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01").unwrap();
+    /// let record = Record::to("orders").value("...").trace(context);
+    /// ```
     #[must_use]
     pub const fn trace(mut self, context: TraceContext) -> Self {
         self.trace = Some(context);

@@ -1,4 +1,9 @@
-"""Generates server/src/generated/kafka.rs from Kafka's message schemas: kafka.py kafka-clients-4.1.2.jar"""
+"""Generates server/src/generated/kafka.rs from Kafka's message schemas: kafka.py kafka-clients-4.1.2.jar
+
+The output lists the fields of the served versions only, and server/src/kafka/codec.rs enforces the limits for all of
+them. No crate does this job: the released `kafka-protocol` aborts the process on a forged count, and `kafka-wire` has
+one author and adds more than a minute to the build.
+"""
 
 import json
 import re

@@ -6,7 +6,7 @@
 Creates topics, publishes and reads plain records, publishes and reads raw batches that kafka-python encodes and decodes,
 and uses the reflection and health services.
 
-Needs grpcio, grpcio-tools, grpcio-reflection, grpcio-health-checking, kafka-python and lz4 (see README.md).
+Needs grpcio, grpcio-tools, grpcio-reflection, grpcio-health-checking, kafka-python and lz4, all from pip.
 """
 
 import argparse

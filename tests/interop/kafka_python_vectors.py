@@ -3,7 +3,13 @@
     python kafka_python_vectors.py --write from-kafka-python    writes batches and their contents
     python kafka_python_vectors.py --check from-tidelog         reads batches and compares their contents
 
-Needs kafka-python 3.0.12 and lz4 4.4.5 (see README.md). The written bytes are always the same.
+Each folder has batches as files, and their contents in manifest.json: all codecs, null and empty fields, repeated and
+non-ASCII headers, tombstones, extreme timestamps, and idempotent and transactional batches. kafka-python adds LZ4
+frames with checksums, sizes and linked blocks; Tidelog adds log append time, commit markers, and compacted batches. In
+manifests, bytes are hexadecimal, and {"hex": pattern, "times": n} repeats a pattern.
+
+Needs `pip install kafka-python==3.0.12 lz4==4.4.5`. The written bytes are always the same. Tidelog's batches are written
+by `cargo run -p tidelog-proto --example write_interop_batches tests/interop/from-tidelog`.
 """
 
 import argparse

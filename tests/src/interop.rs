@@ -1,6 +1,6 @@
 //! Checks that other libraries read our batches, and that we read theirs.
 //!
-//! Batches written by kafka-python are stored in the repository (`tests/interop/README.md`). The `kafka-protocol` crate
+//! Batches written by kafka-python are stored in the repository (see `tests/interop`). The `kafka-protocol` crate
 //! is called directly. Apart from compression libraries, neither shares any code with ours.
 
 mod exported_log;

@@ -15,6 +15,19 @@ use super::secret_file;
 
 /// The TLS settings of a client. It always verifies the broker's certificate and name, and never falls back to
 /// plaintext.
+///
+/// ```no_run
+/// use tidelog_client::{Client, Credentials, Tls};
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let client = Client::builder("10.0.0.1:7420")
+///     .tls(Tls::with_ca_file("ca.pem")?)
+///     .credentials(Credentials::token_file("billing.token"))
+///     .connect()
+///     .await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Tls(Arc<ClientConfig>);
 

@@ -1,4 +1,7 @@
 //! The manifest of a compaction. Once it is durable, the rewritten segment will be installed, even after a crash.
+//!
+//! A compacted or repaired segment replaces three files, which no file system renames in one step. So the rename of
+//! this one file commits the change.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,16 @@
 // Produces the lines of the standard input, one record each, then prints partition 0: go run . HOST:PORT TOPIC
+//
+// The .proto files name no Go package, so options set it for each file and both plugins:
+//
+//	go install google.golang.org/protobuf/cmd/protoc-gen-go@latest
+//	go install google.golang.org/grpc/cmd/protoc-gen-go-grpc@latest
+//	module=example.org/records
+//	for file in proto/tidelog/v1/*.proto; do
+//	  package=M${file#proto/}=$module/tidelog/v1
+//	  packages+=(--go_opt=$package --go-grpc_opt=$package)
+//	done
+//	protoc -I proto --go_out=. --go_opt=module=$module --go-grpc_out=. --go-grpc_opt=module=$module \
+//	  "${packages[@]}" proto/tidelog/v1/*.proto
 package main
 
 import (

@@ -3,7 +3,7 @@
 use super::source::{Source, contains_words};
 
 /// Start of an invariant in `docs/ARCHITECTURE.md`.
-const INVARIANT: &str = "**Invariant:**";
+const INVARIANTS: &str = "## Invariants";
 
 /// In an invariant, this text precedes the names of the types, assertions or tests that enforce the invariant.
 const KEPT_BY: &str = "Kept by";
@@ -34,8 +34,9 @@ pub(super) fn unkept(architecture: &str, sources: &[Source]) -> Vec<String> {
     let mut complaints = Vec::new();
     // Joins wrapped lines of a list item.
     let joined = architecture.replace("\n  ", " ");
-    let invariants = joined.lines().filter(|line| line.contains(INVARIANT));
-    for invariant in invariants {
+    let section = joined.split_once(INVARIANTS).expect("the page has a section of invariants").1;
+    let section = section.lines().take_while(|line| !line.starts_with("## "));
+    for invariant in section.filter(|line| line.starts_with("- ")) {
         let keepers: Vec<&str> =
             invariant.split_once(KEPT_BY).map_or(Vec::new(), |(_, keepers)| quoted(keepers).collect());
         if keepers.is_empty() {
@@ -110,9 +111,9 @@ mod tests {
     #[test]
     fn an_invariant_without_code_is_found() {
         let sources = [Source::parse("log/src/writer.rs", "pub struct LogWriter;\nimpl LogWriter { fn append() {} }")];
-        let complaints_about = |text: &str| unkept(text, &sources).len();
-        assert_eq!(complaints_about("- **Invariant:** one writer.\n  Kept by `LogWriter::append`."), 0);
-        assert_eq!(complaints_about("- **Invariant:** one writer."), 1);
-        assert_eq!(complaints_about("- **Invariant:** one writer. Kept by `LogReader`."), 1);
+        let complaints_about = |text: &str| unkept(&format!("{INVARIANTS}\n{text}\n## Next\n- A list."), &sources).len();
+        assert_eq!(complaints_about("- One writer.\n  Kept by `LogWriter::append`."), 0);
+        assert_eq!(complaints_about("- One writer."), 1);
+        assert_eq!(complaints_about("- One writer. Kept by `LogReader`."), 1);
     }
 }

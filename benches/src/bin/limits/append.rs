@@ -1,4 +1,6 @@
 //! Append without sync: the speed of writes into the page cache.
+//!
+//! Writes 512 MiB. Page-aligned `pwrite` is the limit; *like frames* has odd positions, as in a log.
 
 use std::fs;
 use std::path::Path;

@@ -2,6 +2,8 @@
 //!
 //! The baseline writes to plain files and never waits for a sync. Appends to Tidelog wait if too many bytes are in
 //! flight.
+//!
+//! Writes 1 GiB to 1, 8 or 64 partitions. `pwrite` with `fdatasync` or `syncfs` on a second thread is the limit.
 
 use std::fs::{self, File};
 use std::path::Path;

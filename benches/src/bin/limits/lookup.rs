@@ -1,4 +1,6 @@
 //! Random lookups in a large log: a batch by offset, and a record by timestamp.
+//!
+//! The log has 10 GiB. Each batch is verified, so the baseline is the checksum of as much memory.
 
 use std::fs;
 use std::hint::black_box;

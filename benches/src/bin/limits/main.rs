@@ -1,6 +1,6 @@
 //! Measures the limits of this machine, and how close Tidelog gets to them, in the same run.
 //!
-//! `benches/README.md` describes each row.
+//! Batches are uncompressed and made before the clock starts; only their bytes count.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,6 @@
 //! Measures the time to open a log after a clean shutdown, and after its process was killed.
+//!
+//! After a kill, the last segment is scanned.
 
 use std::path::Path;
 use std::time::Instant;

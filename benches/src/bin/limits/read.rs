@@ -1,4 +1,7 @@
 //! Measures sequential reads of a memory-mapped log in the page cache, with all checksums verified.
+//!
+//! Reads 1 GiB in pieces of 1 MiB. *memcpy to a buffer* is the limit. *Fresh* includes the first touch of each mapped
+//! page.
 
 use std::hint::black_box;
 use std::path::Path;

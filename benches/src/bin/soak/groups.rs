@@ -1,4 +1,9 @@
 //! Benchmarks consumer groups on three brokers: many groups that commit constantly, and one idle group.
+//!
+//! **groups**: 1,000 groups of two members share 100 partitions and commit each offset by itself. Then members join,
+//! and a broker restarts.
+//!
+//! **members**: 100 idle consumers of one group, compared with none.
 
 use std::path::Path;
 use std::sync::Arc;

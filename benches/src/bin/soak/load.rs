@@ -1,5 +1,11 @@
 //! Measures a single broker in three situations: under load from many clients, idle after that load, and idle with many
 //! unused partitions.
+//!
+//! **load**: 200 partitions, and 10,000 records/s of 256 bytes from 50 producers, so that most batches have one record.
+//! `tidelog bench e2e` counts a gap or a repeat as a failed record, which ends the program. Memory may grow by 5 % plus
+//! 8 MiB, and an idle broker may use 3 % of a core.
+//!
+//! **idle**: 1,000 partitions may need 10 s to start, and 200 MiB.
 
 use std::path::Path;
 use std::time::Instant;

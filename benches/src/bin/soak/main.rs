@@ -1,6 +1,6 @@
 //! Runs brokers for a long time, both loaded and idle. Checks records, memory, CPU time and consumer groups.
 //!
-//! `benches/README.md` describes the results.
+//! The program fails if a target is missed.
 
 #![forbid(unsafe_code)]
 
