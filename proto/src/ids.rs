@@ -56,6 +56,7 @@ macro_rules! place {
             /// # Panics
             /// At `u64::MAX`, which no log reaches.
             #[must_use]
+            #[inline]
             pub const fn next(self) -> Self {
                 Self(self.0.checked_add(1).expect("position in a log overflows u64"))
             }
@@ -81,6 +82,7 @@ macro_rules! place {
 
             /// # Panics
             /// If the sum exceeds `u64::MAX`. For untrusted numbers, use `checked_add`.
+            #[inline]
             fn add(self, count: u64) -> Self {
                 self.checked_add(count).expect("position in a log overflows u64")
             }

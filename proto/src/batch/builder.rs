@@ -191,6 +191,7 @@ pub(super) fn producer_fields(producer: ProducerStamp) -> Option<(i64, i16, i32)
 }
 
 /// Returns the size of a record without its length field.
+#[inline(always)]
 fn body_bytes(record: &NewRecord<'_>, timestamp_delta: i64, offset_delta: u32) -> u64 {
     let headers = record.headers.iter().fold(length_bytes(record.headers.len() as u64), |sum, header| {
         sum.saturating_add(nullable_bytes(Some(header.key.as_bytes()))).saturating_add(nullable_bytes(header.value))
@@ -201,6 +202,7 @@ fn body_bytes(record: &NewRecord<'_>, timestamp_delta: i64, offset_delta: u32) -
         .saturating_add(headers)
 }
 
+#[inline(always)]
 fn nullable_bytes(field: Option<&[u8]>) -> u64 {
     match field {
         None => varlong_bytes(-1),
@@ -209,16 +211,18 @@ fn nullable_bytes(field: Option<&[u8]>) -> u64 {
 }
 
 /// Returns the encoded size of a length field. The cast is safe, because no length exceeds 63 bits.
+#[inline(always)]
 const fn length_bytes(length: u64) -> u64 {
     varlong_bytes(length.cast_signed())
 }
 
 /// Appends a length field. The caller has already checked the record's size, so the length is in range.
+#[inline(always)]
 fn put_length(buffer: &mut Vec<u8>, length: u64) {
     put_varlong(buffer, length.cast_signed());
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn put_nullable(buffer: &mut Vec<u8>, field: Option<&[u8]>) {
     match field {
         None => put_varint(buffer, -1),

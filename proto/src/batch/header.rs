@@ -78,6 +78,14 @@ impl<'a> BatchHeader<'a> {
         Ok(header)
     }
 
+    /// Returns the header of a batch that [`BatchHeader::parse`] has accepted, without repeating its checks.
+    #[inline]
+    pub(crate) fn of_parsed(bytes: &'a [u8]) -> Self {
+        let bytes = bytes.first_chunk().expect("a parsed batch has a header");
+        let attributes = Attributes::from_bits(u16::from_be_bytes(field(bytes, layout::ATTRIBUTES)));
+        Self { bytes, attributes: attributes.expect("a parsed batch has valid attributes") }
+    }
+
     fn check_offsets(&self) -> Result<(), BatchError> {
         let leader_epoch = self.i32_at(layout::LEADER_EPOCH);
         if leader_epoch < -1 {

@@ -64,7 +64,7 @@ impl RecordBatch {
     /// Never: parsing has validated the header.
     #[must_use]
     pub fn header(&self) -> BatchHeader<'_> {
-        BatchHeader::parse(&self.bytes).expect("validated when the batch was parsed")
+        BatchHeader::of_parsed(&self.bytes)
     }
 
     /// Returns all bytes, including the header.

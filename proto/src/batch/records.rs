@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::decompress::decompress;
 use super::record::read_header;
-use super::varint::Cursor;
+use super::varint::{Cursor, take_short};
 use super::{
     BatchError, BatchHeader, DecodeLimits, Headers, HeadersIter, Record, RecordBatch, RecordFault, RecordView,
     TimestampType,
@@ -19,6 +19,9 @@ const RECORD_BYTES_MIN: usize = 7;
 
 /// The size of the smallest header: an empty key and a null value.
 const HEADER_BYTES_MIN: usize = 2;
+
+/// The zig-zag bits of the length -1, which stands for null.
+const NULL_BITS: u32 = 1;
 
 impl RecordBatch {
     /// Returns an iterator over the records, after decompressing them within `limits`.
@@ -102,7 +105,7 @@ impl Iterator for Records {
 impl FusedIterator for Records {}
 
 /// Where the fields of one record lie within its batch's encoded records.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RecordLayout {
     /// The whole record, including its length field.
     pub(super) whole: Range<usize>,
@@ -117,19 +120,21 @@ pub(super) struct RecordLayout {
 impl RecordLayout {
     /// Builds the record from `bytes`, the encoded records of its batch. The key, value and headers are slices of
     /// `bytes`.
+    #[inline(always)]
     pub(super) fn record(&self, bytes: &Bytes, base_offset: Offset) -> Record {
         let slice = |range: &Option<Range<usize>>| range.clone().map(|range| bytes.slice(range));
+        let headers = if self.header_count == 0 { Bytes::new() } else { bytes.slice(self.headers.clone()) };
         Record {
             offset: base_offset + u64::from(self.offset_delta),
             timestamp: self.timestamp,
             key: slice(&self.key),
             value: slice(&self.value),
-            headers: Headers::new(bytes.slice(self.headers.clone()), self.header_count),
+            headers: Headers::new(headers, self.header_count),
         }
     }
 
     /// Like [`RecordLayout::record`], but borrows the fields from `bytes`.
-    #[inline]
+    #[inline(always)]
     fn view(self, bytes: &[u8], base_offset: Offset) -> RecordView<'_> {
         RecordView {
             offset: base_offset + u64::from(self.offset_delta),
@@ -186,8 +191,44 @@ impl RecordWalk {
     }
 
     /// Decodes the next record. `bytes` must be the same in each step.
-    #[inline]
+    #[inline(always)]
     pub(super) fn next(&mut self, bytes: &[u8]) -> Option<Result<RecordLayout, BatchError>> {
+        let Some(layout) = self.usual(bytes) else { return self.next_of_any_kind(bytes) };
+        (self.position, self.previous_delta) = (layout.whole.end, Some(layout.offset_delta));
+        self.index += 1;
+        Some(Ok(layout))
+    }
+
+    /// Decodes the next record if it is valid and all its numbers are short, as in nearly all batches. This is several
+    /// times faster than [`RecordWalk::read`], because it does not build errors.
+    #[inline(always)]
+    fn usual(&self, bytes: &[u8]) -> Option<RecordLayout> {
+        if self.ended || self.index == self.record_count {
+            return None;
+        }
+        let mut rest = bytes.get(self.position..)?;
+        let body_bytes = not_negative(take_short(&mut rest)?)? as usize;
+        let ([0, body @ ..], after) = rest.split_at_checked(body_bytes)? else { return None };
+        let (end, mut body) = (bytes.len() - after.len(), body);
+        let timestamp_bits = i64::from(take_short(&mut body)?);
+        let timestamp = self.base_timestamp.checked_add((timestamp_bits >> 1) ^ -(timestamp_bits & 1))?;
+        let offset_delta = not_negative(take_short(&mut body)?)?;
+        if offset_delta > self.last_offset_delta || self.previous_delta >= Some(offset_delta) {
+            return None;
+        }
+        let key = take_field(&mut body, end)?;
+        let value = take_field(&mut body, end)?;
+        let header_count = not_negative(take_short(&mut body)?)?;
+        let headers = end - body.len()..end;
+        let is_whole = if header_count == 0 { body.is_empty() } else { are_headers(body, header_count) };
+        let timestamp = self.append_time.unwrap_or(timestamp);
+        let whole = self.position..end;
+        is_whole.then_some(RecordLayout { whole, offset_delta, timestamp, key, value, headers, header_count })
+    }
+
+    /// Like [`RecordWalk::next`], for any record, an error, or the end.
+    #[cold]
+    fn next_of_any_kind(&mut self, bytes: &[u8]) -> Option<Result<RecordLayout, BatchError>> {
         if self.ended {
             return None;
         }
@@ -204,7 +245,6 @@ impl RecordWalk {
         Some(layout)
     }
 
-    #[inline]
     fn read(&mut self, bytes: &[u8]) -> Result<RecordLayout, RecordFault> {
         let start = self.position;
         let mut cursor = Cursor::new(bytes, start..bytes.len());
@@ -242,7 +282,6 @@ impl RecordWalk {
         })
     }
 
-    #[inline]
     fn timestamp(&self, delta: i64) -> Result<i64, RecordFault> {
         match self.append_time {
             Some(append_time) => Ok(append_time),
@@ -250,7 +289,6 @@ impl RecordWalk {
         }
     }
 
-    #[inline]
     fn offset_delta(&self, delta: i32) -> Result<u32, RecordFault> {
         let fault = RecordFault::OffsetDelta(delta);
         let delta = u32::try_from(delta).map_err(|_| fault)?;
@@ -259,11 +297,75 @@ impl RecordWalk {
     }
 }
 
-#[inline]
+/// Decodes the zig-zag bits of a number, unless it is negative.
+#[inline(always)]
+fn not_negative(bits: u32) -> Option<u32> {
+    (bits & 1 == 0).then_some(bits >> 1)
+}
+
+/// Takes a key or a value from `body`, the rest of a record that ends at `end`. The inner `None` stands for null.
+#[inline(always)]
+fn take_field(body: &mut &[u8], end: usize) -> Option<Option<Range<usize>>> {
+    let bits = take_short(body)?;
+    if bits == NULL_BITS {
+        return Some(None);
+    }
+    let start = end - body.len();
+    *body = body.get(not_negative(bits)? as usize..)?;
+    Some(Some(start..end - body.len()))
+}
+
+/// Checks whether `bytes` are exactly `count` valid headers.
+fn are_headers(bytes: &[u8], count: u32) -> bool {
+    let mut cursor = Cursor::new(bytes, 0..bytes.len());
+    (0..count).all(|_| read_header(bytes, &mut cursor).is_ok()) && cursor.remaining() == 0
+}
+
 fn header_count(cursor: &mut Cursor<'_>) -> Result<u32, RecordFault> {
     let count = cursor.varint()?;
     u32::try_from(count)
         .ok()
         .filter(|count| *count as usize <= cursor.remaining() / HEADER_BYTES_MIN)
         .ok_or(RecordFault::HeaderCount(count))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::option;
+    use proptest::prelude::*;
+    use proptest::sample::Index;
+
+    use super::*;
+    use crate::batch::{BatchBuilder, Compression, NewRecord, RecordHeader};
+
+    proptest! {
+        #[test]
+        fn the_fast_decoder_agrees_with_the_general_one(
+            records in vec(
+                (-900_000_i64..900_000, option::of(0_usize..70), option::of(0_usize..9000), 0_usize..3),
+                1..5,
+            ),
+            changes in vec((any::<Index>(), 0_usize..12, any::<u8>()), 0..3),
+        ) {
+            let (text, headers) = ([1; 9000], [RecordHeader { key: "k", value: None }; 2]);
+            let (mut builder, mut starts) = (BatchBuilder::new(Compression::None), Vec::new());
+            for (timestamp, key, value, header_count) in records {
+                starts.push(builder.encoded_bytes() - crate::batch::BATCH_HEADER_BYTES);
+                let [key, value] = [key, value].map(|bytes| bytes.map(|bytes| &text[..bytes]));
+                builder.push(&NewRecord { timestamp, key, value, headers: &headers[..header_count] }).unwrap();
+            }
+            let batch = builder.finish().unwrap();
+            let mut bytes = batch.records_bytes().to_vec();
+            // The numbers of a record are near its start, and near the start of the next one.
+            for (record, distance, byte) in changes {
+                let place = (record.get(&starts) + bytes.len() + distance - 3) % bytes.len();
+                bytes[place] = if byte % 2 == 0 { byte } else { byte >> 5 };
+            }
+            let mut fast = RecordWalk::new(batch.header(), bytes.len()).unwrap();
+            let mut general = fast.clone();
+            let fast: Vec<_> = iter::from_fn(|| fast.next(&bytes)).collect();
+            prop_assert_eq!(fast, iter::from_fn(|| general.next_of_any_kind(&bytes)).collect::<Vec<_>>());
+        }
+    }
 }

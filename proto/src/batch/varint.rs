@@ -120,14 +120,29 @@ impl<'a> Cursor<'a> {
     }
 }
 
+/// Takes a varint of at most 3 bytes from `bytes`, and returns its bits, which are still zig-zag encoded. Returns
+/// `None` for all other input.
+#[inline(always)]
+pub(super) fn take_short(bytes: &mut &[u8]) -> Option<u32> {
+    let group = |byte: &u8| u32::from(byte & !MORE);
+    let (bits, rest) = match *bytes {
+        [a, rest @ ..] if *a < MORE => (group(a), rest),
+        [a, b, rest @ ..] if *b < MORE => (group(a) | group(b) << 7, rest),
+        [a, b, c, rest @ ..] if *c < MORE => (group(a) | group(b) << 7 | group(c) << 14, rest),
+        _ => return None,
+    };
+    *bytes = rest;
+    Some(bits)
+}
+
 /// Appends a 32-bit integer.
-#[inline]
+#[inline(always)]
 pub(super) fn put_varint(buffer: &mut Vec<u8>, number: i32) {
     put_varlong(buffer, number.into());
 }
 
 /// Appends a 64-bit integer. As in [`Cursor::unsigned`], one-byte and two-byte varints have a fast path.
-#[inline]
+#[inline(always)]
 pub(super) fn put_varlong(buffer: &mut Vec<u8>, number: i64) {
     let bits = zig_zag(number);
     let ([low, ..], [high, ..]) = (bits.to_le_bytes(), (bits >> 7).to_le_bytes());
@@ -138,6 +153,7 @@ pub(super) fn put_varlong(buffer: &mut Vec<u8>, number: i64) {
     }
 }
 
+#[cold]
 fn put_long_unsigned(buffer: &mut Vec<u8>, mut bits: u64) {
     loop {
         let [low, ..] = bits.to_le_bytes();
@@ -151,9 +167,13 @@ fn put_long_unsigned(buffer: &mut Vec<u8>, mut bits: u64) {
 }
 
 /// Returns the number of bytes that [`put_varint`] and [`put_varlong`] append.
+#[inline(always)]
 pub(super) const fn varlong_bytes(number: i64) -> u64 {
-    let significant_bits = 64 - (zig_zag(number) | 1).leading_zeros() as u64;
-    significant_bits.div_ceil(7)
+    match zig_zag(number) {
+        ..0x80 => 1,
+        0x80..0x4000 => 2,
+        bits => (64 - bits.leading_zeros() as u64).div_ceil(7),
+    }
 }
 
 /// Maps 0, -1, 1, -2, ... to 0, 1, 2, 3, ... The result is the same for 32 and 64 bits.

@@ -175,7 +175,7 @@ impl<'a> FrameView<'a> {
         if !self.header.frame_type.carries_batch() {
             return None;
         }
-        Some(BatchHeader::parse(self.body).expect("validated when the frame was parsed"))
+        Some(BatchHeader::of_parsed(self.body))
     }
 
     /// For a frame without a batch, returns the part of the body that follows the base offset.
