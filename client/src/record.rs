@@ -233,6 +233,7 @@ impl<'a> RecordRef<'a> {
     }
 
     /// Returns how many bytes the record occupies in the producer's buffer, including overhead.
+    #[inline]
     pub(crate) fn buffered_bytes(&self) -> usize {
         let bytes = |field: Option<&[u8]>| field.map_or(0, <[u8]>::len);
         let headers = self.headers.iter().map(|header| header.key.len() + bytes(header.value) + HEADER_OVERHEAD_BYTES);

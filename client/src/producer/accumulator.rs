@@ -23,7 +23,7 @@ pub(super) struct BatchSettings {
     pub(super) linger: Duration,
 }
 
-/// Queued batches may together preallocate up to `1 / RESERVED_SHARE` of the buffer size. That is enough for a few busy
+/// Unused preallocated memory may take up to `1 / RESERVED_SHARE` of the buffer size. That is enough for a few busy
 /// partitions, and adds little to the producer's memory.
 const RESERVED_SHARE: usize = 8;
 
@@ -42,13 +42,18 @@ pub(super) struct GatheredBatch<T> {
     created_at: Duration,
     /// The bytes that the batch's records occupy in the producer's buffer.
     pub(super) buffered_bytes: usize,
-    /// The memory that was preallocated when the batch was created.
+    /// The memory that was preallocated for the batch. Once the next batch has started, only the unused part counts.
     reserved_bytes: u32,
     /// Whether the batch is sent without lingering, because it is full or a flush is waiting for it.
     is_closed: bool,
 }
 
 impl<T> GatheredBatch<T> {
+    /// Returns the part of `reserved_bytes` that records fill. It counts towards the buffer anyway.
+    fn used_reserved_bytes(&self) -> u32 {
+        self.reserved_bytes.min(u32::try_from(self.builder.encoded_bytes()).unwrap_or(u32::MAX))
+    }
+
     /// Encodes and compresses the batch, which may take milliseconds.
     pub(super) fn encode(self) -> Encoded<T> {
         let Self { slot, topic, partition, number, builder, tokens, trace, created_at, buffered_bytes, .. } = self;
@@ -94,7 +99,7 @@ pub(super) struct Accumulator<T> {
     filled: BTreeSet<Slot>,
     next_number: u64,
     pub(super) buffered_bytes: usize,
-    /// The total memory that the queued batches preallocated, whether or not records fill it.
+    /// The sum of `reserved_bytes` of the queued batches: an upper bound for their unused preallocated memory.
     pub(super) reserved_bytes: usize,
 }
 
@@ -167,10 +172,13 @@ impl<T: Default> Accumulator<T> {
         let starts_batch = open.is_none_or(|open| open.builder.push(record).is_err());
         if starts_batch {
             let last_bytes = batches.back().map_or(*last_batch_bytes, |full| full.builder.encoded_bytes());
-            let reserved_bytes = self.settings.reserve_bytes(last_bytes, self.reserved_bytes);
+            let used_bytes = batches.back().map_or(0, GatheredBatch::used_reserved_bytes);
+            let reserved_bytes = self.settings.reserve_bytes(last_bytes, self.reserved_bytes - used_bytes as usize);
             let builder = self.settings.create_batch(topic, record, reserved_bytes)?;
             if let Some(full) = batches.back_mut() {
                 full.is_closed = true;
+                full.reserved_bytes -= used_bytes;
+                self.reserved_bytes -= used_bytes as usize;
             }
             batches.push_back(GatheredBatch {
                 slot,
@@ -274,6 +282,7 @@ impl BatchSettings {
         let reserved_bytes_max = self.buffer_bytes / RESERVED_SHARE;
         if reserved_bytes.saturating_add(wanted as usize) <= reserved_bytes_max { wanted } else { 0 }
     }
+
     /// Creates a batch with this record. If the record exceeds the usual batch size, the batch contains only this
     /// record.
     fn create_batch(
@@ -293,5 +302,25 @@ impl BatchSettings {
             }
         }
         Err(SendError::RecordTooLarge { topic: topic.clone(), limit, bytes, bytes_max: batch_bytes_max.into() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_are_preallocated_however_many_wait() {
+        let (batch_bytes, buffer_bytes, value) = (10_000, 1_000_000, [0; 1000]);
+        let (compression, linger) = (Compression::None, Duration::ZERO);
+        let settings = BatchSettings { compression, batch_bytes, batch_bytes_max: batch_bytes, buffer_bytes, linger };
+        let mut accumulator = Accumulator::<()>::new(settings);
+        let slot = accumulator.slot(&TopicName::new("t").unwrap(), PartitionId::new(0));
+        let record = NewRecord { value: Some(&value), ..NewRecord::default() };
+        for number in 0..buffer_bytes / value.len() {
+            accumulator.append(slot, &record, value.len(), None, || Duration::ZERO, |()| ()).unwrap();
+            let open = accumulator.queues[0].batches.back().unwrap();
+            assert!(open.number.0 == 0 || open.reserved_bytes == batch_bytes, "record {number}");
+        }
     }
 }

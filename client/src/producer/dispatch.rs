@@ -66,7 +66,10 @@ impl<'a, T> Round<'a, T> {
 #[derive(Debug)]
 pub(super) struct Dispatcher<T> {
     settings: SendSettings,
-    windows: BTreeMap<Slot, Window<T>>,
+    /// The windows that have batches or wait for a backoff. Each round visits all of them.
+    pub(super) windows: BTreeMap<Slot, Box<Window<T>>>,
+    /// The other windows, which keep their sequences. They cost nothing until their partition has records again.
+    idle: BTreeMap<Slot, Box<Window<T>>>,
     /// The partition of each batch in flight, by correlation id.
     by_correlation: HashMap<u64, Slot>,
     identity: Option<(ProducerId, ProducerEpoch)>,
@@ -81,6 +84,7 @@ impl<T: Default> Dispatcher<T> {
         Self {
             settings,
             windows: BTreeMap::new(),
+            idle: BTreeMap::new(),
             by_correlation: HashMap::new(),
             identity: None,
             next_correlation: 0,
@@ -98,10 +102,8 @@ impl<T: Default> Dispatcher<T> {
         let (settings, mut gathered) = (self.settings, Vec::new());
         for slot in accumulator.filled().collect::<Vec<_>>() {
             let (topic, partition) = accumulator.partition(slot);
-            let window = self
-                .windows
-                .entry(slot)
-                .or_insert_with(|| Window::new(topic.clone(), partition, settings.is_idempotent));
+            let new = || Box::new(Window::new(topic.clone(), partition, settings.is_idempotent));
+            let window = self.windows.entry(slot).or_insert_with(|| self.idle.remove(&slot).unwrap_or_else(new));
             let wants_identity = window.wants_identity() && self.identity.is_none();
             round.wants_identity |= wants_identity;
             if round.metadata.route(topic, partition).is_none() {
@@ -143,8 +145,9 @@ impl<T: Default> Dispatcher<T> {
             self.send_partition(slot, round, &mut open);
         }
         let ack_timeout = self.settings.ack_timeout;
-        let is_silent = |window: &&Window<T>| window.oldest_sent_at().is_some_and(|at| at + ack_timeout <= round.now);
-        round.stuck = self.windows.values().filter(is_silent).filter_map(|window| window.stream).collect();
+        let is_silent = |window: &Window<T>| window.oldest_sent_at().is_some_and(|at| at + ack_timeout <= round.now);
+        round.stuck = self.windows.values().filter_map(|window| window.stream.filter(|_| is_silent(window))).collect();
+        self.idle.extend(self.windows.extract_if(.., |_, window| window.is_idle() && window.retry_at <= round.now));
     }
 
     /// Returns all partitions in round-robin order, starting after the one that was served last.
@@ -217,7 +220,9 @@ impl<T: Default> Dispatcher<T> {
         let Some(window) = self.windows.get_mut(&slot) else { return (None, Vec::new()) };
         let done = window.acked(correlation, result, moment, self.settings.backoff);
         let partition = (window.topic.clone(), window.partition);
-        self.drop_retired_identity();
+        if window.retired.is_some() {
+            self.drop_retired_identity();
+        }
         (Some(partition), done)
     }
 
@@ -237,7 +242,7 @@ impl<T: Default> Dispatcher<T> {
         moment: Moment,
     ) -> (BTreeSet<TopicName>, Vec<Completion<T>>) {
         let is_on = |window: &Window<T>| window.stream == Some(stream);
-        self.by_correlation.retain(|_, slot| !self.windows.get(slot).is_some_and(is_on));
+        self.by_correlation.retain(|_, slot| !self.windows.get(slot).is_some_and(|window| is_on(window)));
         let (mut topics, mut done) = (BTreeSet::new(), Vec::new());
         for window in self.windows.values_mut().filter(|window| is_on(window)) {
             topics.insert(window.topic.clone());
@@ -249,7 +254,8 @@ impl<T: Default> Dispatcher<T> {
 
     /// Returns all topics that the producer has written to.
     pub(super) fn topics(&self) -> Vec<TopicName> {
-        let topics: BTreeSet<&TopicName> = self.windows.values().map(|window| &window.topic).collect();
+        let windows = self.windows.values().chain(self.idle.values());
+        let topics: BTreeSet<&TopicName> = windows.map(|window| &window.topic).collect();
         topics.into_iter().cloned().collect()
     }
 
@@ -290,7 +296,7 @@ impl<T: Default> Dispatcher<T> {
 
     /// Returns the number of the oldest batch that is neither acknowledged nor failed.
     pub(super) fn oldest(&self, accumulator: &Accumulator<T>) -> Option<BatchNumber> {
-        let in_windows = self.windows.values().filter_map(Window::oldest);
+        let in_windows = self.windows.values().filter_map(|window| window.oldest());
         in_windows.chain(accumulator.oldest()).min()
     }
 }

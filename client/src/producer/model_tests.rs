@@ -266,6 +266,8 @@ impl World {
             let gathered = self.dispatcher.gather(&mut self.accumulator, &mut round);
             let encoded = gathered.into_iter().map(|batch| Ok(batch.encode().unwrap())).collect();
             self.dispatcher.send(encoded, &mut round, |route| self.cluster.open(route));
+            let is_busy = self.dispatcher.windows.values().all(|it| !it.is_idle() || it.retry_at > self.now);
+            assert!(is_busy, "rounds do not visit idle partitions");
             self.complete(round.completions);
             let may_be_more = !round.requests.is_empty() || !round.stuck.is_empty();
             for (stream, batches) in round.requests {

@@ -1,5 +1,6 @@
 //! The clients that produce.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::thread;
@@ -19,8 +20,9 @@ use super::schedule::Schedule;
 use super::{Clients, Sending};
 use crate::error::CommandError;
 
-/// The size of a buffer of random text. Record values are slices of this buffer.
-const TEXT_BYTES: usize = 1024 * 1024;
+/// The size of a buffer of random text. Record values are slices of this buffer. The number is prime, so that values
+/// of any size have many different starts.
+const TEXT_BYTES: usize = 1_000_003;
 
 /// Without a rate, a client sends about one batch of records in each call, but at most this many.
 const GROUP_RECORDS_MAX: u32 = 2048;
@@ -58,6 +60,8 @@ struct Sender {
     /// One entry per partition. A separate task awaits each partition's acks; the entry holds the sent records that
     /// have not been passed to that task yet, and the channel to the task.
     waiting: Vec<(Vec<Sent>, mpsc::Sender<Vec<Sent>>)>,
+    /// The entries of `waiting` that may hold records.
+    filled: BTreeSet<usize>,
 }
 
 /// Starts the producing clients. With `is_stamped`, keys carry the send time and the consumers measure latency.
@@ -91,6 +95,7 @@ pub(super) async fn start(
             group_records,
             is_stamped,
             waiting: waiting.collect(),
+            filled: BTreeSet::new(),
         };
         // Timers of the runtime are late by up to a millisecond, so each client waits on a thread of its own.
         let handle = Handle::current();
@@ -113,10 +118,11 @@ fn random_text(value_bytes_max: usize) -> Bytes {
     (0..TEXT_BYTES + value_bytes_max).map(|_| next()).collect()
 }
 
-/// Returns the value of record `number`: a slice of `text` with a pseudo-random start, and a size from `from` to `to`.
+/// Returns the value of record `number`: a slice of `text` with a pseudo-random size from `from` to `to`.
+/// Consecutive values follow each other in the text, so that the benchmark does not measure its own cache misses.
 fn value(text: &[u8], (from, to): (u32, u32), number: u64) -> &[u8] {
     let extra = if from == to { 0 } else { number.wrapping_mul(0x9e37_79b9) % u64::from(to - from + 1) };
-    let start = usize::try_from(number.wrapping_mul(7919) % TEXT_BYTES as u64).unwrap_or(0);
+    let start = usize::try_from(number.wrapping_mul(to.into()) % TEXT_BYTES as u64).unwrap_or(0);
     &text[start..][..from as usize + usize::try_from(extra).unwrap_or(0)]
 }
 
@@ -189,6 +195,7 @@ impl Sender {
         };
         let (heap, _) = &mut self.waiting[place];
         heap.push(Sent { done, deliveries });
+        self.filled.insert(place);
         if heap.len() * self.group_records as usize >= HANDED_OVER_MAX {
             self.hand_over(place).await;
         }
@@ -196,7 +203,7 @@ impl Sender {
     }
 
     async fn hand_over_all(&mut self) {
-        for place in 0..self.waiting.len() {
+        while let Some(place) = self.filled.pop_first() {
             self.hand_over(place).await;
         }
     }

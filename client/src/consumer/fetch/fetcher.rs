@@ -45,6 +45,8 @@ pub(crate) struct Fetcher {
     next_fetch_id: u32,
     /// The fetch ids that still have to be closed at their broker, because they are no longer needed.
     to_close: Vec<(StreamId, u32)>,
+    /// The partitions that may have a buffered batch or error. [`Fetcher::pop`] looks at no others.
+    filled: BTreeSet<Slot>,
     /// The index of the partition whose turn it is to return a batch.
     turn: usize,
 }
@@ -61,6 +63,7 @@ impl Fetcher {
             by_fetch_id: HashMap::new(),
             next_fetch_id: 0,
             to_close: Vec::new(),
+            filled: BTreeSet::new(),
             turn: 0,
         }
     }
@@ -184,6 +187,7 @@ impl Fetcher {
             return step.wake_at(assignment.retry_at);
         };
         if is_recreated(&route) {
+            self.filled.insert(slot);
             return assignment.fail(|topic, partition| ConsumeError::TopicRecreated { topic, partition });
         }
         let Some(stream) = streams.stream(&route) else { return };
@@ -211,6 +215,7 @@ impl Fetcher {
         }
         let slot = self.by_fetch_id.get(&fetch_id).copied().filter(|slot| self.is_open_at(*slot, stream, fetch_id))?;
         let is_current = self.assignments[slot.0].generation == generation;
+        self.filled.insert(slot);
         match event {
             FetchEvent::Opened { position, high_watermark } if is_current => {
                 self.opened(slot, position, high_watermark);
@@ -357,13 +362,15 @@ impl Fetcher {
 
     /// Returns the next batch or error. The partitions take turns.
     pub(crate) fn pop(&mut self) -> Option<Result<(Slot, ConsumedBatch), ConsumeError>> {
-        let count = self.assignments.len();
-        let places = (0..count).map(|step| (self.turn + step) % count.max(1));
-        let is_ready = |place: &usize| {
-            let assignment = &self.assignments[*place];
-            !assignment.is_paused && !assignment.ready.is_empty()
+        let (turn, assignments) = (Slot(self.turn), &self.assignments);
+        let place = loop {
+            let in_turn = self.filled.range(turn..).chain(self.filled.range(..turn));
+            let slot = in_turn.copied().find(|slot| !assignments[slot.0].is_paused)?;
+            if !assignments[slot.0].ready.is_empty() {
+                break slot.0;
+            }
+            self.filled.remove(&slot);
         };
-        let place = places.into_iter().find(is_ready)?;
         self.turn = place + 1;
         let assignment = &mut self.assignments[place];
         match assignment.ready.pop_front()? {
