@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::Outcome;
-use crate::process_usage::ProcessUsage;
+use crate::process_usage::{ProcessUsage, group_cpu_seconds};
 
 /// How often to check whether a process has exited.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
@@ -88,6 +88,14 @@ impl ChildProcess {
     /// If the process has exited, or its usage cannot be read.
     pub fn usage(&self) -> io::Result<ProcessUsage> {
         ProcessUsage::of(self.child.id())
+    }
+
+    /// Returns the CPU seconds of the process and of its running children.
+    ///
+    /// # Errors
+    /// If `/proc` cannot be read.
+    pub fn group_cpu_seconds(&self) -> io::Result<f64> {
+        group_cpu_seconds(self.child.id())
     }
 
     /// Returns the exit status if the process has exited.

@@ -39,6 +39,16 @@ impl ProcessUsage {
     }
 }
 
+/// Returns the CPU seconds that the running processes of another process group have used.
+pub(crate) fn group_cpu_seconds(group_id: u32) -> io::Result<f64> {
+    let ticks = |entry: io::Result<fs::DirEntry>| {
+        let stat = fs::read_to_string(entry.ok()?.path().join("stat")).ok()?;
+        let group: u32 = stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(2)?.parse().ok()?;
+        cpu_ticks(&stat).filter(|_| group == group_id)
+    };
+    Ok(fs::read_dir("/proc")?.filter_map(ticks).sum::<u64>() as f64 / clock_ticks_per_second() as f64)
+}
+
 /// Returns the sum of user and system time, which are fields 14 and 15 of `/proc/PID/stat`. Parsing starts after field
 /// 2, the program name in parentheses, because that name may contain spaces.
 fn cpu_ticks(stat: &str) -> Option<u64> {

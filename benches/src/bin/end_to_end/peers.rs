@@ -1,5 +1,8 @@
 //! Measures Tidelog and other systems that store records, each by its own load tool. `peers.toml` describes them.
 
+mod limits;
+mod tables;
+
 use std::collections::BTreeMap;
 use std::env;
 use std::fs::{self, File};
@@ -11,8 +14,7 @@ use std::time::Duration;
 
 use tidelog_benches::child_process::ChildProcess;
 use tidelog_benches::raw::settle;
-use tidelog_benches::report::{Bound, Report, Row, Section, Target};
-use tidelog_benches::rounds::Rounds;
+use tidelog_benches::report::Report;
 use tidelog_benches::{Outcome, interrupt};
 
 use crate::scale::Scale;
@@ -20,31 +22,32 @@ use crate::scale::Scale;
 /// Timeout for a server to accept connections. Some servers start a language runtime such as the JVM first.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Total size of the record values in a system's first, trial measurement. Later measurements are sized by the measured
-/// speed, up to `MEGABYTES_MAX`.
-const TRIAL_MEGABYTES: f64 = 8.0;
-const MEGABYTES_MAX: f64 = 1000.0;
+/// A tool that sends a fixed number of records first sends this many. Its rate then determines the number.
+const TRIAL_RECORDS: f64 = 3000.0;
 
-/// For each table: the durability mode, the load tool from `peers.toml`, and the title.
-const TABLES: [(&str, &str, &str); 7] = [
-    ("synced", "produce", "Produce, synced before the ack, MB/s of values"),
-    ("synced", "acked", "Latency at 2,000 records/s until the ack, synced before it, ms"),
-    ("synced", "received", "Latency at 2,000 records/s until a consumer has a record, synced before it, ms"),
-    ("unsynced", "produce", "Produce, acks without a sync, MB/s of values"),
-    ("unsynced", "consume", "Catch-up consume, MB/s of values"),
-    ("unsynced", "acked", "Latency at 2,000 records/s until the ack, without a sync, ms"),
-    ("unsynced", "received", "Latency at 2,000 records/s until a consumer has a record, without a sync, ms"),
+/// The limit for the values that such a tool sends, in bytes.
+const BYTES_MAX: f64 = 1e9;
+
+/// The size of batches, for tools that have the setting.
+const BATCH_BYTES: u32 = 256 * 1024;
+
+/// A workload, which is one row of each table.
+#[derive(Clone, Copy)]
+struct Work {
+    name: &'static str,
+    value_bytes: u32,
+    partitions: u32,
+}
+
+static WORKS: [Work; 4] = [
+    Work { name: "1 KiB, 1 partition", value_bytes: 1024, partitions: 1 },
+    Work { name: "100 B, 6 partitions", value_bytes: 100, partitions: 6 },
+    Work { name: "1 KiB, 6 partitions", value_bytes: 1024, partitions: 6 },
+    Work { name: "100 B, 1 partition", value_bytes: 100, partitions: 1 },
 ];
 
-/// The workloads of the throughput tables, one per row. The numbers are the value size in bytes, the partition count,
-/// and the batch size in bytes. The latency tables use the second workload.
-static WORKS: [(&str, [u32; 3]); 5] = [
-    ("1 KiB, 1 partition", [1024, 1, 256 * 1024]),
-    ("1 KiB, 6 partitions", [1024, 6, 256 * 1024]),
-    ("1 KiB, 6 partitions, small batches", [1024, 6, 16 * 1024]),
-    ("100 B, 1 partition", [100, 1, 256 * 1024]),
-    ("10 KiB, 1 partition", [10 * 1024, 1, 256 * 1024]),
-];
+/// The load tools of `peers.toml` that run at each durability, in this order. `consume` reads what `produce` wrote.
+const TOOLS: [(&str, &[&str]); 2] = [("synced", &["produce", "acked"]), ("unsynced", &["produce", "consume"])];
 
 /// A system in the comparison, such as Kafka or Tidelog itself.
 pub(crate) struct Peer {
@@ -55,27 +58,26 @@ pub(crate) struct Peer {
     variables: BTreeMap<&'static str, String>,
 }
 
-/// The results of one measurement, keyed by load tool. A throughput tool yields MB/s for each row of [`WORKS`]. A
-/// latency tool yields the median and the 99th percentile.
-type Figures = BTreeMap<&'static str, Vec<f64>>;
+/// The results of one turn, by load tool and workload. They are MB/s of values and the server's CPU seconds per GB, or,
+/// for `acked`, the median and the 99th percentile of the latency in milliseconds.
+type Figures = BTreeMap<(&'static str, &'static str), [f64; 2]>;
 
-/// Measures Tidelog and the selected systems that are installed.
+/// Measures Tidelog, the selected systems that are installed, and the limits of the machine.
 pub(crate) fn measure(dir: &Path, scale: &Scale, selected: &[String], report: &mut Report) -> Outcome<()> {
     let mut peers = installed(dir, "produce", selected, report)?;
-    for durability in ["synced", "unsynced"] {
-        let mut rounds: Vec<Vec<Figures>> = Vec::new();
-        for _ in 0..scale.peer_warm_ups + scale.rounds {
-            let turn = |(number, peer): (usize, &mut Peer)| {
-                let figures =
-                    peer.turn(&dir.join("peer"), durability, rounds.last().map(|round| &round[number]), scale);
-                figures.map_err(|error| format!("{}, {durability}: {error}", peer.name).into())
-            };
-            let round = peers.iter_mut().enumerate().map(turn).collect::<Outcome<_>>()?;
-            rounds.push(round);
+    peers.sort_by_key(|peer| peer.name != "Tidelog");
+    let works = &WORKS[..scale.peer_works];
+    for (durability, tools) in TOOLS {
+        let mut rounds: Vec<Vec<Figures>> = vec![Vec::new(); scale.rounds];
+        for round in &mut rounds {
+            for peer in &mut peers {
+                let figures = peer.turn(&dir.join("peer"), (durability, tools), works, scale);
+                round.push(figures.map_err(|error| format!("{}, {durability}: {error}", peer.name))?);
+            }
+            round.push(limits::measure(dir, durability == "synced", works, scale)?);
         }
-        for about in TABLES.into_iter().filter(|table| table.0 == durability) {
-            report.add(table(about, &peers, &rounds[scale.peer_warm_ups..]));
-        }
+        let names: Vec<&str> = peers.iter().map(|peer| peer.name).collect();
+        tables::of(durability, &names, works, &rounds).into_iter().for_each(|table| report.add(table));
     }
     Ok(())
 }
@@ -136,8 +138,9 @@ impl Peer {
         let free_port = || Outcome::Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port());
         let port = free_port()?;
         self.set("PORT", port);
-        self.set("PORT2", free_port()?);
-        self.set("PORT3", free_port()?);
+        for variable in ["PORT2", "PORT3", "PORT4"] {
+            self.set(variable, free_port()?);
+        }
         self.set("FLUSH", self.texts[durability]);
         let log = File::create(dir.join("server.log"))?;
         let mut server = self.command("server", dir)?;
@@ -147,30 +150,48 @@ impl Peer {
         Ok(server)
     }
 
-    /// Measures the system once: starts it in a new folder, runs its load tools, and kills it. The throughput in
-    /// `previous`, the last measurement, determines how many records are sent.
-    fn turn(&mut self, dir: &Path, durability: &str, previous: Option<&Figures>, scale: &Scale) -> Outcome<Figures> {
+    /// Measures the system once: starts it in a new folder, runs its load tools, and kills it.
+    fn turn(
+        &mut self,
+        dir: &Path,
+        (durability, tools): (&str, &[&'static str]),
+        works: &[Work],
+        scale: &Scale,
+    ) -> Outcome<Figures> {
         fs::create_dir(dir)?;
-        warm_memory(dir, 8 * scale.moved_bytes_min)?;
-        settle(dir)?;
         self.set("DURATION", scale.peer_seconds);
+        self.set("BATCH", BATCH_BYTES);
         let server = self.start_server(dir, durability)?;
         let mut figures = Figures::new();
-        let tools = TABLES.into_iter().filter(|(at, tool, _)| *at == durability && self.texts.contains_key(tool));
-        for (_, tool, _) in tools.collect::<Vec<_>>() {
-            let works = if is_latency(tool) { &WORKS[1..2] } else { &WORKS[..scale.peer_works] };
-            for (number, (_, [value_bytes, partitions, batch_bytes])) in works.iter().enumerate() {
-                let value_megabytes = f64::from(*value_bytes) / 1e6;
-                let megabytes = previous
-                    .map_or(TRIAL_MEGABYTES, |figures| figures["produce"][number] * f64::from(scale.peer_seconds));
-                self.set("RECORDS", (megabytes.min(MEGABYTES_MAX) / value_megabytes).round());
-                self.set("TOPIC", format!("{}{number}", if is_latency(tool) { tool } else { "bench" }));
-                self.set("SIZE", value_bytes);
-                self.set("PARTITIONS", partitions);
-                self.set("BATCH", batch_bytes);
-                let unit = if is_latency(tool) { 1.0 } else { value_megabytes };
-                let found = self.run(tool, dir)?.into_iter().map(|figure| figure * unit);
-                figures.entry(tool).or_default().extend(found);
+        for (number, work) in works.iter().enumerate() {
+            self.set("SIZE", work.value_bytes);
+            self.set("PARTITIONS", work.partitions);
+            let value_bytes = f64::from(work.value_bytes);
+            let mut records = TRIAL_RECORDS;
+            if self.texts["length"] == "records" {
+                self.set("RECORDS", records);
+                self.set("TOPIC", format!("trial{number}"));
+                let rate = self.run("produce", dir)?[0];
+                records = (rate * f64::from(scale.peer_seconds)).clamp(records, BYTES_MAX / value_bytes).round();
+            }
+            warm_memory(dir, 6 * scale.moved_bytes_min)?;
+            for &tool in tools {
+                let is_latency = tool == "acked";
+                self.set("RECORDS", if is_latency { f64::from(2000 * scale.peer_seconds) } else { records });
+                self.set("TOPIC", format!("{}{number}", if is_latency { tool } else { "bench" }));
+                settle(dir)?;
+                let before = server.group_cpu_seconds()?;
+                let found = self.run(tool, dir)?;
+                let cpu_seconds = server.group_cpu_seconds()? - before;
+                let pair = match found[..] {
+                    [median, tail] if is_latency => [median, tail],
+                    [rate] | [rate, _] if !is_latency => {
+                        records = found.get(1).copied().unwrap_or(records);
+                        [rate * value_bytes / 1e6, cpu_seconds / (records * value_bytes / 1e9)]
+                    }
+                    _ => return Err(format!("{tool} printed {found:?}").into()),
+                };
+                figures.insert((tool, work.name), pair);
             }
         }
         server.kill()?;
@@ -187,38 +208,4 @@ impl Peer {
         let figures = figures.ok().filter(|figures| !figures.is_empty() && output.status.success());
         figures.ok_or_else(|| format!("{tool}: {printed}{}", String::from_utf8_lossy(&output.stderr)).into())
     }
-}
-
-fn is_latency(tool: &str) -> bool {
-    matches!(tool, "acked" | "received")
-}
-
-/// Returns a table with a column for each system that has the tool, and the targets for Tidelog.
-fn table((durability, tool, title): (&str, &str, &'static str), peers: &[Peer], rounds: &[Vec<Figures>]) -> Section {
-    let has_tool = |(_, peer): &(usize, &Peer)| peer.texts.contains_key(tool);
-    let measured: Vec<(usize, &Peer)> = peers.iter().enumerate().filter(has_tool).collect();
-    let own = measured.iter().position(|(_, peer)| peer.name == "Tidelog").unwrap_or(0);
-    let names = if is_latency(tool) { vec!["p50", "p99"] } else { WORKS.map(|(name, _)| name).to_vec() };
-    let (mut rows, mut targets) = (Vec::new(), Vec::new());
-    for (number, name) in names.into_iter().enumerate().take(rounds[0][measured[own].0][tool].len()) {
-        let of_round = |round: &Vec<Figures>| measured.iter().map(|(peer, _)| round[*peer][tool][number]).collect();
-        let figures = Rounds::of(rounds.iter().map(of_round).collect());
-        for (column, (_, peer)) in measured.iter().enumerate().filter(|(column, _)| *column != own) {
-            let bound = match (durability, number) {
-                _ if is_latency(tool) => Bound::AtMost(1.0),
-                ("synced", 0 | 1) => Bound::AtLeast(peer.texts["wanted"].parse().unwrap_or(1.0)),
-                _ => Bound::AtLeast(1.0),
-            };
-            let found = figures.spread(|round| round[own] / round[column]).median;
-            targets.push(Target::new(format!("{name}, to {}", peer.name), bound, found));
-        }
-        let cells = (0..measured.len()).map(|column| figures.spread(|round| round[column])).collect();
-        rows.push(Row { name: name.to_owned(), cells });
-    }
-    if tool == "received" {
-        let bound = Bound::AtMost(if durability == "synced" { 0.7 } else { 0.3 });
-        targets.push(Target::new("p50, ms", bound, rows[0].cells[own].median));
-    }
-    let columns: Vec<&'static str> = measured.iter().map(|(_, peer)| peer.name).collect();
-    Section { title, charted: if is_latency(tool) { 0 } else { columns.len() }, columns, rows, targets }
 }

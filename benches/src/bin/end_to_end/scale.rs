@@ -29,9 +29,8 @@ pub(crate) struct Scale {
     pub(crate) kept: (&'static str, u64),
     /// Approximate time for which each compared system produces in one measurement, in seconds.
     pub(crate) peer_seconds: u32,
-    /// Warm-up rounds in the comparison with other systems: the first determines how many records to send, the second
-    /// warms up runtimes such as the JVM.
-    pub(crate) peer_warm_ups: usize,
+    /// Whether the queues of other systems get unmeasured turns, which warm up runtimes such as the JVM.
+    pub(crate) warms_up_peers: bool,
     /// Number of workloads in the comparison with other systems.
     pub(crate) peer_works: usize,
     /// Records in the backlog of a queue.
@@ -58,8 +57,8 @@ impl Scale {
             load_time: "--warm-up 1 --duration 2",
             kept: ("--rate 250000 --warm-up 0 --duration 20", 20),
             peer_seconds: 3,
-            peer_warm_ups: 2,
-            peer_works: 5,
+            warms_up_peers: true,
+            peer_works: 4,
             queue_records: 1_000_000,
             queue_seconds: 3,
             idle_seconds: 30,
@@ -79,7 +78,7 @@ impl Scale {
             load_time: "--warm-up 0 --duration 1",
             kept: ("--rate 20000 --warm-up 0 --duration 1", 1),
             peer_seconds: 1,
-            peer_warm_ups: 0,
+            warms_up_peers: false,
             peer_works: 2,
             queue_records: 50_000,
             queue_seconds: 1,

@@ -16,8 +16,8 @@ use crate::tidelog::Tidelog;
 const SHAPES: [(&str, (u32, &str)); 7] = [
     ("1 KiB, 1 partition, none", (1, "1024")),
     ("1 KiB, 6 partitions, none", (6, "1024")),
-    ("1 KiB, 64 partitions, none", (64, "1024")),
-    ("1 KiB, 256 partitions, none", (256, "1024")),
+    ("1 KiB, 100 partitions, none", (100, "1024")),
+    ("1 KiB, 1,000 partitions, none", (1000, "1024")),
     ("100 B, 6 partitions, none", (6, "100")),
     ("10 KiB, 6 partitions, none", (6, "10240")),
     ("100 KiB, 6 partitions, none", (6, "102400")),

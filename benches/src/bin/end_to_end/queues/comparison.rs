@@ -45,7 +45,7 @@ pub(crate) fn measure(dir: &Path, scale: &Scale, selected: &[String], report: &m
     let mut running = Vec::new();
     for peer in peers::installed(dir, "queue", selected, report)? {
         let mut peer = RunningPeer::start(peer, dir)?;
-        let warm_ups = if scale.peer_warm_ups == 0 { 0 } else { peer.peer.texts["queue_warm_ups"].parse()? };
+        let warm_ups = if scale.warms_up_peers { peer.peer.texts["queue_warm_ups"].parse()? } else { 0 };
         for _ in 0..warm_ups {
             peer.turn(scale)?;
         }
