@@ -2,7 +2,7 @@
 //!
 //! All code in this crate uses it for clocks, random numbers, threads and files. [`RealEnvironment`] is the real
 //! machine. [`simulated`] has a disk with separate live and durable contents and a seeded scheduler, so that every
-//! crash, torn write and fault can be reproduced from its seed.
+//! crash, torn write and fault can be reproduced from its seed. That works only if tests control all external inputs.
 
 use std::fmt;
 use std::io;

@@ -111,7 +111,8 @@ mod tests {
     #[test]
     fn an_invariant_without_code_is_found() {
         let sources = [Source::parse("log/src/writer.rs", "pub struct LogWriter;\nimpl LogWriter { fn append() {} }")];
-        let complaints_about = |text: &str| unkept(&format!("{INVARIANTS}\n{text}\n## Next\n- A list."), &sources).len();
+        let complaints_about =
+            |text: &str| unkept(&format!("{INVARIANTS}\n{text}\n## Next\n- A list."), &sources).len();
         assert_eq!(complaints_about("- One writer.\n  Kept by `LogWriter::append`."), 0);
         assert_eq!(complaints_about("- One writer."), 1);
         assert_eq!(complaints_about("- One writer. Kept by `LogReader`."), 1);

@@ -38,7 +38,7 @@ pub(crate) struct Serve {
     /// ID of the broker, unique within the cluster and permanent [default: 1].
     #[arg(long, value_name = "N")]
     node_id: Option<u32>,
-    /// Address of the gRPC port; port 0 picks a free port [default: 127.0.0.1:7420].
+    /// Address for gRPC and Kafka clients; port 0 picks a free port [default: 127.0.0.1:7420].
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<String>,
     /// Address at which clients and other brokers reach the gRPC port [default: the address of --listen, or an address
