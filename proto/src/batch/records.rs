@@ -331,41 +331,34 @@ fn header_count(cursor: &mut Cursor<'_>) -> Result<u32, RecordFault> {
 
 #[cfg(test)]
 mod tests {
-    use proptest::collection::vec;
-    use proptest::option;
-    use proptest::prelude::*;
-    use proptest::sample::Index;
-
     use super::*;
     use crate::batch::{BatchBuilder, Compression, NewRecord, RecordHeader};
 
-    proptest! {
-        #[test]
-        fn the_fast_decoder_agrees_with_the_general_one(
-            records in vec(
-                (-900_000_i64..900_000, option::of(0_usize..70), option::of(0_usize..9000), 0_usize..3),
-                1..5,
-            ),
-            changes in vec((any::<Index>(), 0_usize..12, any::<u8>()), 0..3),
-        ) {
-            let (text, headers) = ([1; 9000], [RecordHeader { key: "k", value: None }; 2]);
-            let (mut builder, mut starts) = (BatchBuilder::new(Compression::None), Vec::new());
-            for (timestamp, key, value, header_count) in records {
-                starts.push(builder.encoded_bytes() - crate::batch::BATCH_HEADER_BYTES);
-                let [key, value] = [key, value].map(|bytes| bytes.map(|bytes| &text[..bytes]));
-                builder.push(&NewRecord { timestamp, key, value, headers: &headers[..header_count] }).unwrap();
-            }
-            let batch = builder.finish().unwrap();
-            let mut bytes = batch.records_bytes().to_vec();
-            // The numbers of a record are near its start, and near the start of the next one.
-            for (record, distance, byte) in changes {
-                let place = (record.get(&starts) + bytes.len() + distance - 3) % bytes.len();
-                bytes[place] = if byte % 2 == 0 { byte } else { byte >> 5 };
-            }
+    #[test]
+    fn the_fast_decoder_agrees_with_the_general_one_after_any_change_of_a_byte() {
+        let headers = [RecordHeader { key: "k", value: None }, RecordHeader { key: "", value: Some(b"v") }];
+        // The timestamps give deltas of 1 to 4 bytes, and some changes make them overflow.
+        let base = i64::MAX - 100;
+        let mut builder = BatchBuilder::new(Compression::None);
+        for record in [
+            NewRecord { timestamp: base, ..NewRecord::default() },
+            NewRecord { timestamp: base + 100, key: Some(b""), value: Some(&[1; 70]), headers: &[] },
+            NewRecord { timestamp: base - 900_000, key: Some(b"key"), value: None, headers: &headers },
+            NewRecord { timestamp: base - 9_000_000, key: None, value: Some(b""), headers: &headers[..1] },
+            NewRecord { timestamp: base, key: None, value: Some(b"value"), headers: &[] },
+        ] {
+            builder.push(&record).unwrap();
+        }
+        let batch = builder.finish().unwrap();
+        let original = batch.records_bytes();
+        for (place, byte) in (0..original.len()).flat_map(|place| (0..=u8::MAX).map(move |byte| (place, byte))) {
+            let mut bytes = original.to_vec();
+            bytes[place] = byte;
             let mut fast = RecordWalk::new(batch.header(), bytes.len()).unwrap();
             let mut general = fast.clone();
             let fast: Vec<_> = iter::from_fn(|| fast.next(&bytes)).collect();
-            prop_assert_eq!(fast, iter::from_fn(|| general.next_of_any_kind(&bytes)).collect::<Vec<_>>());
+            let general: Vec<_> = iter::from_fn(|| general.next_of_any_kind(&bytes)).collect();
+            assert_eq!(fast, general, "{byte} at {place}");
         }
     }
 }
