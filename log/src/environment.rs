@@ -210,6 +210,13 @@ pub trait StorageFile: fmt::Debug + Send + Sync {
     /// See [`StorageFile::write_all_at`].
     fn zero(&self, range: Range<u64>) -> io::Result<()>;
 
+    /// Writes zeros to an allocated range that reads as zeros already, so that later syncs of the range need not update
+    /// the file's metadata. Does nothing on a file system that gains nothing from it.
+    ///
+    /// # Errors
+    /// See [`StorageFile::write_all_at`].
+    fn prefill(&self, range: Range<u64>) -> io::Result<()>;
+
     /// Makes all writes and the length durable (`fdatasync`).
     ///
     /// # Errors

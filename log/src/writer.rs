@@ -3,6 +3,7 @@
 mod append;
 mod checkpoint;
 mod error;
+mod prefill;
 mod reset;
 mod roll;
 mod start;
@@ -71,6 +72,8 @@ pub(crate) struct ActiveSegment {
     pub(crate) allocated_bytes: u64,
     /// All bytes below this position are covered by a sync or write-out, which may still be running.
     written_out_bytes: u64,
+    /// The position up to which the allocated blocks were prefilled.
+    prefilled_bytes: u64,
 }
 
 /// A prepared sync. It can run on another thread while the writer continues to append.
@@ -314,7 +317,7 @@ impl ActiveSegment {
         allocated_bytes: u64,
     ) -> Self {
         let written_out_bytes = tail.position_bytes;
-        Self { file, indexes, tail, allocated_bytes, written_out_bytes }
+        Self { file, indexes, tail, allocated_bytes, written_out_bytes, prefilled_bytes: 0 }
     }
 
     /// Creates the files of an empty segment. `previous` is the end of the segment before it. The previous segment must

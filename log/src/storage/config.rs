@@ -41,7 +41,8 @@ pub struct StorageConfig {
     /// Minimum delay between a change to a log and its checkpoint. Appends with
     /// [`Durability::Written`](super::Durability::Written) are synced after the same delay. If a log's unflushed data
     /// exceeds eight times `write_out_bytes`, its sync is postponed by another interval. There is no timer: the delay
-    /// is checked after each group commit and by [`Storage::tick`](super::Storage::tick).
+    /// is checked after each group commit and by [`Storage::tick`](super::Storage::tick). Under load, about 100 logs
+    /// get their checkpoint in each interval, and the others wait for their turn.
     pub checkpoint_interval_ms: u64,
 }
 

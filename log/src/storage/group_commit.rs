@@ -21,10 +21,20 @@ const SYNC_BYTES_MIN: u64 = 1024 * 1024;
 /// Under constant load, this many group commits run between two checkpoints, because each checkpoint costs two syncs.
 const ROUNDS_PER_CHECKPOINT: u32 = 8;
 
+/// While appends wait for syncs, about this many checkpoints are written per checkpoint interval. Each delays a group
+/// commit, so with thousands of logs, most appends would wait for one.
+const CHECKPOINTS_PER_INTERVAL: u32 = 100;
+
 /// Appends with `Durability::Written` are synced when their log's checkpoint is due. This constant limits how much of
 /// their data joins one group commit, in multiples of `write_out_bytes`. A log with a larger backlog is skipped,
 /// because it would delay the synced appends in that group commit.
 const PIECES_PER_ROUND: u64 = 8;
+
+/// At most this many such logs join a group commit at once, because each may need a sync of its own.
+const LOGS_PER_ROUND: usize = 16;
+
+/// The minimum time between two prefills of any logs. Otherwise, many logs that grow evenly would all prefill at once.
+const PREFILL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// All logs of a storage thread, and the next group commit.
 ///
@@ -50,7 +60,13 @@ pub(super) struct GroupCommit {
     /// The logs that have changed since their last checkpoint, each with the time of the first change, oldest first.
     /// `OwnedLog::changed` keeps a log from being listed twice.
     changed: VecDeque<(LogKey, Duration)>,
+    /// The logs whose checkpoint is due, oldest first. `OwnedLog::in_checkpoints` keeps a log from being listed twice.
+    checkpoints: VecDeque<LogKey>,
+    /// The earliest time of the next checkpoint.
+    checkpoints_at: Duration,
     rounds_since_checkpoint: u32,
+    /// The earliest time of the next prefill.
+    prefills_at: Duration,
     /// The logs that wait for a write-out, which flushes `write_out_bytes` of unsynced data ahead of the next sync.
     /// Each log is listed at most once, and not at all while its write-out is in flight.
     write_outs: VecDeque<LogKey>,
@@ -77,7 +93,10 @@ impl GroupCommit {
             written_bytes: 0,
             jobs: 0,
             changed: VecDeque::new(),
+            checkpoints: VecDeque::new(),
+            checkpoints_at: Duration::ZERO,
             rounds_since_checkpoint: 0,
+            prefills_at: Duration::ZERO,
             write_outs: VecDeque::new(),
             unparked: VecDeque::new(),
             staging: Staging::new(),
@@ -139,6 +158,9 @@ impl GroupCommit {
             Work::Appends(appends) => {
                 let bytes: u64 = appends.iter().map(Append::frame_bytes).sum();
                 log.append(appends, &mut self.staging, &mut self.due);
+                if now >= self.prefills_at && log.prefill(&mut self.due) {
+                    self.prefills_at = now + PREFILL_INTERVAL;
+                }
                 self.written_bytes += bytes;
                 self.round_bytes += if log.wants_sync() { bytes } else { 0 };
             }
@@ -196,11 +218,12 @@ impl GroupCommit {
         self.note_ready(ready);
         let is_checkpoint_first = self.round.is_empty() || self.rounds_since_checkpoint >= ROUNDS_PER_CHECKPOINT;
         if ready.sync.is_none() && is_checkpoint_first {
+            self.note_due_checkpoints(now);
             ready.sync = self.begin_checkpoint(now);
         }
         if !self.round.is_empty() && (!may_wait || self.is_round_large()) {
             match &mut ready.sync {
-                None => ready.sync = self.begin_round(),
+                None => ready.sync = self.begin_round(now),
                 Some(SyncJob::Round(round)) => self.add_to(round),
                 // Another job is already queued. Checkpoints and write-outs are short, so the group commit waits for
                 // it.
@@ -224,13 +247,16 @@ impl GroupCommit {
         }
     }
 
-    fn begin_round(&mut self) -> Option<SyncJob> {
+    fn begin_round(&mut self, now: Duration) -> Option<SyncJob> {
         let mut round = SyncRound::default();
         self.add_to(&mut round);
         if round.waiting.is_empty() {
             return None;
         }
         self.jobs += 1;
+        if self.rounds_since_checkpoint == 0 {
+            self.checkpoints_at = now + self.checkpoint_interval() / CHECKPOINTS_PER_INTERVAL;
+        }
         self.rounds_since_checkpoint = self.rounds_since_checkpoint.saturating_add(1);
         Some(SyncJob::Round(round))
     }
@@ -271,15 +297,23 @@ impl GroupCommit {
         }
     }
 
-    /// Starts a checkpoint for the log that has waited longest for one, if it is due.
-    fn begin_checkpoint(&mut self, now: Duration) -> Option<SyncJob> {
-        let interval = Duration::from_millis(self.config.checkpoint_interval_ms);
+    fn checkpoint_interval(&self) -> Duration {
+        Duration::from_millis(self.config.checkpoint_interval_ms)
+    }
+
+    /// Queues a checkpoint for each log that changed an interval ago, and schedules the sync of its unsynced appends.
+    fn note_due_checkpoints(&mut self, now: Duration) {
+        let interval = self.checkpoint_interval();
         let bytes_max = PIECES_PER_ROUND.saturating_mul(self.config.write_out_bytes);
-        let mut room_bytes = bytes_max;
+        let (mut room_bytes, logs_max) = (bytes_max, self.round.len() + LOGS_PER_ROUND);
         while room_bytes > 0
+            && self.round.len() < logs_max
             && let Some((key, _)) = self.changed.pop_front_if(|(_, since)| *since + interval <= now)
         {
             let Some(log) = self.logs.get_mut(&key) else { continue };
+            if !std::mem::replace(&mut log.in_checkpoints, true) {
+                self.checkpoints.push_back(key);
+            }
             log.changed = log.is_volatile();
             if log.changed {
                 // The log has unsynced appends, but none of them asked for a sync, so add it to a group commit here.
@@ -295,7 +329,16 @@ impl GroupCommit {
                 }
                 self.changed.push_back((key, now));
             }
+        }
+    }
+
+    /// Starts a checkpoint for the log that has waited longest for one, unless checkpoints are pausing.
+    fn begin_checkpoint(&mut self, now: Duration) -> Option<SyncJob> {
+        while now >= self.checkpoints_at
+            && let Some(key) = self.checkpoints.pop_front()
+        {
             let Some(log) = self.logs.get_mut(&key) else { continue };
+            log.in_checkpoints = false;
             if let Some(pending) = log.begin_checkpoint() {
                 self.jobs += 1;
                 self.rounds_since_checkpoint = 0;
@@ -373,6 +416,7 @@ impl GroupCommit {
     /// Drops the pending checkpoints at shutdown. They are not needed, because closing a log writes its checkpoint.
     pub(super) fn stop_checkpoints(&mut self) {
         self.changed.clear();
+        self.checkpoints.clear();
     }
 
     /// Returns whether nothing is in flight and nothing is left to do.

@@ -21,10 +21,14 @@ pub(super) struct OwnedLog {
     waiters: VecDeque<Waiter>,
     /// Number of this log's disk jobs (syncs, checkpoints and write-outs) whose outcomes have yet to be applied.
     jobs: u32,
+    /// How many of these jobs are checkpoints.
+    checkpoint_jobs: u32,
     /// Whether the log is in the next group commit.
     pub(super) in_round: bool,
     /// Whether the log is listed in `GroupCommit::changed`, because it has changed since its last checkpoint started.
     pub(super) changed: bool,
+    /// Whether the log is listed in `GroupCommit::checkpoints`.
+    pub(super) in_checkpoints: bool,
     /// Whether a write-out (a flush of unsynced data ahead of the next sync) is queued or in flight for this log.
     pub(super) in_write_outs: bool,
     /// The write or sync error that made the log unusable. Kept until it is reported to a request.
@@ -51,8 +55,10 @@ impl OwnedLog {
             write_out_bytes,
             waiters: VecDeque::new(),
             jobs: 0,
+            checkpoint_jobs: 0,
             in_round: false,
             changed: false,
+            in_checkpoints: false,
             in_write_outs: false,
             failure,
             parked: None,
@@ -74,7 +80,7 @@ impl OwnedLog {
 
     /// Returns whether the log has unsynced entries that no planned or running sync covers.
     pub(super) fn is_volatile(&self) -> bool {
-        let is_covered = self.in_round || (self.jobs > 0 && !self.in_write_outs);
+        let is_covered = self.in_round || (self.jobs > self.checkpoint_jobs && !self.in_write_outs);
         self.is_dirty() && !self.is_poisoned() && self.waiters.is_empty() && !is_covered
     }
 
@@ -184,6 +190,15 @@ impl OwnedLog {
         }
     }
 
+    /// Prefills blocks for later appends, if appends wait for a small sync. Returns whether it did.
+    pub(super) fn prefill(&mut self, due: &mut Vec<ReadyCompletion>) -> bool {
+        self.wants_sync()
+            && self.writer.prefill().unwrap_or_else(|error| {
+                self.note_failure(Err(error), due);
+                false
+            })
+    }
+
     /// Runs a closure with the writer.
     pub(super) fn exclusive(&mut self, exclusive: Exclusive) {
         exclusive(&mut self.writer);
@@ -240,6 +255,7 @@ impl OwnedLog {
     pub(super) fn begin_checkpoint(&mut self) -> Option<PendingCheckpoint> {
         let pending = self.writer.begin_checkpoint()?;
         self.jobs += 1;
+        self.checkpoint_jobs += 1;
         Some(pending)
     }
 
@@ -252,6 +268,7 @@ impl OwnedLog {
         due: &mut Vec<ReadyCompletion>,
     ) -> bool {
         self.jobs -= 1;
+        self.checkpoint_jobs -= 1;
         let outcome = self.writer.finish_checkpoint(pending, outcome);
         let is_done = outcome.is_ok() && pending.durable_end() == self.writer.end_index();
         self.note_failure(outcome, due);

@@ -4,6 +4,7 @@
 mod checkpoint_tests;
 mod closing_tests;
 mod crash_tests;
+mod prefill_tests;
 mod test_logs;
 mod write_out_tests;
 

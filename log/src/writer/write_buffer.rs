@@ -10,7 +10,7 @@ const WRITE_BYTES_MAX: usize = 256 * 1024;
 
 /// Size of a memory page. On common processors, a copy is many times slower if its source and destination addresses
 /// differ by slightly more than a multiple of this size. That also applies to copies in the kernel.
-const PAGE_BYTES: usize = 4096;
+pub(super) const PAGE_BYTES: usize = 4096;
 
 /// A memory copy is slow if the distance between source and destination is just above a multiple of `PAGE_BYTES`. It
 /// runs at full speed once the distance is at least this many bytes above that multiple.

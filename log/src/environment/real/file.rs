@@ -6,14 +6,18 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, fallocate, fstatfs};
 use rustix::io::{Errno, retry_on_intr};
 
+use super::{EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC};
 use crate::environment::{Mapping, StorageFile, write_zeros};
 use crate::mapped_file::{self, MappedFile};
 
 /// How many bytes are written at a time to allocate space on a file system without `fallocate`.
 const ALLOCATE_CHUNK_BYTES: usize = 64 * 1024;
+
+/// The file systems that overwrite blocks in place.
+const IN_PLACE: [i64; 2] = [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC];
 
 #[derive(Debug)]
 pub(super) struct RealFile {
@@ -88,6 +92,12 @@ impl StorageFile for RealFile {
             Err(Errno::OPNOTSUPP) => write_zeros(self, range),
             outcome => outcome.map_err(|error| no_space_as_storage_full(error.into())),
         }
+    }
+
+    fn prefill(&self, range: Range<u64>) -> io::Result<()> {
+        // A file system that copies on write would use up the allocated blocks for the zeros.
+        let writes_in_place = fstatfs(&self.file).is_ok_and(|found| IN_PLACE.contains(&found.f_type));
+        if writes_in_place { write_zeros(self, range) } else { Ok(()) }
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -118,6 +118,10 @@ impl StorageFile for SimulatedFile {
         write_zeros(self, range)
     }
 
+    fn prefill(&self, range: Range<u64>) -> io::Result<()> {
+        write_zeros(self, range)
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         let Handle { machine, inode, path } = &self.handle;
         machine.lock().perform_or(

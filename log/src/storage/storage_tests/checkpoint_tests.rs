@@ -5,9 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::test_logs::{DIR, SEGMENT_BYTES, append_on, config, done, identity, one_log, start, synced};
+use super::test_logs::{
+    DIR, SEGMENT_BYTES, append, append_on, config, done, identity, one_log, run_until, start, synced, syncs_of,
+};
 use crate::environment::simulated::SimulatedEnvironment;
-use crate::storage::StorageConfig;
+use crate::storage::{Durability, StorageConfig};
 use crate::{Log, LogConfig, OpenError};
 
 #[test]
@@ -75,4 +77,33 @@ fn checkpoint_that_failed_on_a_full_disk_is_retried() {
     assert_eq!(checkpoints(0), 0);
     assert_eq!(checkpoints(u64::MAX), 1);
     done(&machine, synced(&handle, 3..4));
+}
+
+#[test]
+fn checkpoints_of_many_logs_pause_for_appends_but_due_syncs_do_not() {
+    let machine = SimulatedEnvironment::new(24);
+    let config = StorageConfig { checkpoint_interval_ms: 10_000, ..config() };
+    let (storage, logs) = start(&machine, &config, 202, SEGMENT_BYTES);
+    for (handle, _) in &logs[..200] {
+        done(&machine, synced(handle, 0..1));
+    }
+    done(&machine, append(&logs[200].0, 0..1, Durability::Written));
+    let checkpoints = |trace: &[String]| trace.iter().filter(|line| line.contains("rename")).count();
+
+    machine.advance(Duration::from_secs(10));
+    machine.start_trace();
+    for index in 0..1000 {
+        let appended = synced(&logs[201].0, index..index + 1);
+        run_until(&machine, || appended.try_take().is_some());
+        machine.advance(Duration::from_millis(1));
+    }
+    let trace = machine.take_trace();
+    assert!((5..=40).contains(&checkpoints(&trace)), "{} checkpoints in a busy second", checkpoints(&trace));
+    assert_eq!(syncs_of(&trace, 200), 1);
+
+    machine.start_trace();
+    machine.advance(Duration::from_secs(1));
+    storage.tick();
+    machine.run_until_idle();
+    assert_eq!(checkpoints(&trace) + checkpoints(&machine.take_trace()), 201);
 }
