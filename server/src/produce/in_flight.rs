@@ -45,6 +45,14 @@ impl InFlightBudget {
         BytesInFlight { permits: connection.ok().zip(broker.ok()) }
     }
 
+    /// Reserves `bytes` if they are available now. Never overtakes a call of [`InFlightBudget::acquire`], because
+    /// released bytes go to the waiting calls first.
+    pub(crate) fn try_acquire(&self, bytes: u32) -> Option<BytesInFlight> {
+        let connection = Arc::clone(&self.connection).try_acquire_many_owned(bytes).ok()?;
+        let broker = Arc::clone(&self.broker).try_acquire_many_owned(bytes).ok()?;
+        Some(BytesInFlight { permits: Some((connection, broker)) })
+    }
+
     #[cfg(test)]
     pub(crate) fn available(&self) -> (usize, usize) {
         (self.connection.available_permits(), self.broker.available_permits())

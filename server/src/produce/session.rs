@@ -17,7 +17,6 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::PartitionId;
 use tidelog_proto::security::AUDIT_TOPIC;
 use tidelog_raft::{AppendedBatch, BatchObserver, Pending, ProduceError};
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
@@ -50,7 +49,8 @@ pub(crate) struct ProduceSession<R> {
     requests: R,
     /// Whether further requests may arrive: the client has not closed its side, and the broker is not shutting down.
     is_reading: bool,
-    ending: watch::Receiver<bool>,
+    /// Resolves when the broker shuts down. Kept between requests, because each new wait costs a registration.
+    ending: BoxFuture<'static, ()>,
     /// A request that waits for room in the in-flight budget. While it waits, no further request is read, and its bytes
     /// still count towards the connection's receive budget.
     admitting: Option<BoxFuture<'static, (v1::ProduceRequest, BytesInFlight)>>,
@@ -82,7 +82,7 @@ where
         encoder: Encoder,
         requests: R,
     ) -> Self {
-        let (ending, counted) = (path.ending(), path.metrics.stream("Produce"));
+        let (mut ending, counted) = (path.ending(), path.metrics.stream("Produce"));
         Self {
             path,
             access,
@@ -91,7 +91,7 @@ where
             encoder,
             requests,
             is_reading: true,
-            ending,
+            ending: async move { ended(&mut ending).await }.boxed(),
             admitting: None,
             queues: BTreeMap::new(),
             steps: FuturesUnordered::new(),
@@ -120,7 +120,7 @@ where
                 return Some(Ok(v1::ProduceResponse { acks }));
             }
             if !self.is_reading && self.admitting.is_none() && self.steps.is_empty() {
-                let is_ending = *self.ending.borrow();
+                let is_ending = *self.path.ending().borrow();
                 return is_ending.then(|| Err(reply_error::shutting_down()));
             }
             let handled = tokio::select! {
@@ -137,7 +137,7 @@ where
                         Ok(())
                     }
                 },
-                () = ended(&mut self.ending), if self.is_reading => {
+                () = &mut self.ending, if self.is_reading => {
                     self.is_reading = false;
                     Ok(())
                 }
@@ -148,15 +148,19 @@ where
         }
     }
 
-    /// Validates the request as a whole, then starts waiting until its batches fit into the in-flight budget.
+    /// Validates the request as a whole, then takes its batches as soon as they fit into the in-flight budget.
     fn begin_admission(&mut self, request: v1::ProduceRequest) -> Result<(), Status> {
         Acks::from_field(request.acks).map_err(|error| reply_error::refused_field(error, ""))?;
         let costs = request.batches.iter().map(|batch| batch_cost(batch.record_batch.len()));
         let bytes = costs.fold(0, u32::saturating_add);
-        if bytes > 0 {
-            let budget = self.budget.clone();
-            self.admitting = Some(async move { (request, budget.acquire(bytes).await) }.boxed());
+        if bytes == 0 {
+            return Ok(());
         }
+        if let Some(bytes) = self.budget.try_acquire(bytes) {
+            return self.take(request, bytes);
+        }
+        let budget = self.budget.clone();
+        self.admitting = Some(async move { (request, budget.acquire(bytes).await) }.boxed());
         Ok(())
     }
 
