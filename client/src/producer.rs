@@ -175,25 +175,44 @@ impl Producer {
         trace: Option<TraceContext>,
         accepted: &mut Deliveries,
     ) -> Result<(), SendError> {
-        while let Some((first, others)) = records.split_first() {
+        while !records.is_empty() {
             consume_budget().await;
-            let (mut count, mut bytes) = (1, first.buffered_bytes());
-            for record_bytes in others.iter().map(RecordRef::buffered_bytes) {
-                if bytes + record_bytes > self.batch_bytes {
-                    break;
-                }
-                (count, bytes) = (count + 1, bytes + record_bytes);
-            }
+            let (group, bytes) = self.next_group(records);
             let (topic, room) = match self.try_reserve(name, bytes) {
                 Some(reserved) => reserved,
                 None => self.reserve(name, bytes).await?,
             };
-            self.gathering.append(&topic, &records[..count], trace, room, |batch, partition, timestamp_ms| {
-                accepted.join(batch, &topic.name, partition, timestamp_ms);
-            })?;
-            records = &records[count..];
+            self.take_group(&topic, group, trace, room, accepted)?;
+            records = &records[group.len()..];
         }
         Ok(())
+    }
+
+    /// Returns the first records that fill a batch, at least one, and their bytes in the buffer.
+    fn next_group<'a, 'r>(&self, records: &'a [RecordRef<'r>]) -> (&'a [RecordRef<'r>], usize) {
+        let mut bytes = 0;
+        for (count, record_bytes) in records.iter().map(RecordRef::buffered_bytes).enumerate() {
+            if count > 0 && bytes + record_bytes > self.batch_bytes {
+                return (&records[..count], bytes);
+            }
+            bytes += record_bytes;
+        }
+        (records, bytes)
+    }
+
+    /// Accepts a group of records. Loops over records stay out of `async` functions, because those are compiled as part
+    /// of the application, where this crate's functions are not inlined.
+    fn take_group(
+        &self,
+        topic: &Topic,
+        records: &[RecordRef<'_>],
+        trace: Option<TraceContext>,
+        room: SemaphorePermit<'_>,
+        accepted: &mut Deliveries,
+    ) -> Result<(), SendError> {
+        self.gathering.append(topic, records, trace, room, |batch, partition, timestamp_ms| {
+            accepted.join(batch, &topic.name, partition, timestamp_ms);
+        })
     }
 
     /// Like [`Producer::reserve`], but returns `None` instead of waiting or failing.

@@ -114,12 +114,12 @@ impl<R> Drop for BrokerStreams<R> {
 }
 
 /// Converts a request queue into the request stream of a gRPC call. Calls `taken` for every request that leaves the
-/// queue, even if the queue was not full: the fetcher starts the timeout of a request in the step after sending it.
-pub(crate) fn requests<R>(mut queue: mpsc::Receiver<R>, taken: impl Fn()) -> impl Stream<Item = R> {
+/// queue, with whether the queue may have been full.
+pub(crate) fn requests<R>(mut queue: mpsc::Receiver<R>, taken: impl Fn(bool)) -> impl Stream<Item = R> {
     stream::poll_fn(move |context| {
         let polled = queue.poll_recv(context);
         if polled.is_ready() {
-            taken();
+            taken(queue.capacity() <= 1);
         }
         polled
     })

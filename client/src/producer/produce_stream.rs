@@ -73,7 +73,11 @@ async fn run(
     gathering: Arc<ProducerShared>,
     events: &mpsc::Sender<StreamEvent>,
 ) -> Result<(), CallError> {
-    let outgoing = requests(queue, move || gathering.wake.notify_one());
+    let outgoing = requests(queue, move |was_full| {
+        if was_full {
+            gathering.wake.notify_one();
+        }
+    });
     let mut acks = connections.produce(address, outgoing).await?;
     let failed = |status| connections.error(address, &status);
     while let Some(response) = connections.awaited(address, acks.message()).await.map_err(failed)? {

@@ -95,7 +95,8 @@ async fn run(
     queue: mpsc::Receiver<v1::FetchRequest>,
 ) -> Result<(), CallError> {
     let taken = Arc::clone(fetching);
-    let outgoing = requests(queue, move || taken.wake.notify_one());
+    // Wake the fetcher even if the queue had room: it starts the timeout of a request in the step after sending it.
+    let outgoing = requests(queue, move |_| taken.wake.notify_one());
     let mut responses = cluster.connections.fetch(address, outgoing).await?;
     let failed = |status| cluster.connections.error(address, &status);
     while let Some(response) = cluster.connections.awaited(address, responses.message()).await.map_err(failed)? {
