@@ -1,5 +1,6 @@
 //! Runs commands on a Tokio runtime, and stops them on SIGINT or SIGTERM.
 
+use std::env;
 use std::fmt;
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
@@ -58,12 +59,22 @@ impl Interrupt {
     }
 }
 
+/// Creates a runtime that leaves one processor to the other threads, such as those that write and sync. With a worker
+/// for every processor, they wait for each other. Tokio's variable `TOKIO_WORKER_THREADS` sets another number.
+fn runtime() -> Result<Runtime, CommandError> {
+    let mut builder = Builder::new_multi_thread();
+    if env::var_os("TOKIO_WORKER_THREADS").is_none() {
+        builder.worker_threads(thread::available_parallelism().map_or(1, |count| (count.get() - 1).max(1)));
+    }
+    builder.enable_all().build().map_err(CommandError::Runtime)
+}
+
 /// Runs a command without handling signals, so a signal may kill it at any point.
 pub(crate) fn run<F>(command: F) -> Result<Outcome, CommandError>
 where
     F: Future<Output = Result<Outcome, CommandError>>,
 {
-    let runtime = Builder::new_multi_thread().enable_all().build().map_err(CommandError::Runtime)?;
+    let runtime = runtime()?;
     let outcome = runtime.block_on(command);
     runtime.shutdown_background();
     outcome
@@ -86,7 +97,7 @@ where
     F: FnOnce(Interrupt) -> R + Send + 'static,
     R: Future<Output = Result<Outcome, CommandError>>,
 {
-    let runtime = Builder::new_multi_thread().enable_all().build().map_err(CommandError::Runtime)?;
+    let runtime = runtime()?;
     let outcome = runtime.block_on(async {
         let mut signals = Signals::new()?;
         let (ask, asked) = watch::channel(false);
