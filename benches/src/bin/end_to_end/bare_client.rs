@@ -1,18 +1,21 @@
 //! Client of `bare_server.rs`: sends and receives messages as fast as gRPC alone allows.
 
 use std::env;
+use std::num::NonZero;
 use std::process::Command;
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use tidelog_benches::Outcome;
+use rustix::thread::set_current_timer_slack;
 use tidelog_benches::child_process::ChildProcess;
+use tidelog_benches::{Outcome, interrupt};
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tokio::runtime::Runtime;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::bare_store::BareStore;
@@ -85,6 +88,33 @@ impl BareServer {
     pub(crate) fn produce(&self, runtime: &Runtime, batches: u64, in_flight: usize) -> Outcome<Duration> {
         let batch = Bytes::from(vec![b'x'; self.size.batch_bytes]);
         runtime.block_on(async { tokio::spawn(produce(self.client_crate.clone(), batch, batches, in_flight)).await? })
+    }
+
+    /// Sends a batch every `interval`, `count` times. Returns the nanoseconds from each due time to the acknowledgement.
+    pub(crate) fn latencies(&self, runtime: &Runtime, count: u32, interval: Duration) -> Outcome<Vec<u64>> {
+        let (sender, mut queue) = mpsc::channel(count as usize);
+        let requests = stream::poll_fn(move |context| queue.poll_recv(context));
+        let mut responses = runtime.block_on(self.client_crate.clone().produce(requests))?.into_inner();
+        let (batch, start) = (Bytes::from(vec![b'x'; self.size.batch_bytes]), Instant::now());
+        let acked = runtime.spawn(async move {
+            let mut nanos = Vec::new();
+            while nanos.len() < count as usize {
+                for ack in responses.message().await?.ok_or("the server ended the stream")?.acks {
+                    let due = start + interval * u32::try_from(ack.correlation_id)?;
+                    nanos.push(u64::try_from(due.elapsed().as_nanos())?);
+                }
+            }
+            Ok(nanos)
+        });
+        // Wake up as punctually as `tidelog bench`.
+        set_current_timer_slack(Some(NonZero::<u64>::MIN))?;
+        for number in 0..count {
+            interrupt::check()?;
+            thread::sleep((start + interval * number).saturating_duration_since(Instant::now()));
+            sender.try_send(request(number.into(), batch.clone()))?;
+        }
+        set_current_timer_slack(None)?;
+        runtime.block_on(acked)?
     }
 
     /// Receives at least `bytes` of batches. Returns the exact size of the batches and the elapsed time.

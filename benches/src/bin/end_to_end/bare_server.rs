@@ -49,7 +49,6 @@ struct BareBroker {
 
 impl ServeBare {
     pub(crate) fn run(self) -> Outcome<()> {
-        // The same runtime as in a broker.
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         runtime.block_on(self.serve())
     }

@@ -10,6 +10,8 @@ use tidelog_benches::rounds::rows;
 use tidelog_benches::spread::percentiles;
 use tidelog_benches::{Outcome, broker_process, interrupt};
 
+use crate::bare_client::{BareServer, MessageSize};
+use crate::bare_store::BareStore;
 use crate::scale::Scale;
 use crate::tidelog::Tidelog;
 
@@ -27,14 +29,17 @@ const MILLIS_WANTED: f64 = 0.5;
 enum Load {
     /// Writes and syncs without Tidelog.
     Syncs,
+    /// A server that only receives, writes, syncs and acknowledges.
+    Bare,
     /// `tidelog bench` with these arguments.
     Bench(&'static str),
     /// `tidelog bench` with these arguments, while another topic receives 100 MB/s without syncs.
     Beside(&'static str),
 }
 
-const LOADS: [(&str, Load); 6] = [
+const LOADS: [(&str, Load); 7] = [
     ("pwrite + fdatasync, the calls", Load::Syncs),
+    ("gRPC and group commit in a bare server, acked", Load::Bare),
     ("Tidelog, default linger, acked", Load::Bench("produce --rate 2000")),
     ("Tidelog, default linger, consumed", Load::Bench("e2e --rate 2000")),
     ("Tidelog, linger 0, acked", Load::Bench("produce --rate 2000 --linger 0")),
@@ -58,6 +63,7 @@ pub(crate) fn measure(dir: &Path, tidelog: &Tidelog, scale: &Scale) -> Outcome<S
         settle(dir)?;
         match load {
             Load::Syncs => syncs(dir, scale.syncs),
+            Load::Bare => bare(dir, tidelog, scale.syncs),
             Load::Bench(load) => latencies(address, load, time),
             Load::Beside(load) => {
                 let topic = tidelog.create_topic(1, &[("flush_mode", "interval")])?;
@@ -81,7 +87,7 @@ pub(crate) fn measure(dir: &Path, tidelog: &Tidelog, scale: &Scale) -> Outcome<S
         title: "Latency at 2,000 records/s of 1 KiB, 6 partitions, acks all, ms",
         charted: 2,
         columns: vec!["p50", "p99", "p99.9", "largest"],
-        targets: vec![target(1), target(3)],
+        targets: vec![target(2), target(4)],
         rows,
     })
 }
@@ -99,6 +105,21 @@ fn latencies(address: &str, load: &str, time: &str) -> Outcome<[f64; 4]> {
     Ok(["p50", "p99", "p99.9", "max"].map(|share| report["latency_ms"][share].as_f64().unwrap_or(f64::NAN)))
 }
 
+/// Measures the latency of a server without checks, indexes and consensus, which stores all records in one file.
+fn bare(dir: &Path, tidelog: &Tidelog, count: u32) -> Outcome<[f64; 4]> {
+    let store = BareStore { dir: dir.to_owned(), files: 1, file_bytes: u64::from(count) * RECORD_BYTES as u64 };
+    let size = MessageSize { batch_bytes: RECORD_BYTES, batches_per_message: 1 };
+    let server = BareServer::start(&tidelog.runtime, size, Some(&store))?;
+    let nanos = server.latencies(&tidelog.runtime, count, INTERVAL)?;
+    server.stop()?;
+    Ok(columns(nanos))
+}
+
+/// Returns the columns of the table, in milliseconds.
+fn columns(nanos: Vec<u64>) -> [f64; 4] {
+    percentiles(nanos, [500, 990, 999, 1000]).map(|nanos| nanos as f64 / 1e6)
+}
+
 /// Measures the disk's latency as a baseline: writes and syncs one record-sized block every `INTERVAL`, sequentially
 /// into a preallocated file.
 pub(crate) fn syncs(dir: &Path, count: u32) -> Outcome<[f64; 4]> {
@@ -112,5 +133,5 @@ pub(crate) fn syncs(dir: &Path, count: u32) -> Outcome<[f64; 4]> {
         file.write_and_sync(&[b'x'; RECORD_BYTES], u64::from(number) * RECORD_BYTES as u64)?;
         nanos.push(u64::try_from(called.elapsed().as_nanos())?);
     }
-    Ok(percentiles(nanos, [500, 990, 999, 1000]).map(|nanos| nanos as f64 / 1e6))
+    Ok(columns(nanos))
 }
