@@ -110,7 +110,7 @@ impl BareServer {
         set_current_timer_slack(Some(NonZero::<u64>::MIN))?;
         for number in 0..count {
             interrupt::check()?;
-            thread::sleep((start + interval * number).saturating_duration_since(Instant::now()));
+            thread::park_timeout((start + interval * number).saturating_duration_since(Instant::now()));
             sender.try_send(request(number.into(), batch.clone()))?;
         }
         set_current_timer_slack(None)?;
