@@ -62,9 +62,9 @@ fn queued_appends_share_a_write_and_a_sync() {
     let before = machine.operations();
     machine.run_until_idle();
     all_ok(outcomes);
-    // The sixty appends take only nine disk operations: one allocation, one write and one sync for each of the three
-    // logs.
-    assert_eq!(machine.operations() - before, 9);
+    // The sixty appends take only ten disk operations: one allocation, one write and one sync for each of the three
+    // logs, and one prefill.
+    assert_eq!(machine.operations() - before, 10);
 }
 
 #[test]

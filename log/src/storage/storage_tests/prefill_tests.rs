@@ -26,7 +26,7 @@ fn few_small_syncs_prefill_and_no_entry_is_lost() {
         machine.advance(Duration::from_millis(50));
         if prefills(&machine, &log, index, 1000, Durability::Synced) {
             count += 1;
-            assert_eq!(values_after_crash(&machine, index), (0, (0..=index).collect()));
+            assert_eq!(values_after_crash(&machine.duplicate(), index), (0, (0..=index).collect()));
         }
     }
     // One prefill for each allocation up to 512 KiB, and one for the first half of the next.
