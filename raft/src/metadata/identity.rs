@@ -57,12 +57,15 @@ impl ClusterVersion {
     /// The first version.
     pub const FIRST: Self = Self(1);
 
-    /// Enables all features added since the first release, such as topics that gain replicas once enough brokers are
+    /// The version of release 0.2.0. Enables queues, security, and topics that gain replicas once enough brokers are
     /// registered.
     pub const SECOND: Self = Self(2);
 
+    /// Enables every entry that a broker of release 0.2.0 cannot read.
+    pub const THIRD: Self = Self(3);
+
     /// Newest version that this release supports. New clusters start with it.
-    pub const NEWEST: Self = Self::SECOND;
+    pub const NEWEST: Self = Self::THIRD;
 
     /// Creates a version from its number.
     #[must_use]

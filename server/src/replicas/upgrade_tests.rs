@@ -73,9 +73,9 @@ async fn cluster_keeps_its_version_until_it_is_upgraded() {
     assert_eq!((refused.cluster_version, error.known_code()), (1, Some(ErrorCode::UnsupportedVersion)));
     assert!(error.message.starts_with("broker 2 supports cluster versions up to 1, not 2"), "{}", error.message);
 
-    metadata.propose(&other(2, ClusterVersion::SECOND)).await.unwrap();
+    metadata.propose(&other(2, ClusterVersion::NEWEST)).await.unwrap();
     let upgraded = admin.upgrade_cluster(v1::UpgradeClusterRequest {}).await.unwrap().into_inner();
-    assert_eq!((upgraded.previous_cluster_version, upgraded.cluster_version, upgraded.error), (1, 2, None));
+    assert_eq!((upgraded.previous_cluster_version, upgraded.cluster_version, upgraded.error), (1, 3, None));
     let back = metadata.propose(&other(3, ClusterVersion::FIRST)).await;
     assert!(matches!(back, Err(ProposeError::Refused(MetadataError::BrokerTooOld { .. }))), "{back:?}");
     broker.stop().await.unwrap();
