@@ -11,7 +11,7 @@
 //!
 //! - Completed requests survive any crash. Pending requests may survive too, but only whole and in submission order.
 //! - A committed index costs no sync: it is written with the next record, or at [`Journal::tick`].
-//! - A failed write or sync ends the journal: all pending requests fail, nothing is retried, and the process must exit.
+//! - A failed write or sync fails its requests. The next request or tick first writes the whole state to the other file.
 //! - One of two files is live. When it is full, the whole state is written to the other, which becomes live.
 //!
 //! The journal stores any vote it receives. The Raft groups ensure that terms never decrease.

@@ -122,7 +122,7 @@ fn crash_during_creation_leaves_no_journal_or_a_complete_one() {
 }
 
 #[test]
-fn io_error_ends_the_journal_and_a_restart_recovers_completed_requests() {
+fn restart_after_an_io_error_recovers_completed_requests() {
     for target in [FaultTarget::Sync, FaultTarget::Write, FaultTarget::Resize, FaultTarget::Name, FaultTarget::Read] {
         let mut failures = 0;
         for number in 0..100 {

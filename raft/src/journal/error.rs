@@ -116,8 +116,7 @@ pub enum SaveError {
         /// Required size of the file.
         needed_bytes: u64,
     },
-    /// This or an earlier write or sync of the journal failed. Nothing can be saved any more, and the process must
-    /// exit: it is unknown which votes are durable.
+    /// A write or sync of the journal failed. The journal saves requests again once the disk works.
     #[error("{}: {error}", .path.display())]
     Failed {
         /// File.
@@ -132,8 +131,7 @@ impl SaveError {
     #[must_use]
     pub fn retriable(&self) -> bool {
         match self {
-            Self::NoSpace { .. } => true,
-            Self::Failed { .. } => false,
+            Self::NoSpace { .. } | Self::Failed { .. } => true,
         }
     }
 }
@@ -144,7 +142,7 @@ pub enum SubmitError {
     /// The queue is full.
     #[error("journal queue is full")]
     Full,
-    /// An earlier write or sync failed: the process must exit.
+    /// An earlier write or sync failed. The journal repairs itself, so it no longer returns this error.
     #[error("an earlier write or sync of the journal failed")]
     Poisoned,
     /// The journal is shut down.

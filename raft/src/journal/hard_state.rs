@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidelog_log::LogIdentity;
-use tidelog_proto::ids::{RaftIndex, RaftTerm, TopicId};
+use tidelog_proto::ids::{PartitionId, RaftIndex, RaftTerm, TopicId};
 
 use crate::replica_id::ReplicaId;
 
@@ -65,8 +65,7 @@ impl HardStates {
 
     /// Returns the highest known partition number of a topic, plus one.
     pub(crate) fn partition_count(&self, topic_id: TopicId) -> u32 {
-        let all = self.0.lock();
-        let of_topic = all.keys().filter(|identity| identity.topic_id == topic_id);
-        of_topic.map(|identity| identity.partition.get() + 1).max().unwrap_or(0)
+        let [first, last] = [0, u32::MAX].map(|number| LogIdentity { topic_id, partition: PartitionId::new(number) });
+        self.0.lock().range(first..=last).next_back().map_or(0, |(identity, _)| identity.partition.get() + 1)
     }
 }

@@ -121,41 +121,34 @@ fn full_queue_rejects_requests_until_it_drains() {
     assert!(outcomes.list().iter().all(|(_, ok)| *ok));
 }
 
+/// Regression: after one failed write or sync, no group could vote until the broker was restarted.
 #[test]
-fn failed_sync_fails_all_later_requests() {
+fn requests_fail_while_the_disk_does_and_are_saved_afterwards() {
+    for target in [FaultTarget::Sync, FaultTarget::Write] {
+        let (machine, journal) = opened(SMALL);
+        let (outcomes, handle) = (Outcomes::default(), journal.handle());
+        machine.fail(target, 0..2);
+        for number in 0..3 {
+            handle.save_vote(group(number), vote(7), outcomes.note(number as usize)).unwrap();
+            machine.run_until_idle();
+        }
+        assert_eq!(outcomes.list(), [(0, false), (1, false), (2, true)], "{target:?}");
+        let (_, found) = open(&machine.crash(1), SMALL).unwrap();
+        assert_eq!(found[&group(2)].vote, Some(vote(7)), "{target:?}");
+    }
+}
+
+#[test]
+fn shutdown_reports_a_disk_that_still_fails() {
     let (machine, journal) = opened(SMALL);
     let handle = journal.handle();
-    machine.fail(FaultTarget::Sync, 0..1);
+    machine.fail(FaultTarget::Sync, 0..u64::MAX);
     let (completion, first) = outcome();
     handle.save_vote(group(1), vote(1), completion).unwrap();
     machine.run_until_idle();
     assert!(matches!(first.try_take(), Some(Err(SaveError::Failed { .. }))));
-    assert_eq!(handle.save_vote(group(1), vote(2), |_| {}), Err(SubmitError::Poisoned));
-    let _ = machine.take_trace();
-    journal.tick();
     assert!(matches!(journal.shutdown(), Err(ShutdownError::Save(SaveError::Failed { .. }))));
-    assert_eq!(writes_and_syncs(&machine), (0, 0), "nothing is retried");
     assert_eq!(handle.save_vote(group(1), vote(2), |_| {}), Err(SubmitError::Closed));
-}
-
-#[test]
-fn pending_requests_fail_with_the_journal() {
-    let (machine, journal) = opened(SMALL);
-    let (outcomes, handle) = (Outcomes::default(), journal.handle());
-    machine.fail(FaultTarget::Write, 0..1);
-    let second = outcomes.note(2);
-    // Submit another vote from the callback of the failed write. The journal must already reject requests at that
-    // point.
-    let inner = handle.clone();
-    handle
-        .save_vote(group(1), vote(1), move |outcome| {
-            assert!(outcome.is_err());
-            assert_eq!(inner.save_vote(group(1), vote(2), second), Err(SubmitError::Poisoned));
-        })
-        .unwrap();
-    handle.remove(group(1), outcomes.note(1)).unwrap();
-    machine.run_until_idle();
-    assert_eq!(outcomes.list(), [(1, false)]);
 }
 
 #[test]

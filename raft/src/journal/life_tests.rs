@@ -69,16 +69,14 @@ fn run_case(seed: u64, is_traced: bool) -> usize {
 
 fn plan_fault(rng: &mut Rng, machine: &SimulatedEnvironment) {
     let at = rng.below(60);
-    match rng.below(4) {
-        0 => {}
-        1 => {
-            let target = [FaultTarget::Sync, FaultTarget::Write, FaultTarget::Resize][rng.index(3)];
-            machine.fail(target, at / 3..at / 3 + 1);
-        }
-        _ => {
-            let point = [CrashPoint::Before, CrashPoint::Torn, CrashPoint::After][rng.index(3)];
-            machine.crash_at(machine.operations() + at, point);
-        }
+    // Failures and the crash are independent, so the power may fail during a repair.
+    if rng.percent(50) {
+        let target = [FaultTarget::Sync, FaultTarget::Write, FaultTarget::Resize][rng.index(3)];
+        machine.fail(target, at / 3..at / 3 + 1 + rng.below(3));
+    }
+    if rng.percent(50) {
+        let point = [CrashPoint::Before, CrashPoint::Torn, CrashPoint::After][rng.index(3)];
+        machine.crash_at(machine.operations() + at + rng.below(10), point);
     }
 }
 

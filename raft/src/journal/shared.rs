@@ -106,15 +106,10 @@ impl Shared {
         Taken { requests, noted, is_ticked, is_stopping }
     }
 
-    /// Rejects new requests. Accepted ones still complete, unless the journal has failed.
+    /// Rejects new requests. Accepted ones still complete.
     pub(super) fn close(&self) {
         self.lock().refusal = Some(SubmitError::Closed);
         self.wake();
-    }
-
-    /// Rejects new requests, because nothing can be saved any more.
-    pub(super) fn poison(&self) {
-        self.lock().refusal.get_or_insert(SubmitError::Poisoned);
     }
 
     /// Drops all pending requests, because the task has ended.

@@ -26,16 +26,7 @@ impl JournalTask {
             // Retry the requests one by one, so that only those that need more disk space fail.
             return requests.into_iter().for_each(|request| self.save(vec![request], Noted::new()));
         }
-        self.note_failure(&outcome);
         requests.into_iter().for_each(|request| (request.completion)(outcome.clone()));
-    }
-
-    /// Makes the journal reject new requests if `outcome` is a permanent failure. Must run before any callback reports
-    /// that failure.
-    fn note_failure(&self, outcome: &Result<(), SaveError>) {
-        if outcome.as_ref().is_err_and(|error| !error.retriable()) {
-            self.shared.poison();
-        }
     }
 }
 
@@ -52,8 +43,8 @@ impl Task for JournalTask {
             return Step::Done;
         }
         if is_ticked {
-            let outcome = self.writer.write_lazily(noted);
-            self.note_failure(&outcome);
+            // No request waits for this write. If it fails, the next tick or request repairs the journal.
+            drop(self.writer.write_lazily(noted));
         }
         Step::Wait
     }

@@ -172,10 +172,9 @@ impl TrackedJournal {
         let outcomes = self.outcomes();
         let numbers: Vec<usize> = outcomes.iter().map(|(number, _)| *number).collect();
         assert!(numbers.is_sorted(), "completed out of order: {numbers:?}");
-        let failed = outcomes.iter().position(|(_, ok)| !ok).unwrap_or(outcomes.len());
-        assert!(outcomes[failed..].iter().all(|(_, ok)| !ok), "saved after a failure: {outcomes:?}");
 
-        let acked = outcomes[..failed].last().map_or(0, |(number, _)| number + 1);
+        // A request that completes makes all earlier ones durable, including those that had failed.
+        let acked = outcomes.iter().rfind(|(_, ok)| *ok).map_or(0, |(number, _)| number + 1);
         let least = if self.is_closed { self.asked.len() } else { acked };
         let mut state = self.start.clone();
         self.asked[..least].iter().for_each(|asked| apply(&mut state, asked));

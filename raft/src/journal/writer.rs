@@ -37,8 +37,12 @@ pub(super) struct JournalWriter {
     /// The `durable_end` stored in the last written record. Records from this number on are not yet marked as durable,
     /// so recovery would mistake damage to them for a torn tail.
     witnessed_end: u64,
-    /// The first write or sync error. Once it is set, every later write fails with it.
-    failed: Option<SaveError>,
+    /// Whether a write or sync has failed, so that the content of the live file is unknown. Nothing is appended to
+    /// that file any more.
+    has_failed: bool,
+    /// The header of the spare file, until that file is durably marked as retired. Meanwhile, recovery may use either
+    /// file, so neither may change.
+    retiring: Option<FileHeader>,
 }
 
 impl JournalWriter {
@@ -62,7 +66,8 @@ impl JournalWriter {
             next_sequence: scan.next_sequence,
             durable_end: 0,
             witnessed_end: 0,
-            failed: None,
+            has_failed: false,
+            retiring: None,
         };
         writer.reserve(scan.groups.len())?;
         writer.take_over(scan.groups)?;
@@ -120,8 +125,30 @@ impl JournalWriter {
     }
 
     /// Appends entries to the live file. If it is full, writes the whole state to the other file instead.
+    ///
+    /// Entries that fail stay in the state, so that the next repair saves them in their order.
     fn append(&mut self, entries: &[Entry]) -> Result<(), SaveError> {
-        self.failed.clone().map_or(Ok(()), Err)?;
+        let appended = self.repair().and_then(|()| self.write(entries));
+        if let Err(SaveError::Failed { .. }) = appended {
+            self.groups.apply_all(entries);
+            self.has_failed = true;
+        }
+        appended
+    }
+
+    /// After a failure, writes the whole state to the other file. A failed sync is never simply repeated, because the
+    /// kernel may have dropped the unsynced data.
+    fn repair(&mut self) -> Result<(), SaveError> {
+        if self.has_failed {
+            self.retire()?;
+            self.reserve(self.groups.len())?;
+            self.take_over(self.groups.clone())?;
+            self.has_failed = false;
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, entries: &[Entry]) -> Result<(), SaveError> {
         if entries.is_empty() {
             return Ok(());
         }
@@ -132,7 +159,7 @@ impl JournalWriter {
             groups.apply_all(entries);
             return self.take_over(groups);
         }
-        self.poison_on_error(self.live.write(&bytes, self.position_bytes))?;
+        self.live.write(&bytes, self.position_bytes)?;
         self.position_bytes += bytes.len() as u64;
         self.next_sequence += entries.len() as u64;
         self.witnessed_end = self.durable_end;
@@ -142,7 +169,7 @@ impl JournalWriter {
 
     fn sync(&mut self) -> Result<(), SaveError> {
         if self.durable_end < self.next_sequence {
-            self.poison_on_error(self.live.sync())?;
+            self.live.sync().inspect_err(|_| self.has_failed = true)?;
             self.durable_end = self.next_sequence;
         }
         Ok(())
@@ -174,12 +201,10 @@ impl JournalWriter {
         let bytes = [header.encode().as_slice(), &records].concat();
         assert!(bytes.len() as u64 <= self.spare.len_bytes, "a state of {} bytes does not fit", bytes.len());
 
-        self.poison_on_error(self.spare.write(&bytes, 0))?;
-        self.poison_on_error(self.spare.sync())?;
-        let retired = FileHeader { state: FileState::Retired, ..self.live_header };
-        self.poison_on_error(self.live.write(&retired.encode(), 0))?;
-        self.poison_on_error(self.live.sync())?;
+        self.spare.write(&bytes, 0)?;
+        self.spare.sync()?;
 
+        self.retiring = Some(self.live_header);
         std::mem::swap(&mut self.live, &mut self.spare);
         self.live_header = header;
         self.generation = header.generation;
@@ -188,6 +213,16 @@ impl JournalWriter {
         self.next_sequence += entries.len() as u64;
         self.durable_end = self.next_sequence;
         self.witnessed_end = self.next_sequence;
+        self.retire()
+    }
+
+    /// Durably marks the former live file as retired, unless that is done.
+    fn retire(&mut self) -> Result<(), SaveError> {
+        if let Some(header) = self.retiring {
+            self.spare.write(&FileHeader { state: FileState::Retired, ..header }.encode(), 0)?;
+            self.spare.sync()?;
+            self.retiring = None;
+        }
         Ok(())
     }
 
@@ -206,18 +241,10 @@ impl JournalWriter {
         for file in [&mut self.live, &mut self.spare] {
             match file.extend(wanted) {
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => return Err(no_space),
-                extended => {
-                    let extended = extended.map_err(|error| file.failed(error));
-                    extended.inspect_err(|error| self.failed = Some(error.clone()))?;
-                }
+                extended => extended.map_err(|error| file.failed(error))?,
             }
         }
         Ok(())
-    }
-
-    /// If `outcome` is an error, stores it, so that nothing is written or retried afterwards.
-    fn poison_on_error(&mut self, outcome: Result<(), SaveError>) -> Result<(), SaveError> {
-        outcome.inspect_err(|error| self.failed = Some(error.clone()))
     }
 }
 
