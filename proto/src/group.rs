@@ -11,6 +11,9 @@ use crate::key_hash::partition_for_key;
 /// group.
 pub const COORDINATOR_TOPIC: &str = "__coordinator";
 
+/// Stands for the metadata group in a list of partitions. No topic can have this name.
+pub const METADATA_GROUP_NAME: &str = "(metadata)";
+
 /// The maximum length of a name, the same as for topics.
 const NAME_BYTES_MAX: usize = 249;
 

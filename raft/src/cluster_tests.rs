@@ -1,6 +1,7 @@
 //! Tests groups of three replicas over real connections. After any single failure, the log must still hold every
 //! acknowledged record, exactly once and in order.
 
+mod bad_links;
 mod changing_members;
 mod clocks;
 mod late_replicas;

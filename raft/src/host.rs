@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod clean_up_tests;
 pub(crate) mod directory;
+mod error;
 mod lone_cluster;
 
 use std::collections::BTreeMap;
@@ -13,13 +14,14 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tidelog_log::data_dir::{DataDir, DataDirError};
+use tidelog_log::data_dir::DataDir;
 use tidelog_log::environment::Environment;
-use tidelog_log::storage::{Durability, Request, StartError, Storage, StorageConfig, StorageMetrics};
-use tidelog_log::{Log, LogConfig, LogIdentity, OpenError, SegmentName};
+use tidelog_log::storage::{Durability, LogHandle, Request, Storage, StorageConfig, StorageMetrics};
+use tidelog_log::{Log, LogConfig, LogIdentity, SegmentName};
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicId};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
+pub use self::error::HostError;
 pub use self::lone_cluster::lone_founder;
 use crate::blocking;
 use crate::consensus::entry_cache::TailBudget;
@@ -34,6 +36,7 @@ use crate::partition::group::{Group, GroupKind};
 use crate::peers::{AddressBook, BrokerStart, Connector, Pace, Peers};
 use crate::replica::{self, Bootstrap, OpenGroupError, ReplicaParts};
 use crate::replica_id::ReplicaId;
+use crate::replicated_log::Leadership;
 use crate::snapshot::files::state_dir;
 
 /// Segment size of the metadata log. Each segment roll writes a snapshot, so a restart replays at most one segment.
@@ -194,16 +197,7 @@ impl Host {
         async move {
             let replica = ReplicaId::new(self.me.identity.broker_id, incarnation);
             let parts = self.open_log(identity, replica, founding, config, durability).await?;
-            let handle = parts.handle.clone();
-            match Group::open(parts, kind).await {
-                Ok(group) => Ok(group),
-                Err(error) => {
-                    // Close the log before returning the error. A delayed close could run after the caller has reopened
-                    // the log, and would then touch the new writer's files.
-                    drop(end_log(&handle, Request::Close).await);
-                    Err(HostError::Group { identity, error })
-                }
-            }
+            close_on_error(parts.handle.clone(), Group::open(parts, kind)).await
         }
         .boxed()
     }
@@ -215,14 +209,32 @@ impl Host {
     /// See [`Host::open_group`].
     pub fn open_metadata(&self) -> BoxFuture<'_, Result<MetadataGroup, HostError>> {
         async move {
-            let config = LogConfig { segment_bytes: METADATA_SEGMENT_BYTES, ..LogConfig::default() };
-            let me = self.me.identity;
-            let replica = metadata_replica(me.broker_id, me.directory_id);
-            let founding = if me.is_founder { Bootstrap::alone(replica) } else { Bootstrap::Learner };
-            let parts = self.open_log(METADATA_LOG, replica, founding, config, Durability::Synced).await?;
-            MetadataGroup::open(parts).await.map_err(|error| HostError::Group { identity: METADATA_LOG, error })
+            let parts = self.open_metadata_log().await?;
+            close_on_error(parts.handle.clone(), MetadataGroup::open(parts)).await
         }
         .boxed()
+    }
+
+    /// Closes the replica of the metadata group after it has [stopped](MetadataGroup::stopped), and opens it again.
+    /// Do not drop the future before it ends.
+    ///
+    /// # Errors
+    /// See [`Host::open_group`]. The call can be repeated.
+    pub fn reopen_metadata<'a>(&'a self, group: &'a MetadataGroup) -> BoxFuture<'a, Result<(), HostError>> {
+        async move {
+            group.close_stopped().await;
+            let parts = self.open_metadata_log().await?;
+            close_on_error(parts.handle.clone(), group.reopen(parts)).await
+        }
+        .boxed()
+    }
+
+    async fn open_metadata_log(&self) -> Result<ReplicaParts, HostError> {
+        let config = LogConfig { segment_bytes: METADATA_SEGMENT_BYTES, ..LogConfig::default() };
+        let me = self.me.identity;
+        let replica = metadata_replica(me.broker_id, me.directory_id);
+        let founding = if me.is_founder { Bootstrap::alone(replica) } else { Bootstrap::Learner };
+        self.open_log(METADATA_LOG, replica, founding, config, Durability::Synced).await
     }
 
     /// Durably makes this broker the only voter of the metadata group. Used for disaster recovery, when the quorum is
@@ -269,6 +281,7 @@ impl Host {
             durability,
             tail_budget: Arc::clone(&self.tail_budget),
             peers: self.peers.0.clone(),
+            leadership: watch::Sender::new(Leadership::UNKNOWN),
         })
     }
 
@@ -345,12 +358,20 @@ impl Host {
         let remembered = self.hard_states.partition_count(topic_id);
         let (environment, dir) = (Arc::clone(&self.environment), self.dir.path().to_owned());
         let identity = move |partition| LogIdentity { topic_id, partition: PartitionId::new(partition) };
-        let has_files = move |partition: &u32| environment.list_files(&identity(*partition).dir(&dir)).is_ok();
+        let count = move || {
+            let mut count = 0;
+            loop {
+                let path = identity(count).dir(&dir);
+                match environment.list_files(&path) {
+                    Ok(_) => count += 1,
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(count),
+                    Err(error) => return Err(HostError::Io { path, error }),
+                }
+            }
+        };
+        let end = remembered.max(blocking(count).await.map_err(|_| HostError::Stopped)??);
         // Remove the highest partition first. If this is interrupted, the remaining directories are still numbered from
         // 0 without a gap.
-        let count = move || (0..).take_while(has_files).count();
-        let counted = blocking(count).await.map_err(|_| HostError::Stopped)?;
-        let end = remembered.max(u32::try_from(counted).unwrap_or(u32::MAX));
         for partition in (0..end).rev() {
             let (environment, aside) =
                 (Arc::clone(&self.environment), aside_dir(&identity(partition).dir(self.dir.path())));
@@ -386,6 +407,19 @@ impl Host {
     }
 }
 
+/// Opens a group, and closes its log if that fails. A delayed close could run after the caller has reopened the log,
+/// and would then touch the new writer's files.
+async fn close_on_error<T>(
+    log: LogHandle,
+    open: impl Future<Output = Result<T, OpenGroupError>>,
+) -> Result<T, HostError> {
+    let opened = open.await;
+    if opened.is_err() {
+        drop(end_log(&log, Request::Close).await);
+    }
+    opened.map_err(|error| HostError::Group { identity: log.identity(), error })
+}
+
 /// Returns the quarantine directory of the partition whose log is in `dir`.
 fn aside_dir(dir: &Path) -> PathBuf {
     dir.with_extension("damaged")
@@ -412,71 +446,4 @@ fn begin_directory(environment: &dyn Environment, path: &Path, identity: &Direct
         outcome => outcome.map_err(io_error)?,
     }
     identity.write(environment, path).map_err(io_error)
-}
-
-/// Error from opening a host or one of its replicas.
-#[derive(Debug, thiserror::Error)]
-pub enum HostError {
-    /// The data directory is in use or cannot be locked.
-    #[error("{0}")]
-    DataDir(DataDirError),
-    /// The data directory belongs to another broker, or its identity is unreadable.
-    #[error("{0}")]
-    Directory(DirectoryError),
-    /// The journal cannot be opened.
-    #[error("{0}")]
-    Journal(journal::OpenError),
-    /// The storage threads cannot be started.
-    #[error("{0}")]
-    Storage(StartError),
-    /// An I/O operation failed.
-    #[error("{}: {error}", .path.display())]
-    Io {
-        /// File or directory.
-        path: PathBuf,
-        /// Cause.
-        error: io::Error,
-    },
-    /// A log cannot be opened.
-    #[error("partition {identity}: {error}")]
-    Log {
-        /// Partition.
-        identity: LogIdentity,
-        /// Cause.
-        error: OpenError,
-    },
-    /// A Raft group cannot be opened.
-    #[error("partition {identity}: {error}")]
-    Group {
-        /// Partition.
-        identity: LogIdentity,
-        /// Cause.
-        error: OpenGroupError,
-    },
-    /// The host is shut down.
-    #[error("data directory is closed")]
-    Stopped,
-}
-
-impl HostError {
-    /// Checks whether the process or the machine has run out of file descriptors.
-    #[must_use]
-    pub fn is_out_of_descriptors(&self) -> bool {
-        /// `EMFILE` (process limit) and `ENFILE` (system limit) on Linux.
-        const CODES: [i32; 2] = [24, 23];
-        let (Self::Io { error, .. } | Self::Log { error: OpenError::Io { error, .. }, .. }) = self else {
-            return false;
-        };
-        error.raw_os_error().is_some_and(|code| CODES.contains(&code))
-    }
-
-    /// Checks whether the replica is damaged or incomplete and has to be rebuilt from other replicas.
-    #[must_use]
-    pub fn is_lost(&self) -> bool {
-        match self {
-            Self::Log { error, .. } => error.is_damage(),
-            Self::Group { error, .. } => error.is_damage(),
-            _ => false,
-        }
-    }
 }

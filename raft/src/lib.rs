@@ -92,6 +92,7 @@ pub use partition::group::{CleanUpError, Group, GroupKind, Hold};
 pub use partition::producer_state::{
     BATCHES_MAX, ProducedBatch, Producer, Producers, ProducersConfig, SequenceError, Verdict,
 };
+pub use replica::health::GroupHealth;
 pub use replica::leadership_transfer::{TransferDelay, TransferError};
 pub use replica::reconfiguration::{MembershipChangeError, Reconfiguration};
 pub use replica::{Bootstrap, OpenGroupError};

@@ -15,6 +15,8 @@ pub struct ReplicationMetrics {
     pub replicate_seconds: Histogram,
     /// The number of damaged segments that were detected.
     pub damaged_segments: Counter,
+    /// The number of times that a replica stopped after an error.
+    pub replicas_stopped: Counter,
     /// Elections won by replicas on this broker.
     pub elections: Elections,
 }
@@ -25,6 +27,7 @@ impl ReplicationMetrics {
             sent_bytes: Counter::default(),
             replicate_seconds: Histogram::new(latency_buckets()),
             damaged_segments: Counter::default(),
+            replicas_stopped: Counter::default(),
             elections: Elections::default(),
         }
     }

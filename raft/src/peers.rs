@@ -12,6 +12,7 @@
 //! | `segment_transfer` | copies segments to replicas that are damaged or lack compacted entries |
 //! | `throttle` | limits the bandwidth for replicas that join a group |
 //! | `heartbeat` | which brokers are up, and which groups they lead |
+//! | `led_groups` | the groups that this broker leads, as its heartbeats report them |
 //! | `handshake` | rejects brokers of other clusters and brokers that lost their data directory |
 //! | `address_book` | the addresses of brokers, also before the metadata are known |
 //! | `discovery` | finds brokers that moved, and announces the address of this one |
@@ -24,6 +25,7 @@ mod discovery;
 mod groups;
 mod handshake;
 mod heartbeat;
+mod led_groups;
 mod link_faults;
 mod network;
 mod rpc_stream;
@@ -59,7 +61,8 @@ use crate::metadata::MetadataState;
 use crate::metadata::topic::METADATA_LOG;
 use crate::metrics::ReplicationMetrics;
 pub use crate::peers::handshake::BrokerStart;
-pub(crate) use crate::peers::heartbeat::{Heartbeats, LeaderClaim, LedGroups, PeerHeartbeats};
+pub(crate) use crate::peers::heartbeat::{Heartbeats, PeerHeartbeats};
+pub(crate) use crate::peers::led_groups::{LeaderClaim, LedGroups};
 pub(crate) use crate::peers::link_faults::Cuts;
 use crate::peers::rpc_stream::Link;
 pub(crate) use crate::peers::throttle::Pace;
@@ -121,9 +124,7 @@ impl Peers {
             metadata: Mutex::default(),
             ending: watch::Sender::new(false),
             turn: AtomicUsize::new(0),
-            // Put the boot counter into the high bits of the `LedGroups` version, so that the version keeps increasing
-            // across restarts.
-            led: watch::Sender::new(LedGroups { version: me.boot_counter << 32, groups: Vec::new() }),
+            led: watch::Sender::new(LedGroups::new(me.boot_counter)),
             failure_detector: OnceLock::new(),
             metrics: ReplicationMetrics::new(),
         }))
@@ -233,6 +234,11 @@ impl Peers {
         self.0.liveness.heard().is_up(broker)
     }
 
+    /// Checks whether another broker is up, and the stream that carries entries to it is open.
+    pub(crate) fn reaches(&self, broker: BrokerId) -> bool {
+        self.is_up(broker) && self.0.links.lock().get(&broker).is_some_and(|link| link.bulk.is_open())
+    }
+
     /// Returns how far each other broker's wall clock is ahead of the local one, in milliseconds; negative if it is
     /// behind. Leaves out brokers that are down or do not report their time.
     #[must_use]
@@ -251,6 +257,20 @@ impl Peers {
     #[must_use]
     pub fn leaders(&self) -> watch::Receiver<u64> {
         self.0.liveness.news()
+    }
+
+    /// Returns the groups for which [`Peers::leader`] may have changed since the last call. Only one task may call it.
+    #[must_use]
+    pub fn take_rerouted(&self) -> BTreeSet<LogIdentity> {
+        self.0.liveness.heard().take_rerouted()
+    }
+
+    /// Waits until replicas on this broker have stopped after an error, and returns their groups. Each stays stopped
+    /// until it is closed and opened again. Only one task may call it; dropping the future loses nothing.
+    ///
+    /// The metadata group is not among them, see [`MetadataGroup::stopped`](crate::MetadataGroup::stopped).
+    pub async fn stopped(&self) -> BTreeSet<LogIdentity> {
+        self.groups().stopped.take_some().await
     }
 
     /// Closes all connections to other brokers.
@@ -298,7 +318,7 @@ impl Peers {
     /// Records that a broker answered.
     pub(crate) fn note_reached(&self, to: BrokerId) {
         tracing::debug!(broker = %to, "connected to peer");
-        self.0.liveness.note_linked();
+        self.0.liveness.note_linked(to);
     }
 
     /// Records that a broker was unreachable.

@@ -1,6 +1,7 @@
 //! Opens and closes a replica of any kind of Raft group, proposes entries, and deletes old segments.
 
 mod error;
+pub(crate) mod health;
 pub(crate) mod leadership_transfer;
 pub(crate) mod reconfiguration;
 pub(crate) mod repair;
@@ -23,7 +24,7 @@ use parking_lot::Mutex;
 use tidelog_log::environment::Environment;
 use tidelog_log::storage::{Durability, LogHandle, Request};
 use tidelog_log::{LogIdentity, LogReader};
-use tidelog_proto::ids::{LeaderEpoch, RaftIndex};
+use tidelog_proto::ids::RaftIndex;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -42,7 +43,7 @@ use crate::consensus::storage_requests::end_log;
 use crate::consensus::type_config::{LogId, StoredMembership, TypeConfig};
 use crate::election::failure_detector;
 use crate::election::leader_lease::Lease;
-use crate::election::leadership::follow_leadership;
+use crate::election::progress::Progress;
 use crate::journal::JournalHandle;
 use crate::journal::hard_state::HardStates;
 use crate::peers::{GroupNetwork, Open, Peers};
@@ -67,6 +68,8 @@ pub(crate) struct ReplicaParts {
     pub(crate) durability: Durability,
     pub(crate) tail_budget: Arc<TailBudget>,
     pub(crate) peers: Peers,
+    /// Receives the leadership of the group.
+    pub(crate) leadership: watch::Sender<Leadership>,
 }
 
 /// How a replica joins its group.
@@ -102,6 +105,7 @@ pub(crate) struct Replica {
     pub(crate) given_up: Arc<AtomicU64>,
     /// Whether the replica has lost contact with its group. Shared with [`Open::is_cut_off`].
     pub(crate) is_cut_off: Arc<watch::Sender<bool>>,
+    pub(crate) progress: Arc<Progress>,
     pub(crate) peers: Peers,
     pub(crate) recent_ends: Mutex<RecentEnds>,
     /// The subscribers to notify before the next planned leadership transfer.
@@ -111,7 +115,7 @@ pub(crate) struct Replica {
     follower: JoinHandle<()>,
 }
 
-/// Initializes the group if this replica is an initial voter. Returns whether to start an election at once. `known` is
+/// Initializes the group if this replica is an initial voter. Returns whether it is the preferred leader. `known` is
 /// the last entry and the membership from the newest snapshot on disk.
 async fn begin(
     store: &mut LogStore,
@@ -193,10 +197,11 @@ impl Replica {
         let state = GroupState::new(applied, machine, Arc::clone(&log), files.clone(), Arc::clone(&chosen_snapshot));
 
         let won = peers.metrics().elections.of(identity, &parts.environment);
-        let store = LogStore::open(Arc::clone(&log), parts.environment, parts.journal, parts.hard_states);
+        let store = LogStore::open(Arc::clone(&log), parts.environment, parts.journal, Arc::clone(&parts.hard_states));
         let mut store = store.map_err(OpenGroupError::Io)?;
         let begun = begin(&mut store, replica, &parts.founding, known.as_ref()).await;
         let is_preferred = begun.map_err(OpenGroupError::Io)?;
+        let first_term = parts.hard_states.get(identity).vote.map_or(0, |vote| vote.term.get());
         repair::watch_over(&log, &peers);
         let network = GroupNetwork { peers: peers.clone(), group: identity };
         let raft = Raft::new(replica, Arc::new(group_config()?), network, store, state).await;
@@ -204,29 +209,24 @@ impl Replica {
             true => OpenGroupError::Damaged,
             false => OpenGroupError::Raft(error.to_string()),
         })?;
-        let unled = Leadership { leader: None, epoch: LeaderEpoch::new(0), is_serving: false };
-        let (sender, leadership) = watch::channel(unled);
-        let (given_up, is_cut_off) = (Arc::new(AtomicU64::new(0)), Arc::new(watch::Sender::new(false)));
-        let successor = Arc::new(watch::Sender::new(None));
-        let (begun_term, claims) = (log.begun_term.subscribe(), successor.subscribe());
-        let follower = tokio::spawn(follow_leadership(raft.clone(), replica, begun_term, claims, sender, won));
         let open = Open {
             replica,
-            raft: raft.clone(),
-            leadership: leadership.clone(),
-            given_up: Arc::clone(&given_up),
-            log: Arc::clone(&log),
-            is_cut_off: Arc::clone(&is_cut_off),
-            successor,
+            raft,
+            leadership: parts.leadership.subscribe(),
+            given_up: Arc::default(),
+            log,
+            is_cut_off: Arc::new(watch::Sender::new(false)),
+            successor: Arc::new(watch::Sender::new(None)),
+            progress: Arc::default(),
+            first_term,
+            is_preferred,
         };
-        peers.groups().add(identity, open);
-        failure_detector::start(&peers);
         // The group is running, so damage found from now on can be repaired from other replicas.
-        log.repair.set(Health::Healthy);
-        if is_preferred {
-            // `true` runs a pre-vote first, so a group that has a leader is not disturbed.
-            raft.trigger().elect(true).await.map_err(|error| OpenGroupError::Raft(error.to_string()))?;
-        }
+        open.log.repair.set(Health::Healthy);
+        peers.groups().add(identity, open.clone());
+        let follower = health::monitor(&peers, open.clone(), parts.leadership, won);
+        failure_detector::start(&peers);
+        let Open { raft, leadership, given_up, log, is_cut_off, progress, .. } = open;
         Ok(Self {
             id: replica,
             kind,
@@ -235,6 +235,7 @@ impl Replica {
             leadership,
             given_up,
             is_cut_off,
+            progress,
             peers,
             recent_ends: Mutex::default(),
             before_transfer: Mutex::default(),
@@ -448,16 +449,17 @@ async fn standing_state(
     Ok(if written.contains(&purged) { purged } else { newest })
 }
 
-/// The minimum and maximum election timeout, in milliseconds. After hearing from the leader, a replica grants no vote
-/// until the maximum has passed.
+/// openraft's minimum and maximum election timeout, in milliseconds. The minimum is the timeout of a vote, and so limits
+/// the round trip between brokers. After hearing from the leader, a replica grants no vote until the maximum has passed.
 const ELECTION_TIMEOUT_MS: (u64, u64) = (1000, 1300);
 
 fn group_config() -> Result<Config, OpenGroupError> {
     let config = Config {
         cluster_name: "tidelog".to_owned(),
-        // The failure detector enables ticks only while there is no leader, so idle groups stay silent.
+        // The failure detector starts all elections, so groups have no timers.
         enable_tick: false,
-        heartbeat_interval: 300,
+        // Without ticks, this is only the timeout of a heartbeat. It must be below the election timeout.
+        heartbeat_interval: ELECTION_TIMEOUT_MS.0 - 1,
         election_timeout_min: ELECTION_TIMEOUT_MS.0,
         election_timeout_max: ELECTION_TIMEOUT_MS.1,
         install_snapshot_timeout: 30_000,

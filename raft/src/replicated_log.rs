@@ -91,6 +91,9 @@ pub struct Leadership {
 }
 
 impl Leadership {
+    /// The leadership of a group about which nothing is known.
+    pub const UNKNOWN: Self = Self { leader: None, epoch: LeaderEpoch::new(0), is_serving: false };
+
     /// Checks whether the election is over, as seen by broker `me`: either its own replica is serving as leader, or
     /// another broker leads.
     #[must_use]

@@ -1,7 +1,7 @@
 //! The state shared by all calls that produce and fetch records.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
@@ -10,6 +10,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::access::gate::Gate;
 use crate::blocking_pool::BlockingPool;
+use crate::broker::open_files;
 use crate::config::BrokerConfig;
 use crate::metrics::Metrics;
 use crate::partitions::table::PartitionTable;
@@ -65,6 +66,8 @@ pub struct DataPlane {
     pub(crate) strangers: Strangers,
     /// Whether the cluster version is at least 2.
     has_second_version: AtomicBool,
+    /// The number of open replicas, whose file descriptors connections must not take.
+    replica_count: AtomicU64,
     /// Becomes `true` once all streams must end.
     ending: watch::Sender<bool>,
 }
@@ -88,6 +91,7 @@ impl DataPlane {
             kafka: OnceLock::new(),
             strangers: Strangers::default(),
             has_second_version: AtomicBool::new(false),
+            replica_count: AtomicU64::new(0),
             ending: watch::Sender::new(false),
         }
     }
@@ -122,6 +126,17 @@ impl DataPlane {
     /// Checks whether all brokers can read snappy and zstd, and the groups of Kafka clients.
     pub(crate) fn has_second_version(&self) -> bool {
         self.has_second_version.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_replica_count(&self, count: usize) {
+        self.replica_count.store(count as u64, Ordering::Relaxed);
+    }
+
+    /// Checks whether one more connection leaves enough file descriptors for the replicas.
+    pub(crate) fn has_descriptor_for_connection(&self) -> bool {
+        let open = u64::try_from(self.metrics.connections.get()).unwrap_or(0);
+        let replica_count = self.replica_count.load(Ordering::Relaxed);
+        open_files::limit().is_none_or(|limit| open < open_files::connections_max(limit, replica_count))
     }
 
     pub(crate) fn ending(&self) -> watch::Receiver<bool> {

@@ -63,7 +63,7 @@ macro_rules! metrics {
                 registry.register($name, $help, $field.clone());)*
                 let (traffic, topics) = (Traffic::default(), Mutex::default());
                 let metrics = Self { registry: Mutex::new(registry), traffic, topics, $($field,)* };
-                for config in ["connections_max", "connections_per_ip_max"] {
+                for config in ["connections_max", "connections_per_ip_max", "open_files"] {
                     drop(metrics.connections_refused.get_or_create(&Label("config", config.to_owned())));
                 }
                 for lacking in ["credentials", "permission"] {
@@ -141,7 +141,7 @@ metrics! {
         "certificate_expires_seconds", "Time until the certificate for clients expires; 0 without TLS";
     pub connections: Gauge = Gauge::default(), "connections", "Open connections to the gRPC port";
     connections_refused: Family<Label, Counter> = Family::default(),
-        "connections_refused", "Connections closed because there were too many, by the config that sets the limit";
+        "connections_refused", "Connections closed because there were too many, by the config that sets the limit, or open_files";
 }
 
 /// The metrics that authentication and quotas update.

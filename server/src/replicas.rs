@@ -3,7 +3,8 @@
 //! - `node`: the state that the parts of the broker share
 //! - `lifecycle`: start on a data directory with all background tasks, and shutdown
 //! - `open_partition`: an open replica
-//! - `reconcile`: opens, reconfigures, closes and removes replicas as the metadata change
+//! - `reconcile`: opens, reconfigures, closes and removes replicas as the metadata change; reopens stopped ones
+//! - `routing`: keeps the partition table current
 //! - `rebuild`: rebuilds damaged replicas from healthy ones
 //! - `metadata_voters`: the voters of the metadata group, and moves of partitions
 //! - `missing_replicas`: topics that get more replicas as brokers join
@@ -23,6 +24,9 @@ pub(crate) mod open_partition;
 mod preferred_leaders;
 mod rebuild;
 mod reconcile;
+#[cfg(test)]
+mod reconcile_tests;
+mod routing;
 mod scrub;
 #[cfg(test)]
 mod upgrade_tests;

@@ -2,6 +2,7 @@
 
 use tidelog_proto::api::v1::admin_client::AdminClient;
 use tidelog_proto::api::{self, FieldError, v1};
+use tidelog_proto::group::METADATA_GROUP_NAME;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId};
 
 use super::{Admin, AdminError, Subject, done, only, topic_name, topic_ref};
@@ -92,14 +93,23 @@ pub struct Traffic {
 /// A partition that is offline or under-replicated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TroubledPartition {
-    /// The name of the topic.
+    /// The name of the topic, or `(metadata)` for the metadata group.
     pub topic: String,
     /// The number of the partition.
     pub partition: PartitionId,
     /// Whether the partition is offline: as far as this broker knows, no leader is in contact with a quorum.
     pub is_without_leader: bool,
-    /// The brokers whose replicas lag far behind or do not answer. Only the partition's leader fills in this list.
+    /// The brokers whose replicas are offline, cannot write, or have lacked an entry for 5 s. The partition's leader
+    /// lists all of them, any other broker only itself.
     pub missing: Vec<BrokerId>,
+}
+
+impl TroubledPartition {
+    /// Checks whether this is the metadata group, and not a partition of a topic.
+    #[must_use]
+    pub fn is_metadata(&self) -> bool {
+        self.topic == METADATA_GROUP_NAME
+    }
 }
 
 /// The election of a broker as the leader of a partition.

@@ -145,12 +145,28 @@ pub struct Heartbeat {
     /// Version of `leaderships`. Increases with every change, also across restarts of the caller.
     #[prost(uint64, tag = "1")]
     pub version: u64,
-    /// The groups that the caller leads. Absent if the receiver already has this version.
+    /// The groups that the caller leads. Absent if the receiver already has this version, or if `changes` is set.
     #[prost(message, optional, tag = "2")]
     pub leaderships: ::core::option::Option<Leaderships>,
     /// The caller's wall clock, in Unix milliseconds. Absent from brokers of earlier releases.
     #[prost(int64, optional, tag = "3")]
     pub time_ms: ::core::option::Option<i64>,
+    /// What has changed since the version that the receiver has. Sent only to a receiver that accepts changes.
+    #[prost(message, optional, tag = "4")]
+    pub changes: ::core::option::Option<LeadershipChanges>,
+}
+/// The difference between two versions of the groups that a broker leads.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LeadershipChanges {
+    /// The earlier version. A receiver that has another one ignores the changes.
+    #[prost(uint64, tag = "1")]
+    pub since_version: u64,
+    /// The groups that the broker has started to lead, or leads in another term.
+    #[prost(message, repeated, tag = "2")]
+    pub led: ::prost::alloc::vec::Vec<GroupLeadership>,
+    /// The groups that the broker no longer leads, without `replica` and `term`.
+    #[prost(message, repeated, tag = "3")]
+    pub resigned: ::prost::alloc::vec::Vec<GroupLeadership>,
 }
 /// All groups that a broker leads.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -279,6 +295,9 @@ pub struct HeartbeatAnswer {
     /// Version of the caller's `leaderships` that the receiver has; 0 if it has none.
     #[prost(uint64, tag = "1")]
     pub version: u64,
+    /// Whether the receiver accepts `changes` in place of all `leaderships`. Brokers of earlier releases do not.
+    #[prost(bool, tag = "2")]
+    pub accepts_changes: bool,
 }
 /// The follower's log matches the leader's up to an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

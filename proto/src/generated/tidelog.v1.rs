@@ -1060,7 +1060,7 @@ pub struct Traffic {
 /// A partition that is under-replicated or has no leader.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TroubledPartition {
-    /// The topic name.
+    /// The topic name, or `(metadata)` for the metadata quorum.
     #[prost(string, tag = "1")]
     pub topic: ::prost::alloc::string::String,
     /// The partition number.
@@ -1069,7 +1069,8 @@ pub struct TroubledPartition {
     /// Whether the partition rejects writes: this broker knows no leader that reaches a majority of the replicas.
     #[prost(bool, tag = "3")]
     pub without_leader: bool,
-    /// Brokers whose replicas are offline or lagging. Only the partition leader reports them.
+    /// Brokers whose replicas are offline, cannot write, or have lacked an entry for 5 s. The partition leader reports
+    /// all of them, any other broker only itself.
     #[prost(uint32, repeated, tag = "4")]
     pub missing_broker_ids: ::prost::alloc::vec::Vec<u32>,
 }

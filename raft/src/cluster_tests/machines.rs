@@ -84,8 +84,15 @@ impl Machines {
     }
 
     pub(crate) fn start_on(&self, disk: Arc<dyn Environment>, id: u32, cluster_id: Option<ClusterId>) -> Broker {
+        self.start_with(
+            disk,
+            id,
+            HostConfig { cluster_id, known_brokers: self.addresses.clone(), ..HostConfig::default() },
+        )
+    }
+
+    pub(crate) fn start_with(&self, disk: Arc<dyn Environment>, id: u32, config: HostConfig) -> Broker {
         let broker_id = BrokerId::new(id);
-        let config = HostConfig { cluster_id, known_brokers: self.addresses.clone(), ..HostConfig::default() };
         let dir = self.dir.path().join(id.to_string());
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("threads");
         let _in_runtime = runtime.enter();

@@ -107,6 +107,11 @@ impl DiskFullGate {
         self.began().await;
     }
 
+    /// Checks whether the group is being closed.
+    pub(crate) fn is_closing(&self) -> bool {
+        *self.closing.borrow()
+    }
+
     /// Marks the group as closing, so that current and future operations fail instead of waiting for disk space.
     pub(crate) fn close(&self) {
         self.closing.send_replace(true);

@@ -1,251 +1,162 @@
 //! Detects failed leaders and starts elections.
 //!
-//! Idle groups exchange no messages: each broker sends one heartbeat for all groups that it leads. A replica's election
-//! timeout therefore runs only while no broker claims to lead the replica's group.
+//! Idle groups exchange no messages and have no timers: each broker sends one heartbeat for all groups that it leads.
+//! The detector checks a group when its replica or a claim to it changes, and all groups when a broker goes down or
+//! comes up. It starts every election of this broker, a bounded number at a time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use tidelog_log::LogIdentity;
-use tidelog_proto::api::peer::answer::Message as Reply;
-use tidelog_proto::api::peer::request::Message;
 use tidelog_proto::ids::{BrokerId, RaftTerm};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until};
 
-use crate::consensus::type_config::{TypeConfig, Vote};
-use crate::peers::{LeaderClaim, LedGroups, Open, PeerHeartbeats, Peers, wire};
-use crate::replica_id::ReplicaId;
+use super::pre_vote;
+use super::schedule::Schedule;
+use super::situation::{Need, Situation, reaches_majority};
+use crate::consensus::state_machine::RaftHandle;
+use crate::peers::{LeaderClaim, Open, PeerHeartbeats, Peers};
 
-/// How often the failure detector checks all groups. A heartbeat that reports a change triggers an earlier check.
+/// How often the failure detector checks which brokers are silent.
 const LOOK: Duration = Duration::from_millis(100);
-
-/// Staggers elections after a leader fails. The replicas are ranked from 0, and each waits its rank times this delay.
-const TURN: Duration = Duration::from_millis(150);
-
-/// The timeout for pre-votes.
-const ASK_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The minimum interval between a group's attempts to find or elect a leader.
-const ASK_AGAIN: Duration = Duration::from_millis(300);
-
-/// What the failure detector tracks for a group that has no known live leader.
-#[derive(Debug, Default)]
-struct Unled {
-    /// When this replica last asked a leader for heartbeats, or started an election.
-    asked: Option<Instant>,
-}
-
-/// What the failure detector has decided to do about a group.
-enum Action {
-    /// Send Raft heartbeats to the followers, because either side may have missed a leader change.
-    Heartbeat(Open),
-    /// Another replica claims to be the leader. Ask it to confirm that with a Raft heartbeat.
-    Ask(LogIdentity, Open, LeaderClaim),
-    /// Start an election, because the leader's broker is down and it is this replica's turn to be the candidate.
-    TakeOver(LogIdentity, Open),
-}
 
 /// Starts to monitor the leaders of all groups that this broker opens. Does nothing if it was called before.
 pub(crate) fn start(peers: &Peers) {
-    peers.failure_detector().get_or_init(|| tokio::spawn(run(peers.clone())).abort_handle());
+    let detector = || Detector { peers: peers.clone(), schedule: Schedule::default(), greeted: BTreeSet::new() };
+    peers.failure_detector().get_or_init(|| tokio::spawn(detector().run()).abort_handle());
 }
 
-/// Checks all groups until the task is aborted.
-async fn run(peers: Peers) {
-    let (mut unled, mut news) = (BTreeMap::new(), peers.liveness().news());
-    loop {
-        news.borrow_and_update();
-        peers.link_all();
-        for action in look(&peers, &mut unled) {
-            // Errors are ignored, because an action fails only if its group has stopped.
-            match action {
-                Action::Heartbeat(open) => drop(open.raft.trigger().heartbeat().await),
-                Action::Ask(group, open, claim) => drop(tokio::spawn(ask(peers.clone(), group, open, claim))),
-                Action::TakeOver(group, open) => drop(tokio::spawn(take_over(peers.clone(), group, open))),
+struct Detector {
+    peers: Peers,
+    schedule: Schedule,
+    /// The groups whose replica has been in contact with a leader since it was opened. Any other replica may have
+    /// missed a commit, of which an idle leader does not inform it by itself.
+    greeted: BTreeSet<LogIdentity>,
+}
+
+impl Detector {
+    /// Runs until the task is aborted.
+    async fn run(mut self) {
+        let peers = self.peers.clone();
+        let (mut attempts, mut news, mut next_look) = (FuturesUnordered::new(), peers.leaders(), Instant::now());
+        let mut ended = Vec::new();
+        loop {
+            let now = Instant::now();
+            if now >= next_look {
+                peers.link_all();
+                peers.liveness().expire(now - next_look);
+                next_look = now + LOOK;
+            }
+            news.borrow_and_update();
+            for raft in self.check(std::mem::take(&mut ended), now) {
+                // The trigger fails only if its group has stopped.
+                drop(raft.trigger().heartbeat().await);
+            }
+            while let Some((group, need)) = self.schedule.start_next(now) {
+                attempts.push(pre_vote::attempt(peers.clone(), group, need).map(move |is_met| (group, need, is_met)));
+            }
+            tokio::select! {
+                biased;
+                Some(attempt) = attempts.next() => ended.push(attempt),
+                () = peers.groups().changed.filled() => {}
+                _ = news.changed() => {}
+                () = sleep_until(self.schedule.next_due().map_or(next_look, |due| due.min(next_look))) => {}
+            }
+            // Let the groups run, so that the next round handles their changes together.
+            tokio::task::yield_now().await;
+            ended.extend(std::iter::from_fn(|| attempts.next().now_or_never().flatten()));
+        }
+    }
+
+    /// Checks the groups that may have changed, and those whose attempts have `ended`. Returns the leaders that must
+    /// send Raft heartbeats, because they or their followers may have missed a message.
+    fn check(&mut self, ended: Vec<(LogIdentity, Need, bool)>, now: Instant) -> Vec<RaftHandle> {
+        let peers = self.peers.clone();
+        let mut groups = peers.groups().changed.take();
+        let (mut heard, all) = (peers.liveness().heard(), peers.groups().all());
+        let news = heard.take_news();
+        groups.extend(news.groups);
+        for (group, need, is_met) in ended {
+            self.schedule.end(group);
+            groups.insert(group);
+            if is_met && matches!(need, Need::Contact(_)) {
+                self.greeted.insert(group);
             }
         }
-        // Wait for a reported change or for the next periodic check. Either outcome leads to another round.
-        drop(timeout(LOOK, news.changed()).await);
+        if news.has_liveness_changed {
+            self.schedule.reset_back_off();
+        }
+        if news.has_liveness_changed || !news.linked.is_empty() {
+            groups.extend(all.keys());
+        }
+        let (mut claims, mut heartbeats) = (Vec::new(), Vec::new());
+        for group in groups {
+            let open = all.get(&group).filter(|open| !open.progress.has_stopped());
+            match open {
+                Some(open) if has_leader_role(open) => {
+                    self.greeted.insert(group);
+                    self.schedule.plan(group, None, now);
+                    let (claim, needs_heartbeat) = check_leader(group, open, &heard, &news.linked);
+                    claims.push((group, claim));
+                    heartbeats.extend(needs_heartbeat.then(|| open.raft.clone()));
+                    continue;
+                }
+                Some(open) => self.check_follower(group, open, &heard, now),
+                None => {
+                    self.greeted.remove(&group);
+                    self.schedule.plan(group, None, now);
+                    all.get(&group).inspect(|stopped| stopped.set_cut_off(true));
+                }
+            }
+            claims.push((group, None));
+        }
+        drop((heard, all));
+        peers
+            .led()
+            .send_if_modified(|led| claims.into_iter().filter(|(group, claim)| led.set(*group, *claim)).count() > 0);
+        heartbeats
     }
-}
 
-/// Checks all groups once. Returns the actions to take.
-fn look(peers: &Peers, unled: &mut BTreeMap<LogIdentity, Unled>) -> Vec<Action> {
-    let mut heard = peers.liveness().heard();
-    let has_new_links = heard.take_new_links();
-    let all_up = peers.others().iter().all(|broker| heard.is_up(*broker));
-    let (mut actions, mut led) = (Vec::new(), Vec::new());
-    let open = peers.groups().all();
-    for (group, open) in open.iter() {
+    fn check_follower(&mut self, group: LogIdentity, open: &Open, heard: &PeerHeartbeats, now: Instant) {
         let leadership = *open.leadership.borrow();
-        let (has_leader_role, term) = {
-            let metrics = open.raft.server_metrics();
-            let metrics = metrics.borrow_watched();
-            (metrics.current_leader == Some(open.replica), RaftTerm::new(metrics.vote.leader_id.term))
-        };
-        if has_leader_role {
-            settle(unled, *group, open);
-            // Advertise this leadership in broker heartbeats only while this broker hears from a majority. Otherwise,
-            // after a one-way network failure, followers would keep a leader that gets no replies and cannot commit.
-            let is_heard = all_up || is_heard_by_majority(open, &heard);
-            open.set_cut_off(!is_heard);
-            if open.is_leading() && is_heard {
-                led.push((*group, LeaderClaim { term, leader: open.replica }));
-            }
-            let successor = heard.leader(*group).filter(|claim| claim.term > term);
-            // A successor is a replica that claims to lead in a later term. Raft heartbeats make this leader discover
-            // that term. Trigger them only once per successor, because the local Raft group does not respond while its
-            // disk is stalled.
-            if successor.is_some_and(|claim| open.set_successor(claim)) || has_new_links {
-                actions.push(Action::Heartbeat(open.clone()));
-            }
-        } else if leadership.leader.is_some_and(|leader| heard.leads(leader, *group)) {
-            settle(unled, *group, open);
-            open.set_cut_off(false);
-        } else {
-            open.set_cut_off(true);
-            actions.extend(stand(unled.entry(*group).or_default(), *group, open, &heard, leadership.leader));
-        }
-    }
-    unled.retain(|group, _| open.contains_key(group));
-    peers.led().send_if_modified(|old| {
-        let is_news = old.groups != led;
-        if is_news {
-            *old = LedGroups { version: old.version + 1, groups: led };
-        }
-        is_news
-    });
-    actions
-}
-
-/// Stops the election timeout of a replica that has a leader.
-fn settle(unled: &mut BTreeMap<LogIdentity, Unled>, group: LogIdentity, open: &Open) {
-    if unled.remove(&group).is_some() {
-        open.raft.runtime_config().tick(false);
+        let is_led = leadership.leader.is_some_and(|leader| heard.leads(leader, group));
+        open.set_cut_off(!is_led);
+        // A leader of a later term has contacted this replica, or it would not know that leader.
+        let is_greeted = self.greeted.contains(&group) || u64::from(leadership.epoch.get()) > open.first_term;
+        let situation = if is_led && is_greeted { None } else { Situation::of(group, open, heard) };
+        self.schedule.plan(group, situation, now);
     }
 }
 
-/// Starts the election timeout of a leaderless replica. May return an action that can find a leader sooner.
-fn stand(
-    unled: &mut Unled,
+fn has_leader_role(open: &Open) -> bool {
+    open.raft.server_metrics().borrow_watched().current_leader == Some(open.replica)
+}
+
+/// Returns the claim that this broker's heartbeats make for a leader, and whether the leader must send Raft heartbeats.
+/// `linked` are the brokers with a new connection.
+fn check_leader(
     group: LogIdentity,
     open: &Open,
     heard: &PeerHeartbeats,
-    leader: Option<BrokerId>,
-) -> Option<Action> {
-    // openraft starts an election when the timeout ends.
-    open.raft.runtime_config().tick(true);
-    if unled.asked.is_some_and(|asked| asked.elapsed() < ASK_AGAIN) {
-        return None;
-    }
-    if let Some(claim) = heard.leader(group) {
-        unled.asked = Some(Instant::now());
-        return Some(Action::Ask(group, open.clone(), claim));
-    }
-    let gone_for = heard.gone_for(leader?)?;
-    let turn = turn(group, open, leader?)?;
-    if gone_for < TURN * turn {
-        return None;
-    }
-    unled.asked = Some(Instant::now());
-    Some(Action::TakeOver(group, open.clone()))
-}
-
-/// Returns this replica's rank among the candidates after broker `gone` has failed; `None` if it is not a voter. Rank 0
-/// starts an election first. The order differs by partition, to spread the failed broker's leaderships.
-fn turn(group: LogIdentity, open: &Open, gone: BrokerId) -> Option<u32> {
-    let others: Vec<ReplicaId> = voters(open).into_iter().filter(|voter| voter.broker() != gone).collect();
-    let place = others.iter().position(|voter| *voter == open.replica)?;
-    let first = usize::try_from(group.partition.get()).unwrap_or(0) % others.len();
-    u32::try_from((place + others.len() - first) % others.len()).ok()
-}
-
-fn voters(open: &Open) -> BTreeSet<ReplicaId> {
-    open.raft.server_metrics().borrow_watched().membership_config.voter_ids().collect()
-}
-
-fn is_heard_by_majority(open: &Open, heard: &PeerHeartbeats) -> bool {
-    let is_there = |id: &ReplicaId| *id == open.replica || heard.is_up(id.broker());
-    let metrics = open.raft.server_metrics();
-    let metrics = metrics.borrow_watched();
-    let mut configs = metrics.membership_config.membership().get_joint_config().iter();
-    configs.all(|config| config.iter().filter(|id| is_there(id)).count() * 2 > config.len())
-}
-
-/// Sends a pre-vote request to a replica that claims to lead. This makes it send Raft heartbeats to all followers.
-async fn ask(peers: Peers, group: LogIdentity, open: Open, claim: LeaderClaim) {
-    let ballot = ballot(&open, false);
-    let request = wire::request(group, claim.leader, Message::PreVote(wire::ballot(&ballot)));
-    let link = peers.link(claim.leader.broker());
-    drop(timeout(ASK_TIMEOUT, link.urgent.ask(request, ASK_TIMEOUT)).await);
-}
-
-/// Starts an election right after the leader's broker went down, without waiting for the election timeout. A majority
-/// must grant a pre-vote first.
-async fn take_over(peers: Peers, group: LogIdentity, open: Open) {
-    // Remember the current vote. If the vote changes while pre-votes are collected, another replica may have become
-    // leader, and the pre-votes are stale.
-    let vote = open.raft.server_metrics().borrow_watched().vote;
-    let (me, ballot) = (open.replica, ballot(&open, true));
-    let voters = voters(&open);
-    let mut answers: FuturesUnordered<_> =
-        voters.iter().filter(|voter| **voter != me).map(|voter| would_vote(&peers, group, *voter, &ballot)).collect();
-    // The failed broker does not answer, so stop as soon as there is a majority.
-    let mut granted = 1;
-    while granted * 2 <= voters.len() {
-        match answers.next().await {
-            Some(true) => granted += 1,
-            Some(false) => {}
-            None => return,
-        }
-    }
-    drop(answers);
-    let request = TransferLeaderRequest::new(vote, open.replica, None);
-    drop(open.raft.handle_transfer_leader(request).await);
-}
-
-/// Asks a replica for a pre-vote.
-async fn would_vote(peers: &Peers, group: LogIdentity, voter: ReplicaId, ballot: &VoteRequest<TypeConfig>) -> bool {
-    let request = wire::request(group, voter, Message::PreVote(wire::ballot(ballot)));
-    let link = peers.link(voter.broker());
-    let answer = timeout(ASK_TIMEOUT, link.urgent.ask(request, ASK_TIMEOUT)).await;
-    matches!(answer, Ok(Some(Reply::Ballot(answer))) if answer.granted)
-}
-
-/// Answers a pre-vote request. Denies it while broker heartbeats show a live leader, even if the group has long been
-/// idle.
-pub(crate) async fn pre_vote(
-    peers: &Peers,
-    caller: BrokerId,
-    group: LogIdentity,
-    open: Open,
-    request: VoteRequest<TypeConfig>,
-) -> Option<VoteResponse<TypeConfig>> {
-    let leader = open.leadership.borrow().leader;
-    let is_leading = open.is_leading();
-    if is_leading {
-        // A pre-vote request shows that its sender has not heard from this leader, so send Raft heartbeats now.
-        open.raft.trigger().heartbeat().await.ok()?;
-    }
-    let others = peers.liveness();
-    let is_led = is_leading || leader.is_some_and(|leader| leader != caller && others.heard().leads(leader, group));
-    if !is_led && !request.leadership_transfer {
-        return open.raft.pre_vote(request).await.ok();
-    }
-    let vote = open.raft.server_metrics().borrow_watched().vote;
-    let last = open.raft.data_metrics().borrow_watched().last_log;
-    Some(VoteResponse::new(vote, last, !is_led && request.last_log_id >= last))
-}
-
-/// Creates the request with which this replica asks for votes in the next term.
-fn ballot(open: &Open, is_leader_gone: bool) -> VoteRequest<TypeConfig> {
-    let term = open.raft.server_metrics().borrow_watched().vote.leader_id.term;
-    let last = open.raft.data_metrics().borrow_watched().last_log;
-    let mut request = VoteRequest::new(Vote::new(term + 1, open.replica), last);
-    request.leadership_transfer = is_leader_gone;
-    request
+    linked: &BTreeSet<BrokerId>,
+) -> (Option<LeaderClaim>, bool) {
+    let (term, is_heard, has_new_link) = {
+        let metrics = open.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let members = metrics.membership_config.membership();
+        let has_new_link = members.nodes().any(|(member, ())| linked.contains(&member.broker()));
+        (RaftTerm::new(metrics.vote.leader_id.term), reaches_majority(open.replica, members, heard), has_new_link)
+    };
+    // Claim the leadership only while this broker hears from a majority. Otherwise, after a one-way network failure,
+    // followers would keep a leader that gets no replies and cannot commit.
+    open.set_cut_off(!is_heard);
+    let claim = (is_heard && open.is_leading()).then_some(LeaderClaim { term, leader: open.replica });
+    // A successor is a replica that claims to lead in a later term. Raft heartbeats make this leader discover that
+    // term. Trigger them only once per successor, because the local Raft group does not respond while its disk is
+    // stalled.
+    let successor = heard.leader(group).filter(|claim| claim.term > term);
+    (claim, successor.is_some_and(|claim| open.set_successor(claim)) || has_new_link)
 }

@@ -5,24 +5,23 @@ use openraft::async_runtime::WatchReceiver;
 use tidelog_proto::ids::{LeaderEpoch, RaftTerm};
 use tokio::sync::watch;
 
-use crate::consensus::state_machine::RaftHandle;
-use crate::peers::LeaderClaim;
+use crate::peers::Open;
 use crate::replica_id::ReplicaId;
 use crate::replicated_log::Leadership;
 
 /// Publishes each leadership change. When the group stops, publishes that there is no leader. Calls `won` when this
-/// replica starts to serve as leader.
+/// replica starts to serve as leader, and `changed` after each change of its role, vote or members.
 ///
-/// Two inputs do not come from openraft. `begun_term` is the newest term whose first entry is applied.
-/// [`successor`](crate::peers::Open::successor) is a replica whose broker claims to lead in a later term.
+/// Two inputs do not come from openraft: the newest term whose first entry is applied, and the
+/// [`successor`](Open::successor), a replica whose broker claims to lead in a later term.
 pub(crate) async fn follow_leadership(
-    raft: RaftHandle,
-    replica: ReplicaId,
-    mut begun_term: watch::Receiver<Option<RaftTerm>>,
-    mut successor: watch::Receiver<Option<LeaderClaim>>,
+    open: &Open,
     sender: watch::Sender<Leadership>,
     won: impl Fn(LeaderEpoch) + Send,
+    changed: impl Fn() + Send,
 ) {
+    let (raft, replica) = (&open.raft, open.replica);
+    let (mut begun_term, mut successor) = (open.log.begun_term.subscribe(), open.successor.subscribe());
     let mut metrics = raft.server_metrics();
     loop {
         let leadership = {
@@ -58,6 +57,7 @@ pub(crate) async fn follow_leadership(
             }
             old != leadership
         });
+        changed();
         let has_ended = tokio::select! {
             biased;
             changed = metrics.changed() => changed.is_err(),

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tidelog_proto::api::peer;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, RaftIndex};
@@ -30,6 +31,7 @@ use crate::metadata::{
     Address, DirectoryId, MetadataCommand, MetadataError, MetadataOutcome, MetadataState, StoredError,
 };
 use crate::peers::{AddressBook, MetadataReplica, Peers};
+use crate::replica::health::GroupHealth;
 use crate::replica::leadership_transfer::TransferError;
 use crate::replica::reconfiguration::{MembershipChangeError, Reconfiguration};
 use crate::replica::{OpenGroupError, Release, Replica, ReplicaParts};
@@ -55,8 +57,16 @@ pub struct MetadataGroup {
 /// The part of the metadata replica that serves requests from other brokers. Clones share the same replica.
 #[derive(Clone)]
 pub(crate) struct LocalMetadata {
-    replica: Arc<Replica>,
+    /// Replaced when the replica is reopened. The view and the leadership stay, and so do their watchers.
+    replica: Arc<Mutex<Arc<Replica>>>,
     view: Arc<MetadataView>,
+    leadership: watch::Sender<Leadership>,
+}
+
+impl LocalMetadata {
+    fn replica(&self) -> Arc<Replica> {
+        Arc::clone(&self.replica.lock())
+    }
 }
 
 impl MetadataGroup {
@@ -65,22 +75,31 @@ impl MetadataGroup {
     /// # Errors
     /// See [`Replica::open`].
     pub(crate) async fn open(parts: ReplicaParts) -> Result<Self, OpenGroupError> {
-        let mut view = None;
-        let machine = |content: Option<StateContent>, _: &Arc<ReplicaLog>| {
-            let written = match content {
-                None => MetadataState::new(),
-                Some(StateContent::Metadata(written)) => written,
-                Some(_) => return Err(OpenGroupError::OtherKind),
-            };
-            let view = view.insert(MetadataView::new(written));
-            Ok(Machine::Metadata(MetadataMachine::new(Arc::clone(view))))
-        };
-        let peers = parts.peers.clone();
-        let replica = Arc::new(Replica::open(parts, machine).await?);
-        let local = LocalMetadata { replica, view: view.ok_or(OpenGroupError::OtherKind)? };
+        let (peers, leadership, mut view) = (parts.peers.clone(), parts.leadership.clone(), None);
+        let replica = Arc::new(Mutex::new(open_replica(parts, &mut view).await?));
+        let local = LocalMetadata { replica, view: view.ok_or(OpenGroupError::OtherKind)?, leadership };
         peers.set_metadata(Some(Arc::new(local.clone())));
         tokio::spawn(follow_addresses(peers.clone(), local.state()));
         Ok(Self { local, peers })
+    }
+
+    /// Waits until the replica has stopped after an error.
+    pub async fn stopped(&self) {
+        self.local.replica().progress.stopped().await;
+    }
+
+    /// Closes the log of a replica that has stopped. Does nothing if that is done.
+    pub(crate) async fn close_stopped(&self) {
+        // The close reports the error that has stopped the replica. Recovery repairs what it has left behind.
+        drop(self.local.replica().close().await);
+    }
+
+    /// Replaces the replica that [`MetadataGroup::close_stopped`] has closed.
+    pub(crate) async fn reopen(&self, parts: ReplicaParts) -> Result<(), OpenGroupError> {
+        let parts = ReplicaParts { leadership: self.local.leadership.clone(), ..parts };
+        let replica = open_replica(parts, &mut Some(Arc::clone(&self.local.view))).await?;
+        *self.local.replica.lock() = replica;
+        Ok(())
     }
 
     /// Watches the metadata as applied on this broker. It may lag behind the leader.
@@ -98,7 +117,7 @@ impl MetadataGroup {
     /// Watches the leadership of the group.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.local.replica.leadership.clone()
+        self.local.leadership.subscribe()
     }
 
     /// Proposes a command, forwarding it if another broker leads. Waits until the command is applied on this broker and
@@ -115,7 +134,7 @@ impl MetadataGroup {
                 let leadership = *leaderships.borrow_and_update();
                 if leadership.is_serving {
                     let proposed =
-                        timeout_at(deadline, self.local.replica.propose(Proposal::Command(bytes.clone()))).await;
+                        timeout_at(deadline, self.local.replica().propose(Proposal::Command(bytes.clone()))).await;
                     // Report a timeout as an unknown outcome, because the command may still be committed once there is
                     // a quorum.
                     match proposed.unwrap_or(Err(ProduceError::Stopped)) {
@@ -213,19 +232,25 @@ impl MetadataGroup {
     /// # Errors
     /// Fails if this replica is not the leader.
     pub async fn read_barrier(&self) -> Result<(), ProduceError> {
-        self.local.replica.read_barrier().await
+        self.local.replica().read_barrier().await
     }
 
     /// See [`crate::Group::stalled_for`].
     #[must_use]
     pub fn stalled_for(&self) -> Option<Duration> {
-        self.local.replica.log.stalled_for()
+        self.local.replica().log.stalled_for()
+    }
+
+    /// Returns the health of the group, as this replica sees it.
+    #[must_use]
+    pub fn health(&self) -> GroupHealth {
+        self.local.replica().health()
     }
 
     /// Lists the brokers that are voters, as known to this replica.
     #[must_use]
     pub fn voters(&self) -> BTreeSet<BrokerId> {
-        self.local.replica.raft.voter_ids().map(ReplicaId::broker).collect()
+        self.local.replica().raft.voter_ids().map(ReplicaId::broker).collect()
     }
 
     /// Makes one membership change, so that the metadata group gradually matches the registered brokers. Only the
@@ -242,7 +267,7 @@ impl MetadataGroup {
                 // The first broker has not registered itself yet.
                 return Ok(Reconfiguration::Done);
             }
-            self.local.replica.follow(&wanted, voter_count(wanted.len())).await
+            self.local.replica().follow(&wanted, voter_count(wanted.len())).await
         }
         .boxed()
     }
@@ -252,12 +277,12 @@ impl MetadataGroup {
     /// # Errors
     /// See [`crate::Group::transfer_leadership`].
     pub fn transfer_leadership(&self) -> BoxFuture<'_, Result<BrokerId, TransferError>> {
-        self.local.replica.transfer_leadership(|_| true).boxed()
+        async move { self.local.replica().transfer_leadership(|_| true).await }.boxed()
     }
 
     /// See [`crate::Group::drained`].
     pub fn drained(&self) -> BoxFuture<'_, ()> {
-        self.local.replica.drained().boxed()
+        async move { self.local.replica().drained().await }.boxed()
     }
 
     /// Deletes the segments that a persisted snapshot covers.
@@ -265,7 +290,7 @@ impl MetadataGroup {
     /// # Errors
     /// Fails if the snapshot files cannot be read or the group has stopped.
     pub async fn release_segments(&self) -> io::Result<()> {
-        self.local.replica.release_segments(Release::Applied, None).boxed().await
+        self.local.replica().release_segments(Release::Applied, None).boxed().await
     }
 
     /// Writes a snapshot, stops the group and closes its log.
@@ -275,10 +300,27 @@ impl MetadataGroup {
     pub fn close(&self) -> BoxFuture<'_, io::Result<()>> {
         async move {
             self.peers.set_metadata(None);
-            self.local.replica.close().await
+            self.local.replica().close().await
         }
         .boxed()
     }
+}
+
+/// Opens a replica that publishes its state in `view`. Creates the view if there is none.
+async fn open_replica(
+    parts: ReplicaParts,
+    view: &mut Option<Arc<MetadataView>>,
+) -> Result<Arc<Replica>, OpenGroupError> {
+    let machine = |content: Option<StateContent>, _: &Arc<ReplicaLog>| {
+        let written = match content {
+            None => MetadataState::new(),
+            Some(StateContent::Metadata(written)) => written,
+            Some(_) => return Err(OpenGroupError::OtherKind),
+        };
+        let view = view.get_or_insert_with(|| MetadataView::new(written.clone()));
+        Ok(Machine::Metadata(MetadataMachine::new(written, Arc::clone(view))))
+    };
+    Replica::open(parts, machine).await.map(Arc::new)
 }
 
 /// Reply of another broker to a proposal.
@@ -303,12 +345,12 @@ impl MetadataReplica for LocalMetadata {
         // Every replica would stop, permanently, at a committed command that it cannot decode. If this broker is not
         // the leader, pass the command on: the leader may run a later release.
         if let Err(error) = MetadataCommand::decode(&command)
-            && self.replica.leadership.borrow().is_serving
+            && self.replica().leadership.borrow().is_serving
         {
             let code = ErrorCode::InvalidRequest.number().into();
             return Ok(peer::propose_response::Result::Refusal(peer::Refusal { code, message: error.to_string() }));
         }
-        let applied = match self.replica.propose(Proposal::Command(command)).await {
+        let applied = match self.replica().propose(Proposal::Command(command)).await {
             Ok(applied) => applied,
             Err(ProduceError::NotLeader(leadership)) => {
                 let leader = leadership.leader;

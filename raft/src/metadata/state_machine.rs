@@ -53,9 +53,9 @@ pub(crate) struct MetadataMachine {
 }
 
 impl MetadataMachine {
-    /// Creates a state machine that starts from the state in `view`.
-    pub(crate) fn new(view: Arc<MetadataView>) -> Self {
-        let state = view.state.borrow().clone();
+    /// Creates a state machine that starts from `state`. If the replica was reopened, `view` may be newer than that,
+    /// and stays as it is until the state machine has caught up.
+    pub(crate) fn new(state: MetadataState, view: Arc<MetadataView>) -> Self {
         Self { state, view }
     }
 
@@ -93,7 +93,7 @@ impl MetadataMachine {
             }
             is_newer
         });
-        self.view.applied.send_replace(applied);
+        self.view.applied.send_modify(|published| *published = applied.max(*published));
     }
 
     pub(crate) fn content(&self) -> StateContent {

@@ -35,6 +35,7 @@ use crate::partition::batch_observer::BatchObserver;
 use crate::partition::high_watermark::Partition;
 use crate::partition::sequencer::{Decision, Sequenced};
 use crate::partition::state_machine::DataMachine;
+use crate::replica::health::GroupHealth;
 use crate::replica::leadership_transfer::TransferError;
 use crate::replica::reconfiguration::{MembershipChangeError, Reconfiguration};
 use crate::replica::{OpenGroupError, Release, Replica, ReplicaParts, applied};
@@ -178,6 +179,18 @@ impl Group {
     #[must_use]
     pub fn stalled_for(&self) -> Option<Duration> {
         self.replica.log.stalled_for()
+    }
+
+    /// Checks whether the replica has stopped. After an error, it must be closed and opened again.
+    #[must_use]
+    pub fn has_stopped(&self) -> bool {
+        self.replica.progress.has_stopped()
+    }
+
+    /// Returns the health of the partition, as this replica sees it.
+    #[must_use]
+    pub fn health(&self) -> GroupHealth {
+        self.replica.health()
     }
 
     /// Returns the voters that this replica knows.

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tidelog_log::LogIdentity;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use super::LeaderClaim;
 use crate::consensus::replica_log::ReplicaLog;
 use crate::consensus::state_machine::RaftHandle;
+use crate::election::progress::Progress;
 use crate::replica_id::ReplicaId;
 use crate::replicated_log::Leadership;
 
@@ -22,6 +23,42 @@ pub(crate) struct Groups {
     open: watch::Sender<BTreeMap<LogIdentity, Open>>,
     /// Followers that lost acknowledged entries, in groups that this broker leads.
     lost: Mutex<BTreeSet<(LogIdentity, ReplicaId)>>,
+    /// The groups that the failure detector must check again, because the local replica has changed.
+    pub(crate) changed: Arc<GroupQueue>,
+    /// The partitions whose replica has stopped after an error.
+    pub(crate) stopped: Arc<GroupQueue>,
+}
+
+/// A set of groups that wait for one task.
+#[derive(Debug, Default)]
+pub(crate) struct GroupQueue {
+    groups: Mutex<BTreeSet<LogIdentity>>,
+    added: Notify,
+}
+
+impl GroupQueue {
+    pub(crate) fn add(&self, group: LogIdentity) {
+        self.groups.lock().insert(group);
+        self.added.notify_one();
+    }
+
+    /// Removes and returns all groups.
+    pub(crate) fn take(&self) -> BTreeSet<LogIdentity> {
+        std::mem::take(&mut *self.groups.lock())
+    }
+
+    /// Waits until there is a group.
+    pub(crate) async fn filled(&self) {
+        while self.groups.lock().is_empty() {
+            self.added.notified().await;
+        }
+    }
+
+    /// Waits until there is a group, then removes and returns all.
+    pub(crate) async fn take_some(&self) -> BTreeSet<LogIdentity> {
+        self.filled().await;
+        self.take()
+    }
 }
 
 /// An open replica.
@@ -38,6 +75,11 @@ pub(crate) struct Open {
     /// Another replica that, according to broker heartbeats, leads in a later term. Tracked here because the local Raft
     /// instance may not notice the new leader while the disk is stalled.
     pub(crate) successor: Arc<watch::Sender<Option<LeaderClaim>>>,
+    pub(crate) progress: Arc<Progress>,
+    /// The term in which this replica was opened; 0 if it has never voted.
+    pub(crate) first_term: u64,
+    /// Whether this replica is the preferred leader of its group.
+    pub(crate) is_preferred: bool,
 }
 
 impl Open {
@@ -50,21 +92,23 @@ impl Open {
         self.successor.send_if_modified(|successor| successor.replace(now) != Some(now))
     }
 
-    /// Checks whether this replica leads and is not transferring its leadership.
+    /// Checks whether this replica leads, and neither transfers its leadership nor gives way.
     pub(crate) fn is_leading(&self) -> bool {
         let leadership = *self.leadership.borrow();
         let is_given_up = self.given_up.load(Ordering::Relaxed) == u64::from(leadership.epoch.get());
-        leadership.leader == Some(self.replica.broker()) && !is_given_up
+        leadership.leader == Some(self.replica.broker()) && !is_given_up && !self.progress.gives_way()
     }
 }
 
 impl Groups {
     pub(crate) fn new() -> Self {
-        Self { open: watch::Sender::new(BTreeMap::new()), lost: Mutex::default() }
+        let (changed, stopped) = Default::default();
+        Self { open: watch::Sender::new(BTreeMap::new()), lost: Mutex::default(), changed, stopped }
     }
 
     pub(crate) fn add(&self, group: LogIdentity, opened: Open) {
         self.open.send_modify(|open| drop(open.insert(group, opened)));
+        self.changed.add(group);
     }
 
     /// Returns all open replicas. While the guard is held, no replica can be opened or closed.
@@ -74,6 +118,7 @@ impl Groups {
 
     pub(crate) fn remove(&self, group: LogIdentity) {
         self.open.send_modify(|open| drop(open.remove(&group)));
+        self.changed.add(group);
     }
 
     /// Unregisters the replica that owns the log `closed`. If the group has been reopened since, the new replica stays
@@ -86,6 +131,16 @@ impl Groups {
             }
             is_open
         });
+        self.changed.add(closed.identity);
+    }
+
+    /// Checks whether the leader of a group must send no Raft heartbeats. They would renew the leases of its followers,
+    /// which then elect no other leader. Once there is a successor, heartbeats are how the leader learns its term.
+    pub(super) fn withholds_heartbeats(&self, group: LogIdentity) -> bool {
+        let open = self.open.borrow();
+        open.get(&group).is_some_and(|open| {
+            open.progress.gives_way() && open.leadership.borrow().leader == Some(open.replica.broker())
+        })
     }
 
     /// Records that a follower has lost entries that it had acknowledged. Called on the leader's broker.

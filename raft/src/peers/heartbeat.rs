@@ -1,7 +1,8 @@
 //! Heartbeats between brokers. They show which brokers are up and which groups each broker leads. One heartbeat covers
 //! all groups, so idle groups cause no traffic of their own.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,25 +11,17 @@ use tidelog_log::LogIdentity;
 use tidelog_log::environment::Environment;
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::answer::Message as Reply;
-use tidelog_proto::ids::{BrokerId, RaftTerm};
+use tidelog_proto::ids::BrokerId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::wire;
-use crate::replica_id::ReplicaId;
+use super::led_groups::{LeaderClaim, LedGroups, read_claim};
 
-/// A broker counts as down if no heartbeat has arrived from it for this long.
+/// A broker counts as down if this broker has listened for this long, and no request has arrived from it.
 pub(super) const SILENCE: Duration = Duration::from_millis(1000);
 
 /// The number of clock readings kept per broker. Several are needed, because a delayed heartbeat distorts its reading.
 const CLOCK_READINGS: usize = 4;
-
-/// A replica's claim to lead a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LeaderClaim {
-    pub(crate) term: RaftTerm,
-    pub(crate) leader: ReplicaId,
-}
 
 /// The heartbeats received from other brokers.
 #[derive(Debug)]
@@ -36,7 +29,7 @@ pub(crate) struct Heartbeats {
     /// This broker's clock, with which the clocks of other brokers are compared.
     environment: Arc<dyn Environment>,
     heard: Mutex<PeerHeartbeats>,
-    /// Incremented to wake watchers when a broker gains or loses a leadership, or starts to refuse connections.
+    /// Incremented to wake watchers when a broker gains or loses a leadership, goes down or comes up.
     news: watch::Sender<u64>,
 }
 
@@ -44,18 +37,31 @@ pub(crate) struct Heartbeats {
 #[derive(Debug, Default)]
 pub(crate) struct PeerHeartbeats {
     brokers: BTreeMap<BrokerId, Broker>,
-    /// Whether a connection was opened since the last check. If so, messages sent on the previous connection may be
-    /// lost.
-    has_new_links: bool,
+    /// What the failure detector has not seen yet.
+    news: PeerNews,
+    /// The groups whose leader may have changed since [`PeerHeartbeats::take_rerouted`].
+    rerouted: BTreeSet<LogIdentity>,
+}
+
+/// What has changed about the other brokers.
+#[derive(Debug, Default)]
+pub(crate) struct PeerNews {
+    /// The groups that a broker has started or ceased to claim.
+    pub(crate) groups: BTreeSet<LogIdentity>,
+    /// Whether a broker has gone down, come up, or started to refuse connections.
+    pub(crate) has_liveness_changed: bool,
+    /// The brokers to which a connection was opened. Messages sent on the previous connection may be lost.
+    pub(crate) linked: BTreeSet<BrokerId>,
 }
 
 #[derive(Debug, Default)]
 struct Broker {
-    last: Option<Instant>,
-    /// When this peer started to refuse connections; `None` if it is not refusing them.
-    gone: Option<Instant>,
+    /// When this peer counts as down, unless a request arrives from it; `None` if it is down.
+    up_until: Option<Instant>,
+    /// Whether this peer refuses connections.
+    is_gone: bool,
     version: u64,
-    leads: HashMap<LogIdentity, LeaderClaim>,
+    leads: BTreeMap<LogIdentity, LeaderClaim>,
     /// Recent readings of how far this peer's clock is ahead of the local clock, in milliseconds, newest last.
     clock_ahead_ms: VecDeque<i64>,
 }
@@ -76,7 +82,32 @@ impl Broker {
     }
 
     fn is_up(&self) -> bool {
-        self.gone.is_none() && self.last.is_some_and(|last| last.elapsed() < SILENCE)
+        self.up_until.is_some()
+    }
+
+    /// Updates the claims from a heartbeat. Returns the groups whose claim has changed.
+    fn update_claims(&mut self, heartbeat: peer::Heartbeat) -> Vec<LogIdentity> {
+        let mut changed = Vec::new();
+        if let Some(leaderships) = heartbeat.leaderships {
+            let mut before = mem::take(&mut self.leads);
+            for (group, claim) in leaderships.groups.iter().filter_map(read_claim) {
+                self.leads.insert(group, claim);
+                changed.extend((before.remove(&group) != Some(claim)).then_some(group));
+            }
+            changed.extend(before.into_keys());
+        } else if let Some(changes) = heartbeat.changes.filter(|changes| changes.since_version == self.version) {
+            for (group, _) in changes.resigned.iter().filter_map(read_claim) {
+                changed.extend(self.leads.remove(&group).map(|_| group));
+            }
+            for (group, claim) in changes.led.iter().filter_map(read_claim) {
+                self.leads.insert(group, claim);
+                changed.push(group);
+            }
+        } else {
+            return changed;
+        }
+        self.version = heartbeat.version;
+        changed
     }
 }
 
@@ -90,7 +121,7 @@ impl Heartbeats {
         self.heard.lock()
     }
 
-    /// Watches a counter that increases when a broker gains or loses a leadership, or starts to refuse connections.
+    /// Watches a counter that increases when a broker gains or loses a leadership, goes down or comes up.
     pub(crate) fn news(&self) -> watch::Receiver<u64> {
         self.news.subscribe()
     }
@@ -98,43 +129,74 @@ impl Heartbeats {
     /// Records a heartbeat, and returns the response.
     pub(crate) fn take(&self, from: BrokerId, heartbeat: peer::Heartbeat) -> Reply {
         let (version, is_news) = {
-            let mut heard = self.heard();
-            let broker = heard.brokers.entry(from).or_default();
-            // A broker that comes back up is a change too, because its leadership claims count again.
-            let is_news = heartbeat.leaderships.is_some() || !broker.is_up();
-            (broker.last, broker.gone) = (Some(Instant::now()), None);
+            let PeerHeartbeats { brokers, news, rerouted } = &mut *self.heard();
+            let broker = brokers.entry(from).or_default();
+            let was_down = broker.up_until.replace(Instant::now() + SILENCE).is_none();
+            broker.is_gone = false;
             if let Some(time_ms) = heartbeat.time_ms {
                 broker.note_clock(time_ms.saturating_sub(self.environment.now_ms()));
             }
-            if let Some(leaderships) = heartbeat.leaderships {
-                broker.leads = leaderships.groups.iter().filter_map(read_claim).collect();
-                broker.version = heartbeat.version;
+            let changed = broker.update_claims(heartbeat);
+            news.groups.extend(&changed);
+            rerouted.extend(&changed);
+            // A broker that comes back up is a change too, because its leadership claims count again.
+            if was_down {
+                news.has_liveness_changed = true;
+                rerouted.extend(broker.leads.keys());
             }
-            (broker.version, is_news)
+            (broker.version, was_down || !changed.is_empty())
         };
         if is_news {
             self.tell();
         }
-        Reply::Heartbeat(peer::HeartbeatAnswer { version })
+        Reply::Heartbeat(peer::HeartbeatAnswer { version, accepts_changes: true })
     }
 
-    /// Creates a heartbeat. It includes `led`, the groups that this broker leads, unless the receiver already has that
-    /// list. `known` is the version of the list that the receiver has.
-    pub(super) fn message(&self, led: &LedGroups, known: u64) -> peer::Heartbeat {
-        let leaderships = (led.version != known).then(|| led.message());
-        peer::Heartbeat { version: led.version, leaderships, time_ms: Some(self.environment.now_ms()) }
+    /// Records that requests have arrived from a broker. They keep it up as a heartbeat does, so a heartbeat that waits
+    /// behind other work does no harm. Only a heartbeat brings a broker back up, as its claims may be outdated.
+    pub(super) fn note_requests(&self, from: BrokerId) {
+        if let Some(up_until) = self.heard().brokers.get_mut(&from).and_then(|broker| broker.up_until.as_mut()) {
+            *up_until = Instant::now() + SILENCE;
+        }
+    }
+
+    /// Marks the brokers that have been silent for too long as down. `deaf_for` is for how long this broker itself was
+    /// paused or overloaded since the last call. That time does not count, because requests may be waiting to be read.
+    pub(crate) fn expire(&self, deaf_for: Duration) {
+        let (now, mut is_news) = (Instant::now(), false);
+        {
+            let PeerHeartbeats { brokers, news, rerouted } = &mut *self.heard();
+            for broker in brokers.values_mut() {
+                let Some(up_until) = broker.up_until else { continue };
+                broker.up_until = Some((up_until + deaf_for).min(now + SILENCE)).filter(|up_until| *up_until > now);
+                if !broker.is_up() {
+                    (is_news, news.has_liveness_changed) = (true, true);
+                    rerouted.extend(broker.leads.keys());
+                }
+            }
+        }
+        if is_news {
+            self.tell();
+        }
+    }
+
+    /// Creates a heartbeat that brings the receiver's copy of `led` up to date. `known` is its last answer.
+    pub(super) fn message(&self, led: &LedGroups, known: peer::HeartbeatAnswer) -> peer::Heartbeat {
+        peer::Heartbeat { time_ms: Some(self.environment.now_ms()), ..led.message(known) }
     }
 
     /// Records that a broker refuses connections.
     pub(crate) fn note_gone(&self, broker: BrokerId) {
-        let is_news = {
-            let mut heard = self.heard();
-            let gone = &mut heard.brokers.entry(broker).or_default().gone;
-            gone.replace(gone.unwrap_or_else(Instant::now)).is_none()
-        };
-        if is_news {
-            self.tell();
+        {
+            let PeerHeartbeats { brokers, news, rerouted } = &mut *self.heard();
+            let broker = brokers.entry(broker).or_default();
+            if mem::replace(&mut broker.is_gone, true) {
+                return;
+            }
+            (broker.up_until, news.has_liveness_changed) = (None, true);
+            rerouted.extend(broker.leads.keys());
         }
+        self.tell();
     }
 
     /// Wakes the watchers by incrementing `news`. The caller must not hold the lock on `heard`, or it could deadlock
@@ -144,8 +206,8 @@ impl Heartbeats {
     }
 
     /// Records that a connection to a broker was opened.
-    pub(crate) fn note_linked(&self) {
-        self.heard().has_new_links = true;
+    pub(crate) fn note_linked(&self, to: BrokerId) {
+        self.heard().news.linked.insert(to);
     }
 }
 
@@ -160,9 +222,9 @@ impl PeerHeartbeats {
         up.filter_map(|(id, broker)| Some((*id, broker.clock_ahead_ms()?))).collect()
     }
 
-    /// Returns for how long a broker has refused connections; `None` if it does not.
-    pub(crate) fn gone_for(&self, broker: BrokerId) -> Option<Duration> {
-        self.brokers.get(&broker)?.gone.map(|gone| gone.elapsed())
+    /// Checks whether a broker refuses connections.
+    pub(crate) fn is_gone(&self, broker: BrokerId) -> bool {
+        self.brokers.get(&broker).is_some_and(|broker| broker.is_gone)
     }
 
     /// Checks whether a broker is up and claims to lead a group.
@@ -176,34 +238,14 @@ impl PeerHeartbeats {
         up.filter_map(|broker| broker.leads.get(&group)).max().copied()
     }
 
-    /// Checks whether a connection was opened since the last call.
-    pub(crate) fn take_new_links(&mut self) -> bool {
-        std::mem::take(&mut self.has_new_links)
+    /// Returns what has changed since the last call.
+    pub(crate) fn take_news(&mut self) -> PeerNews {
+        mem::take(&mut self.news)
     }
-}
 
-fn read_claim(group: &peer::GroupLeadership) -> Option<(LogIdentity, LeaderClaim)> {
-    let claim = LeaderClaim { term: RaftTerm::new(group.term), leader: ReplicaId::from_number(group.replica) };
-    Some((wire::group(&group.topic_id, group.partition)?, claim))
-}
-
-/// The groups that this broker leads, as its heartbeats report them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct LedGroups {
-    /// The version of `groups`, incremented whenever the list changes.
-    pub(crate) version: u64,
-    pub(crate) groups: Vec<(LogIdentity, LeaderClaim)>,
-}
-
-impl LedGroups {
-    fn message(&self) -> peer::Leaderships {
-        let group = |(group, claim): &(LogIdentity, LeaderClaim)| peer::GroupLeadership {
-            topic_id: bytes::Bytes::copy_from_slice(group.topic_id.as_bytes()),
-            partition: group.partition.get(),
-            replica: claim.leader.get(),
-            term: claim.term.get(),
-        };
-        peer::Leaderships { groups: self.groups.iter().map(group).collect() }
+    /// Returns the groups for which [`PeerHeartbeats::leader`] may have changed since the last call.
+    pub(super) fn take_rerouted(&mut self) -> BTreeSet<LogIdentity> {
+        mem::take(&mut self.rerouted)
     }
 }
 
@@ -212,32 +254,85 @@ mod tests {
     use std::thread;
 
     use tidelog_log::environment::simulated::SimulatedEnvironment;
-    use tidelog_proto::ids::{PartitionId, TopicId};
+    use tidelog_proto::ids::{PartitionId, RaftTerm, TopicId};
+    use tokio::time::advance;
 
     use super::*;
+    use crate::replica_id::ReplicaId;
+
+    const PEER: BrokerId = BrokerId::new(2);
+
+    fn group(partition: u32) -> LogIdentity {
+        LogIdentity { topic_id: TopicId::new([1; 16]), partition: PartitionId::new(partition) }
+    }
+
+    fn claim(term: u64) -> LeaderClaim {
+        LeaderClaim { term: RaftTerm::new(term), leader: ReplicaId::new(PEER, 1) }
+    }
+
+    fn answer(liveness: &Heartbeats, heartbeat: peer::Heartbeat) -> peer::HeartbeatAnswer {
+        let Reply::Heartbeat(answer) = liveness.take(PEER, heartbeat) else { panic!("another kind of answer") };
+        answer
+    }
+
+    /// Regression: a broker that was paused or overloaded took all others for down, and started elections everywhere.
+    #[tokio::test(start_paused = true)]
+    async fn broker_is_down_only_if_it_is_silent_while_this_one_listens() {
+        let liveness = Heartbeats::new(Arc::new(SimulatedEnvironment::new(1)));
+        answer(&liveness, peer::Heartbeat::default());
+        advance(SILENCE * 4).await;
+        liveness.expire(SILENCE * 4);
+        assert!(liveness.heard().is_up(PEER), "this broker was paused");
+        for _ in 0..4 {
+            advance(SILENCE / 2).await;
+            liveness.expire(Duration::ZERO);
+            liveness.note_requests(PEER);
+        }
+        assert!(liveness.heard().is_up(PEER), "other requests arrive");
+        advance(SILENCE).await;
+        liveness.expire(Duration::ZERO);
+        liveness.note_requests(PEER);
+        assert!(!liveness.heard().is_up(PEER), "only a heartbeat brings it back");
+    }
+
+    #[test]
+    fn heartbeat_carries_only_the_claims_that_have_changed() {
+        let (liveness, mut led) = (Heartbeats::new(Arc::new(SimulatedEnvironment::new(1))), LedGroups::new(1));
+        (0..1000).for_each(|partition| assert!(led.set(group(partition), Some(claim(1)))));
+        let known = answer(&liveness, led.message(peer::HeartbeatAnswer::default()));
+        assert_eq!(liveness.heard().take_news().groups.len(), 1000);
+
+        assert!(led.set(group(3), None) && led.set(group(4), Some(claim(2))) && !led.set(group(5), Some(claim(1))));
+        let of_old_release = peer::HeartbeatAnswer { accepts_changes: false, ..known };
+        assert_eq!(led.message(of_old_release).leaderships.map(|all| all.groups.len()), Some(999));
+        let heartbeat = led.message(known);
+        assert_eq!(heartbeat.leaderships, None);
+        let restarted = Heartbeats::new(Arc::new(SimulatedEnvironment::new(1)));
+        assert_eq!(answer(&restarted, heartbeat.clone()).version, 0, "changes of an unknown version are ignored");
+
+        let known = answer(&liveness, heartbeat);
+        assert_eq!(liveness.heard().take_news().groups, BTreeSet::from([group(3), group(4)]));
+        assert_eq!([3, 4, 5].map(|it| liveness.heard().leader(group(it))), [None, Some(claim(2)), Some(claim(1))]);
+        assert_eq!((led.message(known).leaderships, led.message(known).changes), (None, None));
+    }
 
     /// Regression test for a deadlock. One task borrowed the `news` counter and waited for the `heard` lock, while
     /// another task held that lock and waited to increment the counter.
     #[test]
     fn watchers_read_heartbeats_while_they_hold_the_change_count() {
         let liveness = Heartbeats::new(Arc::new(SimulatedEnvironment::new(1)));
-        let leaderships = || Some(peer::Leaderships::default());
-        let heartbeat = |version| peer::Heartbeat { version, leaderships: leaderships(), time_ms: None };
         thread::scope(|scope| {
             scope.spawn(|| {
-                for version in 0..20_000 {
-                    liveness.take(BrokerId::new(2), heartbeat(version));
+                let mut led = LedGroups::new(1);
+                for term in 0..20_000 {
+                    led.set(group(1), Some(claim(term)));
+                    liveness.take(PEER, led.message(peer::HeartbeatAnswer::default()));
                 }
             });
             let news = liveness.news();
             for _ in 0..20_000 {
                 let _held = news.borrow();
-                assert!(
-                    liveness
-                        .heard()
-                        .leader(LogIdentity { topic_id: TopicId::new([1; 16]), partition: PartitionId::new(0) })
-                        .is_none()
-                );
+                assert!(liveness.heard().leader(group(0)).is_none());
             }
         });
         assert_eq!(*liveness.news().borrow(), 20_000);

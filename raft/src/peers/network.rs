@@ -127,6 +127,9 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
             // Wait for the first request before any step that can fail. If this function failed without reading a
             // request, openraft would call it again at once, in a busy loop.
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
+            if self.is_urgent && self.peers.groups().withholds_heartbeats(self.group) {
+                return Err(unreachable(self.to).into());
+            }
             let lane: &Lane = if self.is_urgent { &self.link.urgent } else { &self.link.bulk };
             let lane = lane.open(OPEN_WITHIN).await.ok_or_else(|| unreachable(self.to))?;
             let mut appends = Appends {

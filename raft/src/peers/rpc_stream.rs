@@ -104,6 +104,11 @@ impl Lane {
         Self { open, task: tokio::spawn(keep_open(peers, to, sender)) }
     }
 
+    /// Checks whether the stream is open now.
+    pub(super) fn is_open(&self) -> bool {
+        self.open.borrow().is_some()
+    }
+
     /// Returns the stream, waiting up to `within` for it to open.
     pub(crate) async fn open(&self, within: Duration) -> Option<Arc<OpenLane>> {
         let mut open = self.open.clone();
@@ -155,15 +160,20 @@ impl Slot<'_> {
 /// Sends heartbeats to a broker until the task is aborted.
 async fn beat(peers: Peers, lane: Arc<Lane>) {
     let mut led = peers.led().subscribe();
-    let mut known = 0;
+    let mut known = peer::HeartbeatAnswer::default();
     loop {
         let heartbeat = peers.liveness().message(&led.borrow_and_update(), known);
+        let version = heartbeat.version;
         let request = peer::Request { message: Some(Message::Heartbeat(heartbeat)), ..peer::Request::default() };
-        known = match timeout(SILENCE, lane.ask(request, SILENCE)).await {
-            Ok(Some(Reply::Heartbeat(answer))) => answer.version,
-            _ => 0,
-        };
+        let answered = timeout(SILENCE, lane.ask(request, SILENCE)).await;
         sleep(BEAT_MIN).await;
+        if let Ok(Some(Reply::Heartbeat(answer))) = answered {
+            // A broker that has restarted, or whose last answer was lost, gets its claims without further delay.
+            let is_news = std::mem::replace(&mut known, answer) != answer;
+            if is_news && known.version != version {
+                continue;
+            }
+        }
         // Wait until the next heartbeat is due, or until the set of groups that this broker leads changes.
         drop(timeout(BEAT, led.changed()).await);
     }

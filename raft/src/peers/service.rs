@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{Open, PEER_MESSAGE_BYTES_MAX, Peers, wire};
 use crate::consensus::state_machine::StateSnapshot;
 use crate::consensus::type_config::TypeConfig;
-use crate::election::failure_detector;
+use crate::election::pre_vote;
 use crate::metadata::SNAPSHOT_BYTES_MAX;
 use crate::peers::rpc_stream::bytes_of;
 use crate::replica_id::ReplicaId;
@@ -248,6 +248,7 @@ impl Session {
     /// Starts the requests of a message in order. If a request finishes immediately, its response is added to
     /// `answers`.
     async fn take(&mut self, message: peer::Requests, answers: &mut Vec<peer::Answer>) {
+        self.peers.liveness().note_requests(self.caller);
         for request in message.requests {
             let bytes = bytes_of(&request);
             let (peers, caller) = (self.peers.clone(), self.caller);
@@ -301,7 +302,7 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
         }
         Message::PreVote(ballot) => {
             let open = opening(peers, group, replica).await?;
-            let response = failure_detector::pre_vote(peers, caller, group, open, wire::read_ballot(&ballot)?).await?;
+            let response = pre_vote::answer(peers, caller, group, open, wire::read_ballot(&ballot)?).await?;
             Some(wire::ballot_answer(&response))
         }
         Message::Transfer(transfer) => {

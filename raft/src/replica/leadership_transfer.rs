@@ -64,6 +64,7 @@ impl Replica {
         // From here on, this replica rejects proposals for the rest of the term. If the successor fails to take over,
         // an ordinary election picks the next leader.
         self.given_up.store(led.epoch.get().into(), Ordering::Relaxed);
+        self.peers.groups().changed.add(self.log.identity);
         self.raft.trigger().transfer_leader(target).await.map_err(|_| TransferError::NotLeader)?;
         let mut leadership = self.leadership.clone();
         let me = self.id.broker();

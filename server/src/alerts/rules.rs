@@ -16,7 +16,7 @@ use crate::broker::clock_skew;
 use crate::broker::open_files::OpenFiles;
 use crate::clock::now_ms;
 use crate::replicas::Node;
-use crate::replicas::health::{PartitionHealth, metadata_is_led};
+use crate::replicas::health::{Trouble, troubles};
 use crate::replicas::maintenance;
 
 /// The longest interval between two checks.
@@ -116,14 +116,14 @@ fn check_rules(node: &Node) -> Vec<Finding> {
     }
 
     let (mut under_replicated, mut missing, mut without_leader) = (Vec::new(), BTreeSet::new(), Vec::new());
-    for (identity, _, health) in PartitionHealth::of_all(node) {
-        if !health.missing.is_empty() {
-            under_replicated.push(identity);
-        }
-        missing.extend(health.missing);
-        without_leader.extend((!health.is_led).then_some(identity));
+    let mut troubles = troubles(node);
+    // An alert names its first partition, and that of a topic tells more than the metadata group.
+    troubles.sort_by_key(|trouble| trouble.identity == METADATA_LOG);
+    for Trouble { identity, is_led, out_of_sync } in troubles {
+        under_replicated.extend((!out_of_sync.is_empty()).then_some(identity));
+        missing.extend(out_of_sync);
+        without_leader.extend((!is_led).then_some(identity));
     }
-    without_leader.extend((!metadata_is_led(node)).then_some(METADATA_LOG));
     let missing: Vec<String> = missing.iter().map(BrokerId::to_string).collect();
     let missing = format!("replicas are offline or lagging on broker {}", missing.join(", "));
     for (rule, partitions, limit, what) in [

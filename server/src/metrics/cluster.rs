@@ -10,11 +10,11 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use tidelog_proto::ids::BrokerId;
+use tidelog_raft::ReplicatedLog as _;
 
 use crate::metrics::queues::QueueMetrics;
 use crate::metrics::{Label, Metrics, NAMES_MAX, OTHER_TOPICS};
 use crate::replicas::Node;
-use crate::replicas::health::{PartitionHealth, metadata_is_led};
 
 /// Registers the metrics of a node.
 pub(crate) fn register(metrics: &Metrics, node: &Arc<Node>) {
@@ -29,6 +29,8 @@ pub(crate) fn register(metrics: &Metrics, node: &Arc<Node>) {
     metrics.register("replication_seconds", replicate, replication.replicate_seconds.clone());
     let damaged = "Damaged segments or logs found; they are repaired from other replicas";
     metrics.register("damaged_segments", damaged, replication.damaged_segments.clone());
+    let stopped = "Replicas that stopped after an error; the broker opens them again";
+    metrics.register("replicas_stopped", stopped, replication.replicas_stopped.clone());
     let won = "Elections won by replicas on this broker";
     metrics.register("elections_won", won, replication.elections.won.clone());
     metrics.register_collector(Gauges(Arc::downgrade(node)));
@@ -41,16 +43,18 @@ struct Gauges(Weak<Node>);
 impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let Some(node) = self.0.upgrade() else { return Ok(()) };
-        let Replicas { by_role, under_replicated, entries_behind, log_bytes } = Replicas::summarize(&node);
+        let Replicas { by_role, under_replicated, offline, entries_behind, log_bytes } = Replicas::summarize(&node);
         gauges(&mut encoder, "partitions", "Replicas on this broker, by role", by_role)?;
         let behind = "Partitions led by this broker that are under-replicated";
         gauge(&mut encoder, "partitions_under_replicated", behind, under_replicated)?;
+        let failed = "Replicas on this broker that have stopped, failed to open, or cannot write to the disk";
+        gauge(&mut encoder, "replicas_offline", failed, offline)?;
         let lacks = "Entries by which the slowest replica on the other broker trails its leader on this broker";
         gauges(&mut encoder, "replica_entries_behind", lacks, entries_behind)?;
         gauges(&mut encoder, "log_bytes", "Bytes of segments on the broker's disk, by topic", log_bytes)?;
         let cached = "Memory that holds the newest entries of all partitions";
         gauge(&mut encoder, "tail_cache_bytes", cached, node.host.tail_cache_bytes())?;
-        let is_led = u64::from(metadata_is_led(&node));
+        let is_led = u64::from(node.metadata.health().is_led);
         let told = "1 if this broker reaches the leader of the cluster metadata, otherwise 0. While it is 0, this \
                     broker cannot create or change topics";
         gauge(&mut encoder, "metadata_led", told, is_led)?;
@@ -103,6 +107,7 @@ fn gauges(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, values: V
 struct Replicas {
     by_role: Vec<(Label, u64)>,
     under_replicated: u64,
+    offline: u64,
     /// For each broker, how many Raft entries its slowest replica is behind.
     entries_behind: Vec<(Label, u64)>,
     /// The size of the logs of each topic.
@@ -114,14 +119,18 @@ impl Replicas {
         let state = node.metadata.state().borrow().clone();
         let (mut leaders, mut followers, mut unled, mut under_replicated) = (0, 0, 0, 0);
         let (mut behind, mut log_bytes) = (BTreeMap::<BrokerId, u64>::new(), BTreeMap::new());
-        for (identity, partition, health) in PartitionHealth::of_all(node) {
-            match (health.is_led, health.is_led_here) {
+        let mut offline = node.offline.lock().len() as u64;
+        let open: Vec<_> = node.partitions().iter().map(|(identity, open)| (*identity, Arc::clone(open))).collect();
+        for (identity, partition) in open {
+            let (health, is_led_here) = (partition.group.health(), partition.group.leadership().borrow().is_serving);
+            match (health.is_led, is_led_here) {
                 (false, _) => unled += 1,
                 (true, true) => leaders += 1,
                 (true, false) => followers += 1,
             }
-            under_replicated += u64::from(!health.missing.is_empty());
-            for (replica, entries) in health.entries_behind {
+            under_replicated += u64::from(is_led_here && !health.out_of_sync.is_empty());
+            offline += u64::from(health.out_of_sync.contains(&node.config.node_id));
+            for (replica, entries) in partition.group.entries_behind() {
                 let most = behind.entry(replica.broker()).or_default();
                 *most = entries.max(*most);
             }
@@ -136,6 +145,7 @@ impl Replicas {
         Self {
             by_role: vec![role("leader", leaders), role("follower", followers), role("without-leader", unled)],
             under_replicated,
+            offline,
             entries_behind: behind.into_iter().map(|(id, most)| (Label("to", id.to_string()), most)).collect(),
             log_bytes: log_bytes.into_iter().map(|(name, bytes)| (Label("topic", name), bytes)).collect(),
         }

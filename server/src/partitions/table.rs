@@ -1,7 +1,6 @@
 //! The table of all partitions. For each, it holds either the local replica or the last known leader.
 
-use std::collections::{HashMap, HashSet};
-use std::ptr;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
@@ -64,10 +63,21 @@ impl PartitionTable {
 
     /// Replaces the snapshot. If a local replica is missing from the new snapshot, the sessions that use it end.
     pub fn replace(&self, next: ClusterSnapshot) {
-        let kept: HashSet<*const HostedPartition> = next.hosted().map(ptr::from_ref).collect();
-        let old = self.current.swap(Arc::new(next));
-        for partition in old.hosted().filter(|partition| !kept.contains(&ptr::from_ref(*partition))) {
-            partition.remove();
+        let next = Arc::new(next);
+        let old = self.current.swap(Arc::clone(&next));
+        #[expect(clippy::iter_over_hash_type, reason = "partitions are removed independently of each other")]
+        for old in old.topics.values() {
+            let new = next.topics.get(&old.id);
+            if new.is_some_and(|new| Arc::ptr_eq(new, old)) {
+                continue;
+            }
+            for (number, placement) in old.partitions.iter().enumerate() {
+                match (placement, new.and_then(|new| new.partitions.get(number))) {
+                    (Placement::Here(old), Some(Placement::Here(new))) if Arc::ptr_eq(old, new) => {}
+                    (Placement::Here(old), _) => old.remove(),
+                    (Placement::Elsewhere(_), _) => {}
+                }
+            }
         }
     }
 }
@@ -92,6 +102,16 @@ impl ClusterSnapshot {
     /// Sets a broker's advertised address, `host:port`.
     pub fn put_broker(&mut self, broker: BrokerId, address: impl Into<Arc<str>>) {
         self.addresses.insert(broker, address.into());
+    }
+
+    /// Checks whether the snapshot has exactly these brokers and addresses.
+    pub(crate) fn has_brokers<'a>(&self, mut brokers: impl ExactSizeIterator<Item = (BrokerId, &'a str)>) -> bool {
+        brokers.len() == self.addresses.len() && brokers.all(|(id, address)| self.address(id) == Some(address))
+    }
+
+    /// Forgets the addresses of all brokers.
+    pub(crate) fn clear_brokers(&mut self) {
+        self.addresses.clear();
     }
 
     /// Returns a broker's advertised address.
@@ -135,13 +155,6 @@ impl ClusterSnapshot {
             Placement::Here(hosted) => Ok(hosted),
             Placement::Elsewhere(leadership) => Err(LookupError::Elsewhere(*leadership)),
         }
-    }
-
-    fn hosted(&self) -> impl Iterator<Item = &HostedPartition> {
-        self.topics.values().flat_map(|topic| &topic.partitions).filter_map(|placement| match placement {
-            Placement::Here(hosted) => Some(hosted.as_ref()),
-            Placement::Elsewhere(_) => None,
-        })
     }
 }
 

@@ -12,7 +12,7 @@ use tidelog_raft::peers::Connector;
 use tidelog_raft::{Host, ProposeError, blocking};
 use tokio::time::Instant;
 
-use super::{Node, maintenance, metadata_voters, preferred_leaders, reconcile, scrub};
+use super::{Node, maintenance, metadata_voters, preferred_leaders, reconcile, routing, scrub};
 use crate::alerts::rules;
 use crate::broker::find_cluster::{JOIN_RETRY, find_cluster, look_for_others};
 use crate::broker::start_error::StartError;
@@ -69,6 +69,7 @@ impl Node {
     pub(crate) async fn join_or_found(self: &Arc<Self>, first_admin: Option<Vec<Verifier>>) -> Result<(), StartError> {
         // Start these tasks before registering. The registration may not commit until this broker has voted in the
         // metadata group and added other brokers to that group.
+        self.tasks.lock().push(tokio::spawn(reconcile::keep_metadata_open(Arc::clone(self))));
         self.spawn(metadata_voters::follow(Arc::clone(self)));
         self.spawn(look_for_others(Arc::clone(self)));
         if let Some(verifiers) = first_admin {
@@ -83,6 +84,7 @@ impl Node {
         // The queue supervisor is not cancelled at shutdown either: it must first wait for the queue tasks that it has
         // started.
         self.tasks.lock().push(tokio::spawn(queues::supervisor::run(Arc::clone(self))));
+        self.spawn(routing::run(Arc::clone(self)));
         self.spawn(maintenance::run(Arc::clone(self)));
         self.spawn(maintenance::watch_disk(Arc::clone(self)));
         self.spawn(upkeep::run(Arc::clone(self)));
@@ -91,8 +93,15 @@ impl Node {
         self.spawn(preferred_leaders::run(Arc::clone(self)));
         self.spawn(lag::run(Arc::clone(self)));
         self.spawn(rules::run(Arc::clone(self)));
-        self.wait_until_settled(|_| true).await;
+        // Answer requests after a bounded time, for the partitions that are open by then. But return, which makes the
+        // broker ready, only when all replicas are open, however long that takes.
+        let version = self.metadata.state().borrow().metadata_version();
+        self.wait_until_settled(None).await;
         self.joined.send_replace(true);
+        if *self.reconciled.borrow() < version {
+            self.wait_until_reconciled().await;
+            self.wait_until_settled(None).await;
+        }
         Ok(())
     }
 

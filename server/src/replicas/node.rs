@@ -17,6 +17,7 @@ use tokio::task::JoinHandle;
 
 use super::missing_replicas::GrowingTopics;
 use super::open_partition::OpenPartition;
+use super::routing::{self, Routing};
 use crate::admin::producer_ids::ProducerIds;
 use crate::alerts::AlertBook;
 use crate::clock::now_ms;
@@ -47,15 +48,19 @@ pub struct Node {
     pub(crate) started_ms: i64,
     /// The open replicas. Changed only by the reconciling task, and drained at shutdown.
     partitions: Mutex<BTreeMap<LogIdentity, Arc<OpenPartition>>>,
+    /// The assigned replicas that have stopped or failed to open, until they are open. Changed only by the reconciling
+    /// task.
+    pub(crate) offline: Mutex<BTreeSet<LogIdentity>>,
+    pub(super) routing: Routing,
     /// The reconciling task has finished opening and closing replicas up to this metadata version.
     pub(crate) reconciled: watch::Sender<RaftIndex>,
     /// Whether a partition failed to open for lack of file descriptors. Changed only by the reconciling task.
     pub(crate) lacks_descriptors: AtomicBool,
-    /// Wakes the reconciling task even though the metadata has not changed.
+    /// Makes the reconciling task rebuild the replicas that are damaged beyond repair.
     pub(crate) reconcile_again: Notify,
     /// Becomes `true` once the broker has registered with the cluster, which it does after every start.
     pub(crate) registered: watch::Sender<bool>,
-    /// Becomes `true` once the broker is registered and its partitions are open.
+    /// Becomes `true` once the broker is registered and its partitions are open, or have had some time to open.
     pub(super) joined: watch::Sender<bool>,
     /// Makes the broker read its certificates and keys again.
     pub(crate) reloads: watch::Sender<()>,
@@ -94,6 +99,8 @@ impl Node {
             producer_ids: ProducerIds::default(),
             started_ms: now_ms(),
             partitions: Mutex::default(),
+            offline: Mutex::default(),
+            routing: Routing::default(),
             reconciled: watch::Sender::new(RaftIndex::ZERO),
             lacks_descriptors: AtomicBool::new(false),
             reconcile_again: Notify::new(),
@@ -151,34 +158,39 @@ impl Node {
             let state = self.metadata.state().borrow().clone();
             topics.iter().filter_map(|topic| state.select(topic)).map(|topic| topic.id).collect()
         };
-        self.wait_until_settled(|topic| ids.contains(&topic)).await;
+        self.wait_until_settled(Some(&ids)).await;
     }
 
-    /// Like [`Node::wait_until_led`], for the topics that `is_meant` selects.
-    pub(super) async fn wait_until_settled(&self, is_meant: impl Fn(TopicId) -> bool) {
+    /// Like [`Node::wait_until_led`], for `topics`, or for all topics if that is `None`.
+    pub(super) async fn wait_until_settled(&self, topics: Option<&BTreeSet<TopicId>>) {
         let me = self.config.node_id;
         let led = async {
             self.wait_until_reconciled().await;
-            let mut leaderships: Vec<_> = {
+            let (mut leaderships, mut elsewhere) = (Vec::new(), Vec::new());
+            {
+                let state = self.metadata.state().borrow().clone();
+                let topics: Vec<_> = match topics {
+                    Some(ids) => ids.iter().filter_map(|id| state.topic(*id)).collect(),
+                    None => state.topics().collect(),
+                };
                 let open = self.partitions();
-                let meant = open.iter().filter(|(identity, _)| is_meant(identity.topic_id));
-                meant.map(|(_, partition)| partition.group.leadership()).collect()
-            };
+                for (identity, _) in topics.into_iter().flat_map(|topic| topic.partitions()) {
+                    match open.get(&identity) {
+                        Some(partition) => leaderships.push(partition.group.leadership()),
+                        None => elsewhere.push(identity),
+                    }
+                }
+            }
             for leadership in &mut leaderships {
                 // The wait fails if the Raft group has stopped. There is no leader to wait for then.
                 drop(leadership.wait_for(|leadership| leadership.is_settled(me)).await);
             }
-            let elsewhere: Vec<LogIdentity> = {
-                let state = self.metadata.state().borrow().clone();
-                let open = self.partitions();
-                let meant = state.topics().filter(|topic| is_meant(topic.id)).flat_map(|topic| topic.partitions());
-                meant.map(|(identity, _)| identity).filter(|identity| !open.contains_key(identity)).collect()
-            };
             let mut leaders = self.peers().leaders();
             for identity in elsewhere {
                 // Do not keep the watch channel borrowed while waiting, because that would block its sender.
                 while self.peers().leader(identity).is_none() && leaders.changed().await.is_ok() {}
             }
+            routing::update(self);
         };
         if tokio::time::timeout(LEADER_TIMEOUT, led).await.is_err() {
             tracing::warn!(seconds = LEADER_TIMEOUT.as_secs(), "some partitions still have no leader");

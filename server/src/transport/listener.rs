@@ -175,6 +175,10 @@ fn accepted(port: Box<dyn Port>, path: Arc<DataPlane>) -> impl Stream<Item = Acc
 async fn accept(port: &dyn Port, path: &Arc<DataPlane>, places: &Arc<Places>) -> Accepted {
     loop {
         match port.accept().await {
+            Ok((_, peer)) if !path.has_descriptor_for_connection() => {
+                path.metrics.connection_refused("open_files");
+                tracing::warn!(%peer, "connection closed: partitions need the remaining open files; raise their limit");
+            }
             Ok((stream, peer)) => match places.take(peer.ip()) {
                 Ok(place) => return (stream, peer, place),
                 Err(config) => {

@@ -136,7 +136,7 @@ fn requests() -> Vec<Row> {
         row("200,001 empty requests", too_many.clone(), || vec![peer::Request::default(); ELEMENTS]),
         row("200,001 empty leadership transfers", too_many, || {
             let leaderships = Some(peer::Leaderships { groups: vec![peer::GroupLeadership::default(); ELEMENTS] });
-            let heartbeat = peer::Heartbeat { version: u64::MAX, leaderships, time_ms: None };
+            let heartbeat = peer::Heartbeat { version: u64::MAX, leaderships, ..Default::default() };
             vec![peer::Request { message: Some(Message::Heartbeat(heartbeat)), ..Default::default() }]
         }),
     ];

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::group::METADATA_GROUP_NAME;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::ClusterVersion;
 use tidelog_raft::{Election, METADATA_LOG, ReplicatedLog};
@@ -18,7 +19,7 @@ use crate::admin::describe;
 use crate::alerts::Alert;
 use crate::broker::open_files;
 use crate::replicas::Node;
-use crate::replicas::health::PartitionHealth;
+use crate::replicas::health::{Trouble, troubles};
 use crate::reply_error;
 
 /// The maximum number of under-replicated or leaderless partitions that a response lists.
@@ -95,20 +96,18 @@ pub(crate) async fn describe_broker(
 fn troubled(node: &Node) -> (Vec<v1::TroubledPartition>, u32) {
     let state = node.metadata.state().borrow().clone();
     let (mut troubled, mut left_out) = (Vec::new(), 0);
-    for (identity, _, health) in PartitionHealth::of_all(node) {
-        let Some(topic) = state.topic(identity.topic_id).filter(|_| !health.is_led || !health.missing.is_empty())
-        else {
-            continue;
-        };
+    for Trouble { identity, is_led, out_of_sync } in troubles(node) {
+        let topic = state.topic(identity.topic_id).map(|topic| topic.name.as_str());
+        let Some(topic) = topic.or((identity == METADATA_LOG).then_some(METADATA_GROUP_NAME)) else { continue };
         if troubled.len() == TROUBLED_MAX {
             left_out += 1;
             continue;
         }
         troubled.push(v1::TroubledPartition {
-            topic: topic.name.to_string(),
+            topic: topic.to_owned(),
             partition: identity.partition.get(),
-            without_leader: !health.is_led,
-            missing_broker_ids: health.missing.iter().map(|broker| broker.get()).collect(),
+            without_leader: !is_led,
+            missing_broker_ids: out_of_sync.iter().map(|broker| broker.get()).collect(),
         });
     }
     (troubled, left_out)

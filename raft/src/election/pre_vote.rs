@@ -1,0 +1,136 @@
+//! Pre-votes: a replica starts an election only if a majority would vote for it, so it never disturbs a live leader.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+use tidelog_log::LogIdentity;
+use tidelog_proto::api::peer::request::Message;
+use tidelog_proto::ids::BrokerId;
+use tokio::time::timeout;
+
+use super::situation::{Need, is_quorum};
+use crate::consensus::type_config::{TypeConfig, Vote};
+use crate::peers::{Open, Peers, wire};
+use crate::replica_id::ReplicaId;
+
+/// The timeout for pre-votes.
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long an election counts as in progress: two round trips at the timeout of votes.
+const ELECTED_WITHIN: Duration = Duration::from_secs(2);
+
+/// A replica whose disk has made no progress for this long is no candidate.
+const DISK_STALL: Duration = Duration::from_secs(2);
+
+/// Makes one attempt to get a leader for this broker's replica of a group. Returns whether it succeeded.
+pub(super) fn attempt(peers: Peers, group: LogIdentity, need: Need) -> BoxFuture<'static, bool> {
+    async move {
+        let Some(open) = peers.groups().all().get(&group).cloned() else { return false };
+        match need {
+            // A leader that receives a pre-vote request sends Raft heartbeats to all followers.
+            Need::Contact(claim) => ask(&peers, group, claim.leader, &ballot(&open, false)).await.is_some(),
+            Need::TakeOver(vote) | Need::Election(vote) => {
+                let is_leader_gone = matches!(need, Need::TakeOver(_));
+                timeout(ASK_TIMEOUT + ELECTED_WITHIN, elect(&peers, &open, vote, is_leader_gone)).await == Ok(true)
+            }
+        }
+    }
+    .boxed()
+}
+
+/// Runs an election if a majority grants a pre-vote and the replica's vote is still `vote`. Returns whether the group
+/// has a new leader.
+async fn elect(peers: &Peers, open: &Open, vote: Vote, is_leader_gone: bool) -> bool {
+    if open.log.stalls.is_stalled() || open.log.stalled_for() > Some(DISK_STALL) {
+        return false;
+    }
+    let (group, me, ballot) = (open.log.identity, open.replica, &ballot(open, is_leader_gone));
+    let members = Arc::clone(&open.raft.server_metrics().borrow_watched().membership_config);
+    // A broker that is down would only make the attempt last until its timeout.
+    let others = members.voter_ids().filter(|voter| *voter != me && peers.is_up(voter.broker()));
+    let mut answers: FuturesUnordered<_> =
+        others.map(|voter| async move { (voter, ask(peers, group, voter, ballot).await) }).collect();
+    let (mut granted, mut is_outdated) = (BTreeSet::from([me]), false);
+    while !is_quorum(members.membership(), |voter| granted.contains(&voter)) {
+        let Some((voter, answer)) = answers.next().await else {
+            if is_outdated {
+                // The pre-vote of openraft adopts the later term, which the next attempt needs.
+                drop(open.raft.trigger().elect(true).await);
+            }
+            return false;
+        };
+        let Some(answer) = answer else { continue };
+        granted.extend(answer.vote_granted.then_some(voter));
+        is_outdated |= answer.vote.leader_id.term > vote.leader_id.term;
+    }
+    drop(answers);
+    // If the vote has changed meanwhile, another replica may have become leader, and the pre-votes are stale.
+    if open.raft.server_metrics().borrow_watched().vote != vote {
+        return false;
+    }
+    let started = match is_leader_gone {
+        true => open.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, me, None)).await.map(drop),
+        // openraft repeats the pre-vote, and so notices a leader that has appeared in the meantime.
+        false => open.raft.trigger().elect(true).await,
+    };
+    let mut leadership = open.leadership.clone();
+    let is_new = |epoch: u32| u64::from(epoch) > vote.leader_id.term;
+    let elected = leadership.wait_for(|now| is_new(now.epoch.get()) && now.is_settled(me.broker()));
+    started.is_ok() && timeout(ELECTED_WITHIN, elected).await.is_ok_and(|elected| elected.is_ok())
+}
+
+/// Asks a replica for a pre-vote; `None` if it does not answer.
+async fn ask(
+    peers: &Peers,
+    group: LogIdentity,
+    voter: ReplicaId,
+    ballot: &VoteRequest<TypeConfig>,
+) -> Option<VoteResponse<TypeConfig>> {
+    let request = wire::request(group, voter, Message::PreVote(wire::ballot(ballot)));
+    let link = peers.link(voter.broker());
+    wire::read_ballot_answer(timeout(ASK_TIMEOUT, link.urgent.ask(request, ASK_TIMEOUT)).await.ok()??)
+}
+
+/// Answers a pre-vote request. Denies it while broker heartbeats show a live leader, even if the group has long been
+/// idle.
+pub(crate) async fn answer(
+    peers: &Peers,
+    caller: BrokerId,
+    group: LogIdentity,
+    open: Open,
+    request: VoteRequest<TypeConfig>,
+) -> Option<VoteResponse<TypeConfig>> {
+    if open.progress.has_stopped() {
+        return None;
+    }
+    let leader = open.leadership.borrow().leader;
+    let is_leading = open.is_leading();
+    if is_leading {
+        // A pre-vote request shows that its sender has not heard from this leader, so send Raft heartbeats now.
+        open.raft.trigger().heartbeat().await.ok()?;
+    }
+    let others = peers.liveness();
+    let is_led = is_leading || leader.is_some_and(|leader| leader != caller && others.heard().leads(leader, group));
+    if !is_led && !request.leadership_transfer {
+        return open.raft.pre_vote(request).await.ok();
+    }
+    let vote = open.raft.server_metrics().borrow_watched().vote;
+    let last = open.raft.data_metrics().borrow_watched().last_log;
+    let is_next_term = request.vote.leader_id.term > vote.leader_id.term;
+    Some(VoteResponse::new(vote, last, !is_led && is_next_term && request.last_log_id >= last))
+}
+
+/// Creates the request with which this replica asks for votes in the next term.
+fn ballot(open: &Open, is_leader_gone: bool) -> VoteRequest<TypeConfig> {
+    let term = open.raft.server_metrics().borrow_watched().vote.leader_id.term;
+    let last = open.raft.data_metrics().borrow_watched().last_log;
+    let mut request = VoteRequest::new(Vote::new(term + 1, open.replica), last);
+    request.leadership_transfer = is_leader_gone;
+    request
+}

@@ -1,0 +1,192 @@
+//! Measures a leader's progress in time: which entries its followers should have by now, and whether it commits.
+//!
+//! Heartbeats between brokers take another path than entries, so they cannot show this. A leader samples its log once a
+//! second while entries are new or uncommitted. An idle leader has no timer.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::consensus::type_config::LogId;
+use crate::peers::Open;
+
+/// The interval between two samples. Samples are counted instead of the time, so a pause of this broker does not count.
+const SAMPLE: Duration = Duration::from_secs(1);
+
+/// A follower lags if it lacks an entry that the leader had this many samples ago.
+const LAG_SAMPLES: usize = 5;
+
+/// A leader is stuck if entries have waited for this many samples, and none was applied. That leaves time to transfer
+/// the leadership first if the leader's own disk is the cause.
+const STUCK_SAMPLES: u32 = 8;
+
+/// The progress of a replica. Written by the replica's task.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    /// Followers should have all entries below this index. 0 unless the replica leads.
+    due_end: AtomicU64,
+    is_stuck: AtomicBool,
+    gives_way: AtomicBool,
+    has_stopped: watch::Sender<bool>,
+}
+
+impl Progress {
+    /// Checks whether a follower lags, given the last entry that it has acknowledged.
+    pub(crate) fn lags(&self, matched: Option<LogId>) -> bool {
+        end_of(matched) < self.due_end.load(Ordering::Relaxed)
+    }
+
+    /// Checks whether the replica leads and acknowledges nothing, although a majority of the brokers is up.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.is_stuck.load(Ordering::Relaxed)
+    }
+
+    /// Checks whether the replica is stuck, and lets its followers elect another leader.
+    pub(crate) fn gives_way(&self) -> bool {
+        self.gives_way.load(Ordering::Relaxed)
+    }
+
+    /// Checks whether the Raft group has ended.
+    pub(crate) fn has_stopped(&self) -> bool {
+        *self.has_stopped.borrow()
+    }
+
+    pub(crate) fn note_stopped(&self) {
+        self.has_stopped.send_replace(true);
+    }
+
+    /// Waits until the Raft group has ended, and its replica publishes nothing any more.
+    pub(crate) async fn stopped(&self) {
+        // The wait cannot fail, because `self` owns the sender of the channel.
+        drop(self.has_stopped.subscribe().wait_for(|has_stopped| *has_stopped).await);
+    }
+}
+
+/// Updates the progress of a replica whenever it leads, until the group stops. Calls `changed` when the replica starts
+/// or ceases to give way.
+pub(crate) async fn follow_progress(open: &Open, changed: impl Fn()) {
+    let mut server = open.raft.server_metrics();
+    loop {
+        let (vote, is_leader) = {
+            let metrics = server.borrow_and_update();
+            (metrics.vote, metrics.current_leader == Some(open.replica))
+        };
+        let term_ended = async {
+            while server.changed().await.is_ok() {
+                let metrics = server.borrow_and_update();
+                if metrics.vote != vote || (metrics.current_leader == Some(open.replica)) != is_leader {
+                    return true;
+                }
+            }
+            false
+        };
+        let is_running = tokio::select! {
+            biased;
+            is_running = term_ended => is_running,
+            () = sample(open, &changed), if is_leader => false,
+        };
+        open.progress.due_end.store(0, Ordering::Relaxed);
+        open.progress.is_stuck.store(false, Ordering::Relaxed);
+        open.progress.gives_way.store(false, Ordering::Relaxed);
+        if !is_running {
+            return;
+        }
+    }
+}
+
+/// Samples a leader's log, until the group stops.
+async fn sample(open: &Open, changed: &impl Fn()) {
+    let (mut metrics, mut samples) = (open.raft.data_metrics(), Samples::default());
+    loop {
+        let [end, committed_end, applied_end] = {
+            let metrics = metrics.borrow_and_update();
+            [metrics.last_log, metrics.local_committed, metrics.last_applied].map(end_of)
+        };
+        // A leader that hears no majority claims nothing anyway. It gets the full time once the majority is back.
+        let is_cut_off = *open.is_cut_off.borrow();
+        samples.note(end, applied_end, is_cut_off);
+        open.progress.due_end.store(samples.due_end(), Ordering::Relaxed);
+        open.progress.is_stuck.store(samples.is_stuck(), Ordering::Relaxed);
+        // If the followers cannot write either, a leader with a full disk stays, and serves reads.
+        let could_be_replaced = || !open.log.stalls.is_stalled() || committed_end == end;
+        let gives_way = samples.is_stuck() && could_be_replaced() && open.raft.voter_ids().nth(1).is_some();
+        if open.progress.gives_way.swap(gives_way, Ordering::Relaxed) != gives_way {
+            let partition = open.log.identity;
+            match gives_way {
+                true => tracing::warn!(%partition, "leader cannot commit, giving way to another replica"),
+                false => tracing::info!(%partition, "leader claims its partition again"),
+            }
+            changed();
+        }
+        if samples.due_end() < end || applied_end < end {
+            sleep(SAMPLE).await;
+        } else if metrics.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns the index after an entry.
+fn end_of(last: Option<LogId>) -> u64 {
+    last.map_or(0, |last| last.index() + 1)
+}
+
+/// The recent samples of a leader's log.
+#[derive(Debug, Default)]
+struct Samples {
+    /// The end of the log at the last samples, newest first.
+    ends: VecDeque<u64>,
+    applied_end: u64,
+    /// For how many samples entries have waited, while none was applied.
+    waited: u32,
+}
+
+impl Samples {
+    fn note(&mut self, end: u64, applied_end: u64, is_cut_off: bool) {
+        self.ends.truncate(LAG_SAMPLES);
+        self.ends.push_front(end);
+        let has_advanced = std::mem::replace(&mut self.applied_end, applied_end) < applied_end;
+        let is_waiting = applied_end < end && !has_advanced && !is_cut_off;
+        self.waited = if is_waiting { self.waited.saturating_add(1) } else { 0 };
+    }
+
+    fn due_end(&self) -> u64 {
+        self.ends.get(LAG_SAMPLES).copied().unwrap_or(0)
+    }
+
+    fn is_stuck(&self) -> bool {
+        self.waited >= STUCK_SAMPLES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entry_is_due_after_five_samples_however_few_follow_it() {
+        let mut samples = Samples::default();
+        let due_ends = [1, 1, 2, 2, 2, 2, 2, 2].map(|end| {
+            samples.note(end, end, false);
+            samples.due_end()
+        });
+        assert_eq!(due_ends, [0, 0, 0, 0, 0, 1, 1, 2]);
+    }
+
+    #[test]
+    fn leader_is_stuck_only_while_it_applies_nothing_and_hears_a_majority() {
+        let is_stuck = |applied_end: fn(u64) -> u64, is_cut_off| {
+            let mut samples = Samples::default();
+            (0..10).for_each(|second| samples.note(1000, applied_end(second), is_cut_off));
+            samples.is_stuck()
+        };
+        assert!(is_stuck(|_| 5, false));
+        assert!(!is_stuck(|second| second / 7, false), "slow");
+        assert!(!is_stuck(|_| 1000, false), "idle");
+        assert!(!is_stuck(|_| 5, true), "cut off");
+    }
+}

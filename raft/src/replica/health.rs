@@ -1,0 +1,85 @@
+//! The health of a replica, judged by its progress, and the task that monitors it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use tidelog_proto::ids::{BrokerId, LeaderEpoch};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::election::leadership::follow_leadership;
+use crate::election::progress::follow_progress;
+use crate::metadata::topic::METADATA_LOG;
+use crate::peers::{Open, Peers};
+use crate::replica::Replica;
+use crate::replicated_log::Leadership;
+
+/// A replica is out of sync if its disk has completed no write for this long.
+const DISK_STALL: Duration = Duration::from_secs(5);
+
+/// The health of a group, as one of its replicas sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupHealth {
+    /// Whether the group has a leader that reaches a majority and commits.
+    pub is_led: bool,
+    /// The brokers whose replicas are offline, cannot write, or have lacked an entry for 5 s. Only the leader knows
+    /// this of other brokers.
+    pub out_of_sync: Vec<BrokerId>,
+}
+
+/// Starts the task that publishes the leadership and the progress of a replica, and reports when it stops.
+pub(super) fn monitor(
+    peers: &Peers,
+    open: Open,
+    leadership: watch::Sender<Leadership>,
+    won: impl Fn(LeaderEpoch) + Send + 'static,
+) -> JoinHandle<()> {
+    let (changes, stopped) = (Arc::clone(&peers.groups().changed), Arc::clone(&peers.groups().stopped));
+    let stops = peers.metrics().replicas_stopped.clone();
+    tokio::spawn(async move {
+        let partition = open.log.identity;
+        let changed = || changes.add(partition);
+        tokio::join!(follow_leadership(&open, leadership, won, changed), follow_progress(&open, changed));
+        open.progress.note_stopped();
+        changed();
+        if open.log.stalls.is_closing() {
+            return;
+        }
+        stops.inc();
+        let error = open.raft.metrics().borrow_watched().running_state.clone().err();
+        tracing::error!(%partition, error = error.map(tracing::field::display), "replica stopped, will reopen it");
+        if partition != METADATA_LOG {
+            stopped.add(partition);
+        }
+    })
+}
+
+impl Replica {
+    /// Returns the health of the group.
+    pub(crate) fn health(&self) -> GroupHealth {
+        let (me, leadership) = (self.id.broker(), *self.leadership.borrow());
+        let cannot_write =
+            self.progress.has_stopped() || self.log.stalls.is_stalled() || self.log.stalled_for() > Some(DISK_STALL);
+        let mut out_of_sync = Vec::from_iter(cannot_write.then_some(me));
+        if leadership.leader != Some(me) {
+            // Without a quorum no successor is elected, so the last known leader may be down or have given way.
+            let is_led = leadership.leader.is_some_and(|leader| self.peers.is_up(leader)) && !*self.is_cut_off.borrow();
+            return GroupHealth { is_led, out_of_sync };
+        }
+        let replication = self.raft.metrics().borrow_watched().replication.clone();
+        for (replica, matched) in replication.into_iter().flatten().filter(|(replica, _)| *replica != self.id) {
+            if self.progress.lags(matched) || !self.peers.reaches(replica.broker()) {
+                out_of_sync.push(replica.broker());
+            }
+        }
+        let is_stuck = self.progress.is_stuck();
+        if is_stuck && out_of_sync.is_empty() {
+            out_of_sync.push(me);
+        }
+        let voters: Vec<_> = self.raft.voter_ids().collect();
+        let up = voters.iter().filter(|voter| **voter == self.id || self.peers.is_up(voter.broker())).count();
+        GroupHealth { is_led: leadership.is_serving && !is_stuck && 2 * up > voters.len(), out_of_sync }
+    }
+}
