@@ -6,8 +6,10 @@ pub(crate) mod health;
 mod leaders;
 mod members;
 mod moves;
+mod ok_to_stop;
 mod outage;
 mod recover;
+mod replication;
 mod targets;
 mod upgrade;
 
@@ -18,6 +20,7 @@ pub(crate) use self::error::ClusterError;
 use self::health::Health;
 use self::leaders::TransferLeader;
 use self::moves::{Broker, Reassign};
+use self::ok_to_stop::OkToStop;
 use self::recover::Recover;
 use crate::commands::security::cluster::AccessCommand;
 use crate::error::CommandError;
@@ -26,12 +29,17 @@ use crate::session::{Connection, running};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Check that every broker answers and every partition has a leader. If not, exit with code 10.
+    /// Check that every broker answers, and that every partition has a leader and all replicas in sync. If not, exit with code 10.
     #[command(after_help = "Examples:
   tidelog cluster health
   tidelog cluster health --watch
   tidelog cluster health --exit-when-healthy --timeout 60")]
     Health(Health),
+    /// Check that every partition and the metadata stay writable if a broker stops. If not, exit with code 10.
+    #[command(after_help = "Examples:
+  tidelog cluster ok-to-stop 3
+  tidelog cluster ok-to-stop 3 --timeout 600 && systemctl restart tidelog")]
+    OkToStop(OkToStop),
     /// List the brokers of the cluster and their state.
     Members(Connection),
     /// Move a share of the replicas to a broker that has joined the cluster.
@@ -93,6 +101,7 @@ impl ClusterCommand {
     pub(crate) fn run(self, options: Options) -> Result<Outcome, CommandError> {
         match self {
             Self::Health(health) => running::run(health.run(options)),
+            Self::OkToStop(check) => running::run(check.run(options)),
             Self::Members(connection) => running::run(members::list(connection, options)),
             Self::Add(broker) => running::run_moves(async move || broker.add(options).await),
             Self::Remove(broker) => running::run_moves(async move || broker.remove(options).await),

@@ -32,6 +32,7 @@ mod outages;
 mod process;
 mod promises;
 mod queues;
+mod readiness;
 mod records;
 mod release_data;
 mod replays;

@@ -8,21 +8,18 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidelog_client::{
     AccessDescription, Admin, AdminError, BrokerDescription, BrokerId, BrokerStatus, Client, ClusterDescription,
-    ErrorCode, TroubledPartition,
+    ErrorCode,
 };
 use tokio::time::{Instant, sleep};
 
 use super::outage::{Reachable, missing_majority};
-use super::targets::is_led;
+use super::replication::Replication;
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::ranges::timestamp::Timestamp;
 use crate::records::output::closed;
 use crate::session::{Connection, POLL_INTERVAL};
 use crate::terminal::{ByteCount, Counted, Output};
-
-/// Partitions reported as offline are checked a second time, but at most this many of them.
-const DOUBTS_MAX: usize = 100;
 
 /// How long the reset of a password is shown: a week.
 const RECOVERY_SHOWN_MS: i64 = 7 * 24 * 60 * 60 * 1000;
@@ -174,102 +171,26 @@ impl Findings {
         self.warnings.extend(access.recovered_ms.filter(|ms| *ms > since_ms).map(reset));
     }
 
-    fn problem(&mut self, about: &str, text: String) {
+    pub(super) fn problem(&mut self, about: &str, text: String) {
         let object = json!({ "type": "problem", "about": about, "problem": text });
         self.problems.push((text, object));
     }
 }
 
-/// A partition, by its topic and number.
-type Partition = (String, u32);
-
-/// Partitions that are offline or under-replicated.
-#[derive(Default)]
-struct Trouble {
-    /// Partitions that some broker reports as offline, each with the brokers whose replicas are out of sync. These
-    /// reports need a second check, because the reporting broker may itself be disconnected.
-    doubtful: BTreeMap<Partition, BTreeSet<BrokerId>>,
-    /// The number of partitions that were reported as offline but not checked a second time.
-    unsettled: usize,
-    without_leader: BTreeSet<Partition>,
-    /// Whether some broker has run out of file descriptors, and so cannot open all of its partitions.
-    lacks_files: bool,
-    /// Replicas that are not in sync, by broker.
-    missing: BTreeMap<BrokerId, BTreeSet<Partition>>,
-}
-
-impl Trouble {
-    fn add(&mut self, partitions: Vec<TroubledPartition>) {
-        for TroubledPartition { topic, partition, is_without_leader, missing } in partitions {
-            let partition = (topic, partition.get());
-            if is_without_leader {
-                self.doubtful.entry(partition).or_default().extend(missing);
-            } else {
-                self.lack(&partition, missing);
-            }
-        }
-    }
-
-    fn lack(&mut self, partition: &Partition, brokers: impl IntoIterator<Item = BrokerId>) {
-        for broker in brokers {
-            self.missing.entry(broker).or_default().insert(partition.clone());
-        }
-    }
-
-    /// Double-checks the partitions reported as offline by requesting their log end offsets. Only a leader with a
-    /// quorum answers that request.
-    async fn settle(&mut self, admin: &Admin) {
-        let doubtful = std::mem::take(&mut self.doubtful);
-        self.unsettled = doubtful.len().saturating_sub(DOUBTS_MAX);
-        let asked = doubtful.keys().take(DOUBTS_MAX).map(|(topic, partition)| is_led(admin, topic, *partition));
-        let is_led = join_all(asked).await;
-        for ((partition, missing), _) in doubtful.into_iter().zip(is_led).filter(|(_, is_led)| !is_led) {
-            self.lack(&partition, missing);
-            self.without_leader.insert(partition);
-        }
-    }
-
-    fn report(&self, findings: &mut Findings) {
-        for (broker, partitions) in &self.missing {
-            let what = some_of(partitions);
-            findings.problem(
-                "broker",
-                format!("broker {broker} is not in sync for {what}: it is down, disconnected, or catching up"),
-            );
-        }
-        if self.unsettled > 0 {
-            let more = Counted(self.unsettled as u64, "more partition", "more partitions");
-            findings.problem("partition", format!("a broker reports no leader for {more}"));
-        }
-        if !self.without_leader.is_empty() {
-            let what = some_of(&self.without_leader);
-            let remedy = if self.lacks_files {
-                "a broker with a replica has reached its limit of open files"
-            } else {
-                "a majority of the brokers with a replica must be up and connected"
-            };
-            findings.problem("partition", format!("no records can be written to {what}: {remedy}"));
-        }
-    }
-}
-
-fn some_of(partitions: &BTreeSet<Partition>) -> String {
-    let first = partitions.first().map(|(topic, partition)| format!("{topic}/{partition}")).unwrap_or_default();
-    match partitions.len() {
-        ..=1 => first,
-        count => format!("{first} and {} more", count - 1),
-    }
-}
-
 /// Checks the cluster once.
 pub(crate) async fn look_at(client: &Client) -> Findings {
-    let admin = client.admin();
     let mut findings = Findings::default();
+    survey(&client.admin(), &mut findings).await;
+    findings
+}
+
+/// Adds the problems of the cluster to `findings`. Returns the state of all replicas; `None` if it is not known.
+pub(super) async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Replication> {
     let cluster = match admin.describe_cluster().await {
         Ok(cluster) => cluster,
         Err(error) => {
             findings.problem("cluster", format!("the cluster cannot be described: {error}"));
-            return findings;
+            return None;
         }
     };
     findings.broker_count = cluster.brokers.len();
@@ -278,18 +199,17 @@ pub(crate) async fn look_at(client: &Client) -> Findings {
         findings.problem("cluster", "the metadata group has no leader".to_owned());
     }
     let asked: Vec<_> = cluster.brokers.iter().map(|broker| admin.describe_broker(broker.id)).collect();
-    let (mut held, mut trouble) = (BTreeMap::new(), Trouble::default());
+    let (mut held, mut replication) = (BTreeMap::new(), Replication::new(&cluster));
     for (broker, status) in cluster.brokers.iter().zip(join_all(asked).await) {
         match status {
             Ok(status) => {
                 held.insert(broker.id, status.replica_count);
                 findings.broker(&status);
-                trouble.lacks_files |= status.exhausted_descriptors_max.is_some();
-                trouble.add(status.troubled_partitions);
+                replication.add_broker(status);
             }
             Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::ClusterAuthorizationFailed) => {
                 findings.problem("cluster", format!("the health cannot be checked: {}", error.message));
-                return findings;
+                return None;
             }
             Err(error) => {
                 let BrokerDescription { id, address, .. } = broker;
@@ -305,27 +225,14 @@ pub(crate) async fn look_at(client: &Client) -> Findings {
     if let Some(text) = missing_majority(&cluster, &held.keys().copied().collect()) {
         findings.problem("cluster", text);
     }
-    let Some(assigned) = check_topics(&admin, &mut findings, &mut trouble).await else { return findings };
-    trouble.settle(&admin).await;
-    trouble.report(&mut findings);
-    for (broker, held) in held {
-        let assigned = assigned.get(&broker).copied().unwrap_or(0);
-        if held < assigned {
-            let assigned = Counted(assigned.into(), "partition", "partitions");
-            findings.problem("broker", format!("broker {broker} has opened {held} of its {assigned}"));
-        }
-    }
-    findings
+    let is_complete = check_topics(admin, findings, &mut replication).await?;
+    replication.settle(admin).await;
+    replication.report(findings);
+    is_complete.then_some(replication)
 }
 
-/// Checks every partition, and returns the number of replicas that are assigned to each broker; `None` if the topics
-/// cannot be listed.
-async fn check_topics(
-    admin: &Admin,
-    findings: &mut Findings,
-    trouble: &mut Trouble,
-) -> Option<BTreeMap<BrokerId, u32>> {
-    let mut assigned: BTreeMap<BrokerId, u32> = BTreeMap::new();
+/// Checks every partition. Returns whether all topics were described; `None` if they cannot be listed.
+async fn check_topics(admin: &Admin, findings: &mut Findings, replication: &mut Replication) -> Option<bool> {
     let topics = match admin.list_topics(true).await {
         Ok(topics) => topics,
         Err(error) => {
@@ -333,23 +240,24 @@ async fn check_topics(
             return None;
         }
     };
+    let mut is_complete = true;
     for topic in topics {
         match admin.describe_topic(topic.name.as_str()).await {
             Ok(described) => {
                 findings.partition_count += described.partitions.len();
-                for partition in &described.partitions {
-                    partition.replicas.iter().for_each(|broker| *assigned.entry(*broker).or_default() += 1);
-                    let name = format!("{}/{}", topic.name, partition.partition);
+                for partition in described.partitions {
                     if partition.is_moving {
+                        let name = format!("{}/{}", topic.name, partition.partition);
                         findings.problem("partition", format!("{name} is moving: new replicas are being created"));
                     }
-                    if partition.leader.is_none() {
-                        trouble.doubtful.entry((topic.name.to_string(), partition.partition.get())).or_default();
-                    }
+                    replication.add_partition(topic.name.as_str(), partition);
                 }
             }
-            Err(error) => findings.problem("topic", format!("topic {} cannot be described: {error}", topic.name)),
+            Err(error) => {
+                is_complete = false;
+                findings.problem("topic", format!("topic {} cannot be described: {error}", topic.name));
+            }
         }
     }
-    Some(assigned)
+    Some(is_complete)
 }

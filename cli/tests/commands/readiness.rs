@@ -1,0 +1,78 @@
+//! When a broker is ready, and when it may stop.
+
+use std::fs;
+use std::net::TcpStream;
+use std::process::Command;
+
+use rustix::process::Signal;
+
+use crate::broker::{Broker, free_addresses};
+use crate::dev_cluster::DevCluster;
+use crate::http::get;
+use crate::process::poll;
+use crate::shell::Shell;
+
+/// Regression: a broker reported ready after 10 s, and served no partition until all were open.
+#[test]
+fn broker_serves_its_open_partitions_and_is_ready_only_when_all_are_open() {
+    let broker = Broker::start();
+    broker.done("topic create t -p 2");
+    broker.done("produce t -p 0 -v first");
+    let (_, dir) = broker.end(Signal::TERM);
+    // To open partition 1, the broker reads its checkpoint. In place of that file, a named pipe blocks.
+    let mut topics = fs::read_dir(dir.path().join("data")).unwrap().map(|entry| entry.unwrap().path());
+    let checkpoint = topics.find_map(|topic| Some(topic.join("1/checkpoint")).filter(|path| path.exists())).unwrap();
+    let (kept, pipe) = (dir.path().join("kept"), dir.path().join("pipe"));
+    fs::rename(&checkpoint, &kept).unwrap();
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    fs::hard_link(&pipe, &checkpoint).unwrap();
+
+    let ([address, http], data_dir) = (free_addresses(), dir.path().join("data"));
+    let serve = format!("serve --listen {address} --http {http} --data-dir {}", data_dir.display());
+    let (_broker, shell) = (Shell::with("log=off disk_reserve_bytes=0").spawn(&serve), Shell::at(&address));
+    let health = poll("the broker answers", || {
+        Some(shell.run("cluster health")).filter(|run| run.stdout.contains("has opened"))
+    });
+    assert!(health.stdout.contains("broker 1 has opened 1 of its 2 partitions"), "{health:?}");
+    assert_eq!(shell.done("consume t -p 0 -n 1 -o start"), "first\n");
+    assert_eq!(get(&http, "/health/ready", &http).0, 503);
+
+    fs::rename(&kept, &checkpoint).unwrap();
+    drop(fs::File::options().write(true).open(&pipe).unwrap());
+    poll("the broker is ready", || (get(&http, "/health/ready", &http).0 == 200).then_some(()));
+    shell.done("cluster health --exit-when-healthy --timeout 60");
+}
+
+/// Regression: idle connections took all file descriptors, so that segments could not roll.
+#[test]
+fn connections_leave_descriptors_for_partitions() {
+    let broker = Broker::with("handshake_timeout_ms=60000 log=error");
+    broker.limit_open_files(300);
+    let connections: Vec<_> = (0..300).map(|_| TcpStream::connect(&broker.address).unwrap()).collect();
+    poll("connections are refused", || {
+        let (_, metrics) = get(&broker.http_address, "/metrics", &broker.http_address);
+        let refused = metrics.lines().find_map(|line| line.split_once("config=\"open_files\"} "))?.1;
+        (refused.parse::<u32>().unwrap() >= 128).then_some(())
+    });
+    drop(connections);
+    broker.done("cluster health --exit-when-healthy --timeout 60");
+}
+
+#[test]
+fn broker_is_ok_to_stop_only_while_the_others_are_a_majority_in_sync() {
+    let cluster = DevCluster::up(3);
+    cluster.done("topic create t -p 2 -r 3");
+    assert_eq!(cluster.done("cluster ok-to-stop 1 --timeout 60"), "ok to stop broker 1\n");
+    cluster.refuses("cluster ok-to-stop 9", "broker 9 is not a member of the cluster");
+
+    // Broker 3 still answers clients, but receives no entries.
+    cluster.done("dev cut 1 3");
+    cluster.done("dev cut 2 3");
+    let expected = "t/0 and 2 more: no majority would be left in sync; wait for broker 3\nnot ok to stop broker 1\n";
+    let refused =
+        poll("the cut is seen", || Some(cluster.run("cluster ok-to-stop 1")).filter(|run| run.stdout == expected));
+    assert_eq!(refused.code, 10);
+    cluster.done("cluster ok-to-stop 3 --timeout 60");
+    cluster.done("dev heal");
+    assert_eq!(cluster.json("cluster ok-to-stop 1 --timeout 60", "ok-to-stop")[0]["ok"], true);
+}
