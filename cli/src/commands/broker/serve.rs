@@ -127,9 +127,9 @@ async fn serve(
     options: Options,
 ) -> Result<Outcome, CommandError> {
     let node_id = config.node_id.get();
-    // Without anything to reload, SIGHUP keeps its usual effect.
+    // A service manager sends SIGHUP whatever the settings are, so the signal must never end the broker.
+    let mut hangups = signal(SignalKind::hangup()).map_err(CommandError::Runtime)?;
     let reloads = config.tls != TlsMode::Off || config.jwt_keys.is_some();
-    let mut hangups = reloads.then(|| signal(SignalKind::hangup())).transpose().map_err(CommandError::Runtime)?;
     let start = Broker::start(&settings);
     let broker = tokio::select! {
         // Startup can safely be cancelled at any point, because all acknowledged data is already on disk.
@@ -156,7 +156,12 @@ async fn serve(
     loop {
         tokio::select! {
             () = interrupt.asked() => break,
-            Some(()) = async { hangups.as_mut()?.recv().await } => broker.reload(),
+            Some(()) = hangups.recv() => if reloads {
+                tracing::info!("SIGHUP received, reloading certificates and JWT keys; other configs need a restart");
+                broker.reload();
+            } else {
+                tracing::info!("SIGHUP received, nothing to reload without TLS or JWTs; other configs need a restart");
+            },
         }
     }
     tracing::info!("clean shutdown started; a second signal stops the broker at once");
