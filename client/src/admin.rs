@@ -5,6 +5,7 @@ mod cluster;
 mod configs;
 mod error;
 mod groups;
+pub(crate) mod holds;
 pub(crate) mod offset_check;
 mod offsets;
 mod records;

@@ -56,6 +56,7 @@ mod setters;
 mod user_tests;
 
 pub use admin::access::{AccessDescription, Caller, NewToken, TokenListing, UnauthorizedCaller};
+pub use admin::holds::RetentionHold;
 pub use admin::offset_check::OffsetCheck;
 pub use admin::users::{NewPassword, RoleListing, UserChange, UserList, UserListing};
 pub use admin::{
@@ -81,9 +82,9 @@ pub use producer::{
 pub use queue::{
     ChangeSummary, ChangedRecords, DeadLetter, DeadLetterSource, DeadLetters, FailedAttempt, Failure, Interruption,
     Job, JobBatch, JobContext, OpenedQueue, Pace, Queue, QueueBuilder, QueueConsumer, QueueConsumerBuilder,
-    QueueDescription, QueueError, QueueListing, QueueMember, QueuePartition, QueueRecord, QueueStart, RecordAction,
-    RecordPages, RecordSelection, RecordState, RecordStatus, SettleError, Task, TaskId, TaskIdError, TaskResult,
-    TaskStatus, Worker,
+    QueueDescription, QueueError, QueueListing, QueueMember, QueueOwner, QueuePartition, QueueRecord, QueueStart,
+    RecordAction, RecordPages, RecordSelection, RecordState, RecordStatus, SettleError, Task, TaskId, TaskIdError,
+    TaskResult, TaskStatus, Worker,
 };
 pub use record::{Record, RecordRef};
 pub use security::credentials::Credentials;

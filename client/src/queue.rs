@@ -1,7 +1,7 @@
 //! Queues deliver the records of a topic one by one. A consumer settles each record separately: it accepts, retries,
 //! releases or rejects it.
 //!
-//! - `builder`, `binding`, `definition`, `description`: create, route, change and describe queues
+//! - `builder`, `binding`, `definition`, `owner`, `description`: create, route, change and describe queues
 //! - `consumer`, `job`, `worker`: receive and settle records; `member` is their background task
 //! - `task`: submits records and waits for their results
 //! - `records`: lists and changes records without acquiring their locks, including dead letters
@@ -14,6 +14,7 @@ mod description;
 mod error;
 mod job;
 mod member;
+mod owner;
 mod records;
 mod status;
 mod task;
@@ -29,6 +30,7 @@ pub use job::Job;
 pub use job::batch::JobBatch;
 pub use job::context::{Interruption, JobContext};
 pub use job::outcome::{Failure, TaskResult};
+pub use owner::QueueOwner;
 pub use records::change::{ChangeSummary, ChangedRecords, RecordAction};
 pub use records::dead_letter::{DeadLetter, DeadLetterSource, FailedAttempt};
 pub use records::list::{QueueRecord, RecordPages, RecordSelection};

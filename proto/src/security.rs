@@ -13,7 +13,7 @@ pub mod scram;
 mod secret;
 mod settings;
 
-pub use name::{Grantee, Name, ParseError};
+pub use name::{Grantee, JWT_PREFIX, Name, ParseError, is_jwt_subject};
 pub use rule::{Effect, Operation, Pattern, Resource, ResourcePattern, Rule};
 pub use secret::{Secret, SecretFile, SecretFileError};
 pub use settings::{AccessMode, Quota};

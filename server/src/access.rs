@@ -8,13 +8,14 @@
 //! - `layer`, `gate`: authentication of calls, and the state that it needs
 //! - `identity`, `origin`: a caller, and its connection
 //! - `permission`, `permit`: authorization
-//! - `cluster_secret`, `tokens`, `jwt`: keys and credentials
+//! - `cluster_secret`, `tokens`, `jwt`, `claims`: keys and credentials
 //! - `failed_logins`: slows down the guessing of passwords
 //! - `quota`: limits the rates of each user
 //! - `audit`, `unauthorized`: what callers did, and what a required login would refuse
 
 pub(crate) mod audit;
 pub mod calls;
+mod claims;
 pub(crate) mod cluster_secret;
 mod failed_logins;
 pub(crate) mod gate;

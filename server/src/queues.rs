@@ -8,6 +8,7 @@
 //! - `partition`, `members`: the state of a task; `commands`: its interface
 //! - `record`, `reader`, `history`: records, failures and results, as read from the log
 //! - `budget`, `retention`: the limits of memory, and of how long records are held
+//! - `owner`, `holds`: the permissions with which a queue writes dead letters and holds records
 //! - `monitor`: collects reports for metrics and alerts
 //! - `service`: the gRPC service `Queues`
 
@@ -15,8 +16,10 @@ mod budget;
 mod commands;
 mod dispatcher;
 mod history;
+pub(crate) mod holds;
 mod members;
 mod monitor;
+pub(crate) mod owner;
 mod partition;
 mod reader;
 mod record;

@@ -6,6 +6,7 @@
 //! - `change`: proposes a change, and waits until all brokers have applied it
 //! - `trust`, `dial`: authentication between brokers, on the receiving and on the calling side
 //! - `upkeep`: background tasks that reload certificates and keys
+//! - `warnings`: settings that should be changed
 //! - `audit_topic`: writes the audit log to its topic
 
 pub(crate) mod audit_topic;
@@ -21,5 +22,6 @@ mod tokens;
 pub(crate) mod trust;
 pub(crate) mod upkeep;
 pub(crate) mod users;
+mod warnings;
 
 pub use error::SecurityStartError;

@@ -7,6 +7,7 @@ mod describe;
 pub(crate) mod dlq;
 mod list;
 mod listing;
+mod owner;
 pub(crate) mod policy;
 mod records;
 pub(crate) mod replay;

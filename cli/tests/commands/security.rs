@@ -1,8 +1,10 @@
-//! Brokers that require logins: their secrets, their HTTP port, their certificates, and how brokers join them.
+//! Brokers that require logins: their secrets, their HTTP port, their certificates, their queues, and how brokers
+//! join them.
 
 mod certificates;
 mod http_port;
 mod joining;
+mod queues;
 mod secrets;
 
 use std::fs::{self, File};

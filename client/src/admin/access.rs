@@ -197,6 +197,7 @@ impl Admin {
                     exposure,
                     recovered_ms,
                     callers,
+                    warnings: _,
                 } = answer;
                 let caller = |v1::UnauthorizedCaller { address, user, permission, calls, last_ms }| {
                     UnauthorizedCaller { address, user, permission, calls, last_ms }
@@ -213,6 +214,16 @@ impl Admin {
             },
         )
         .await
+    }
+
+    /// Lists security settings that still work but should be changed, each with its remedy.
+    ///
+    /// # Errors
+    /// If the caller is not authorized, or the broker does not answer.
+    pub async fn security_warnings(&self, broker: BrokerId) -> Result<Vec<String>, AdminError> {
+        let (subject, request) = (Subject::Broker(broker), v1::DescribeAccessRequest {});
+        let read = |answer: v1::DescribeAccessResponse| Ok(answer.warnings);
+        self.about(subject, Target::Broker(broker), SecurityClient::describe_access, request, read).await
     }
 
     /// Sets or removes the quota of a user. Without a user, sets the default for users that have no quota of their own.

@@ -3,7 +3,7 @@
 use tidelog_proto::api::v1::security_client::SecurityClient;
 use tidelog_proto::api::{FieldError, v1};
 use tidelog_proto::security::scram::{ScramError, Verifier};
-use tidelog_proto::security::{Grantee, Name, Operation, Quota, Resource, Rule, Secret};
+use tidelog_proto::security::{Grantee, JWT_PREFIX, Name, Operation, Quota, Resource, Rule, Secret};
 
 use super::{Admin, AdminError, Refusal, Subject};
 use crate::cluster::Target;
@@ -30,6 +30,10 @@ pub enum UserChange {
     RemoveCertificate(String),
     /// Ends all sessions of the user. Its API tokens stay valid.
     EndSessions,
+    /// Lets JWTs with this subject identify the user. Needs cluster version 3.
+    AddJwt(String),
+    /// Removes the subject of JWTs.
+    RemoveJwt(String),
 }
 
 /// All users.
@@ -52,7 +56,7 @@ pub struct UserListing {
     pub is_enabled: bool,
     /// Whether the user has a password.
     pub has_password: bool,
-    /// The names of the client certificates that identify the user.
+    /// The names of the client certificates that identify the user, and its JWT subjects as `jwt:SUBJECT`.
     pub certificate_names: Vec<String>,
     /// The user's own rules, without those of its roles.
     pub rules: Vec<Rule>,
@@ -122,6 +126,10 @@ impl Admin {
                 UserChange::RemoveRole(role) => request.remove_roles.push(role.to_string()),
                 UserChange::AddCertificate(name) => request.add_certificate_names.push(name),
                 UserChange::RemoveCertificate(name) => request.remove_certificate_names.push(name),
+                UserChange::AddJwt(subject) => request.add_certificate_names.push(format!("{JWT_PREFIX}{subject}")),
+                UserChange::RemoveJwt(subject) => {
+                    request.remove_certificate_names.push(format!("{JWT_PREFIX}{subject}"))
+                }
                 UserChange::EndSessions => request.end_sessions = true,
             }
         }

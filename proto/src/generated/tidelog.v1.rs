@@ -805,6 +805,26 @@ pub struct TopicDescription {
     /// Number of replicas per partition once enough brokers have joined. Absent: `replication_factor`.
     #[prost(uint32, optional, tag = "7")]
     pub replicas_wanted: ::core::option::Option<u32>,
+    /// The queues that may keep records beyond the topic's retention, by name.
+    #[prost(message, repeated, tag = "8")]
+    pub holds: ::prost::alloc::vec::Vec<RetentionHold>,
+}
+/// A queue that keeps its unsettled records beyond the retention of their topic.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RetentionHold {
+    /// The queue. Absent: the caller may neither describe the queue nor alter the topic's configs.
+    #[prost(string, optional, tag = "1")]
+    pub queue: ::core::option::Option<::prost::alloc::string::String>,
+    /// The queue's owner. Absent: it has none, or `queue` is absent.
+    #[prost(string, optional, tag = "2")]
+    pub owner: ::core::option::Option<::prost::alloc::string::String>,
+    /// How long records are kept beyond `retention_ms` until they become dead letters, in milliseconds.
+    #[prost(uint64, tag = "3")]
+    pub hold_ms: u64,
+    /// Whether the queue writes no dead letters because its owner lacks permissions. It then keeps its dead records until
+    /// the topic's `queue_hold_max_ms` ends.
+    #[prost(bool, tag = "4")]
+    pub is_suspended: bool,
 }
 /// A partition and its replica on the broker that receives the call.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5968,6 +5988,10 @@ pub struct PutQueueRequest {
     /// a consumer group, or the offsets of a time.
     #[prost(uint64, repeated, tag = "6")]
     pub start_offsets: ::prost::alloc::vec::Vec<u64>,
+    /// The user with whose permissions the queue reads its topic and writes dead letters. Absent: the caller owns a new
+    /// queue, and an existing one keeps its owner. Needs cluster version 3.
+    #[prost(string, optional, tag = "7")]
+    pub owner: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The queue exists.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6017,6 +6041,14 @@ pub struct QueueListing {
     /// All effective configs, sorted by key.
     #[prost(message, repeated, tag = "4")]
     pub configs: ::prost::alloc::vec::Vec<QueueConfig>,
+    /// The user with whose permissions the queue reads its topic and writes dead letters. Absent: the queue was created
+    /// without a login, or below cluster version 3.
+    #[prost(string, optional, tag = "5")]
+    pub owner: ::core::option::Option<::prost::alloc::string::String>,
+    /// Set while the owner lacks these permissions: the reason. The queue then keeps its dead records instead of writing
+    /// them to the dead-letter topic. Members, which have permissions of their own, still receive records.
+    #[prost(string, optional, tag = "6")]
+    pub suspension: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A config of a queue.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7499,10 +7531,11 @@ pub struct AlterUserRequest {
     /// Roles to take from the user.
     #[prost(string, repeated, tag = "5")]
     pub remove_roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Subject alternative names of client certificates that identify the user: `dns:NAME` or `uri:URI`.
+    /// Names in credentials of other issuers that identify the user: `dns:NAME` or `uri:URI` for a subject alternative
+    /// name of a client certificate, and from cluster version 3 on `jwt:SUBJECT` for the subject of a JWT.
     #[prost(string, repeated, tag = "6")]
     pub add_certificate_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Names of client certificates that no longer identify the user.
+    /// Such names that no longer identify the user.
     #[prost(string, repeated, tag = "7")]
     pub remove_certificate_names: ::prost::alloc::vec::Vec<
         ::prost::alloc::string::String,
@@ -7546,7 +7579,7 @@ pub struct User {
     /// Whether the user has a password.
     #[prost(bool, tag = "4")]
     pub has_password: bool,
-    /// The names of the client certificates that identify the user.
+    /// The names of the client certificates that identify the user, and its JWT subjects as `jwt:SUBJECT`.
     #[prost(string, repeated, tag = "5")]
     pub certificate_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The user's own rules, without those of its roles.
@@ -7753,6 +7786,9 @@ pub struct DescribeAccessResponse {
     /// to do. At most 1,000, the most recent first.
     #[prost(message, repeated, tag = "6")]
     pub callers: ::prost::alloc::vec::Vec<UnauthorizedCaller>,
+    /// Settings that still work but should be changed, each with its remedy.
+    #[prost(string, repeated, tag = "7")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Calls that a required login would refuse.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

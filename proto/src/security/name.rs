@@ -7,6 +7,15 @@ use std::sync::Arc;
 /// The maximum length of a name, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
+/// Marks the subject of a JWT among the names that identify a user.
+pub const JWT_PREFIX: &str = "jwt:";
+
+/// Checks whether a text can be the subject of a JWT. OIDC Core 1.0, section 2, allows 255 characters.
+#[must_use]
+pub fn is_jwt_subject(text: &str) -> bool {
+    (1..=255).contains(&text.len()) && !text.contains(char::is_control)
+}
+
 /// The name of a user or role: 1 to 64 letters, digits and the characters `._-@+`, starting with a letter or digit. A
 /// name therefore needs no quoting in a shell, a log line or a SCRAM message.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

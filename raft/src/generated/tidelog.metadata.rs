@@ -197,12 +197,16 @@ pub struct User {
     /// a session is valid while it has this number
     #[prost(uint64, tag = "5")]
     pub generation: u64,
+    /// dns:NAME, uri:URI, and since cluster version 3 jwt:SUBJECT
     #[prost(string, repeated, tag = "6")]
     pub certificate_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "7")]
     pub rules: ::prost::alloc::vec::Vec<Rule>,
     #[prost(message, optional, tag = "8")]
     pub quota: ::core::option::Option<Quota>,
+    /// since cluster version 3; a JWT does not stand for the user by its name alone
+    #[prost(bool, tag = "9")]
+    pub needs_jwt_link: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Role {
@@ -488,6 +492,21 @@ pub struct PutQueue {
     pub dead_letter_topic: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(message, repeated, tag = "5")]
     pub configs: ::prost::alloc::vec::Vec<Config>,
+    /// since cluster version 3; absent: no change
+    #[prost(message, optional, tag = "6")]
+    pub owner: ::core::option::Option<QueueOwner>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueOwner {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// present if the user is not stored
+    #[prost(string, optional, tag = "2")]
+    pub jwt_subject: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub jwt_roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "4")]
+    pub is_deleted: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteQueue {
@@ -639,4 +658,7 @@ pub struct Queue {
     pub dead_letter_topic: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(message, repeated, tag = "6")]
     pub configs: ::prost::alloc::vec::Vec<Config>,
+    /// since cluster version 3
+    #[prost(message, optional, tag = "7")]
+    pub owner: ::core::option::Option<QueueOwner>,
 }

@@ -82,7 +82,9 @@ impl MetadataState {
             MetadataCommand::RegisterBroker(command) => self.register_broker(cluster, command),
             MetadataCommand::CreateTopic(command) => self.create_topic(cluster, command),
             MetadataCommand::DeleteTopic { topic_id } => self.delete_topic(*topic_id),
-            MetadataCommand::AlterTopicConfigs { topic_id, changes } => self.alter_topic_configs(*topic_id, changes),
+            MetadataCommand::AlterTopicConfigs { topic_id, changes } => {
+                self.alter_topic_configs(cluster, *topic_id, changes)
+            }
             MetadataCommand::CreatePartitions { topic_id, first_partition, assignments } => {
                 self.create_partitions(*topic_id, *first_partition, assignments)
             }
@@ -113,9 +115,18 @@ impl MetadataState {
 
     fn change_security(&mut self, cluster: Cluster, command: &SecurityCommand) -> Applied {
         cluster.require(ClusterVersion::SECOND)?;
-        let next = self.security.changed(command, &self.brokers)?;
+        if command.links_jwt() {
+            cluster.require(ClusterVersion::THIRD)?;
+        }
+        let mut next = self.security.changed(command, &self.brokers)?;
         if next.version == self.security.version {
             return Ok(MetadataOutcome::Unchanged);
+        }
+        if cluster.version >= ClusterVersion::THIRD {
+            next.require_jwt_links(&self.security);
+        }
+        if let SecurityCommand::DeleteUser { name } = command {
+            self.disown_queues(name);
         }
         self.security = Arc::new(next);
         Ok(MetadataOutcome::SecurityChanged)
@@ -126,4 +137,10 @@ impl MetadataState {
 fn check_configs_bytes(changes: &[ConfigChange]) -> Result<(), LimitPassed> {
     let bytes = |change: &ConfigChange| change.key.len() + change.value.as_ref().map_or(0, String::len);
     MetadataLimit::ConfigsBytes.check(changes.iter().map(bytes).sum())
+}
+
+/// Returns the lowest cluster version whose brokers know all these topic configs.
+fn version_needed(changes: &[ConfigChange]) -> ClusterVersion {
+    let is_new = |change: &ConfigChange| change.key == super::TopicConfigKey::QueueHoldMaxMs.as_str();
+    if changes.iter().any(is_new) { ClusterVersion::THIRD } else { ClusterVersion::FIRST }
 }

@@ -188,6 +188,8 @@ pub struct PutQueue {
     pub dead_letter_topic: Option<TopicId>,
     /// Config changes.
     pub configs: Vec<ConfigChange>,
+    /// The new owner; `None` leaves the owner as it is. Needs cluster version 3.
+    pub owner: Option<super::QueueOwner>,
 }
 
 /// The brokers of a partition, with the preferred leader first. The list must not be empty or repeat a broker. Replica

@@ -1,9 +1,12 @@
-//! The metadata of a queue: its topic, its start offsets and its configs.
+//! The metadata of a queue: its topic, its start offsets, its configs and its owner.
 
 mod configs;
 
+use std::collections::BTreeSet;
+
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, TopicId};
+use tidelog_proto::security::Name;
 
 pub use configs::{
     QUEUE_CONFIGS, QueueConfigError, QueueConfigKey, QueueConfigKind, QueueConfigs, QueuePolicy, canonical_queue_config,
@@ -26,6 +29,21 @@ pub struct Queue {
     pub dead_letter_topic: Option<TopicId>,
     /// Configs that override the defaults.
     pub configs: QueueConfigs,
+    /// `None` if the queue was created without a login, or below cluster version 3.
+    pub owner: Option<QueueOwner>,
+}
+
+/// The user with whose permissions a queue reads its topic and writes dead letters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueOwner {
+    /// The name of the user.
+    pub user: Name,
+    /// The subject of the user's JWT, if the user is not stored.
+    pub jwt_subject: Option<String>,
+    /// The roles that the user's JWT named.
+    pub jwt_roles: BTreeSet<Name>,
+    /// Whether the user was deleted. A later user with the same name does not own the queue.
+    pub is_deleted: bool,
 }
 
 impl Queue {

@@ -3,10 +3,12 @@
 //! - `command`: the changes, and why they are rejected
 //! - `apply`: applies a change
 //! - `built_in`: the roles that every cluster has
+//! - `jwt_links`: the users for which JWTs stand
 
 mod apply;
 mod built_in;
 mod command;
+mod jwt_links;
 #[cfg(test)]
 mod tests;
 
@@ -43,6 +45,8 @@ pub struct Security {
     pub recovered_ms: Option<i64>,
     /// The user of each certificate name. Follows from `users`.
     pub(in crate::metadata) certificates: BTreeMap<String, Name>,
+    /// The users for which a JWT stands by their name alone. Follows from `users` and `tokens`.
+    pub(in crate::metadata) jwt_namesakes: BTreeSet<Name>,
 }
 
 /// A user.
@@ -57,12 +61,15 @@ pub struct User {
     /// A session is valid only while it carries this number. It is taken from [`Security::version`], so a user that is
     /// deleted and created again never accepts an old session.
     pub generation: u64,
-    /// The names of the client certificates that identify the user: `dns:NAME` or `uri:URI`.
+    /// The names of the client certificates that identify the user, `dns:NAME` or `uri:URI`, and the subjects of
+    /// JWTs that do, `jwt:SUBJECT`.
     pub certificate_names: BTreeSet<String>,
     /// The user's own rules.
     pub rules: BTreeSet<Rule>,
     /// The user's own quota.
     pub quota: Option<Quota>,
+    /// Whether only a linked subject identifies the user in a JWT. Never `true` below cluster version 3.
+    pub needs_jwt_link: bool,
 }
 
 /// A named set of rules.

@@ -75,7 +75,9 @@ calls! {
     "tidelog.v1.Admin" {
         CreateTopics: Users, Request, "`create` on each topic, or on `cluster`";
         ListTopics: Users, Request, "lists the topics with `describe`";
-        DescribeTopics: Users, Request, "`describe` on each topic; `describe-configs` for its configs";
+        DescribeTopics: Users, Request,
+            "`describe` on each topic; `describe-configs` for its configs; names the queues that hold records only \
+             with `describe` on them, or `alter-configs` on the topic";
         DeleteTopics: Users, Request, "`delete` on each topic";
         AlterTopicConfigs: Users, Request, "`alter-configs` on each topic";
         CreatePartitions: Users, Request, "`alter` on each topic";
@@ -104,7 +106,9 @@ calls! {
         Consume: Users, Fetch, "`read` on the queue and on its topic";
         PutQueue: Users, Request,
             "`alter` on the queue and `read` on its topic; for a new queue also `write` on the dead-letter topic, and \
-             `create` if that is missing. If nothing changes, `describe` on the queue and on its topic";
+             `create` if that is missing. To raise `retention_hold_ms` above 7 days, `alter-configs` on the topic, \
+             unless it sets `queue_hold_max_ms`. To become the owner, `write` on the dead-letter topic; to name \
+             another owner, `alter` on `security`. If nothing changes, `describe` on the queue and on its topic";
         DeleteQueue: Users, Request, "`delete` on the queue";
         ListQueues: Users, Request, "lists the queues with `describe`, each with the names of its topics";
         DescribeQueue: Users, Request, "`describe` on the queue";

@@ -1,5 +1,6 @@
 //! The state that a broker needs to authenticate its callers.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -29,6 +30,10 @@ use crate::metrics::{AccessMetrics, Label};
 
 /// The text for all credentials that are refused, so that it does not reveal which users and tokens exist.
 const INVALID: &str = "the credentials are invalid, expired or revoked: run tidelog login, or use another token";
+
+/// The text for a valid JWT without access. It does not reveal whether a user has the name of the subject.
+const UNLINKED: &str = "the JWT is valid, but gives no access to this cluster; an admin can link its subject to a \
+                        user: tidelog user alter NAME --add-jwt SUBJECT";
 
 const NO_LOGIN: &str = "this cluster requires authentication: run tidelog login, or set TIDELOG_TOKEN_FILE";
 
@@ -71,6 +76,8 @@ enum Rejection {
     Missing,
     /// Holds the claimed user, if it is known, and the reason for the audit log.
     Invalid(Option<Name>, &'static str),
+    /// A JWT is valid, but stands for no user. Holds the reason for the audit log.
+    Unlinked(String),
     /// The broker cannot decide yet.
     NotReady(&'static str),
 }
@@ -199,10 +206,11 @@ impl Gate {
         let (user, reason, message) = match self.identify(token, origin, is_rescue) {
             Ok(authenticated) => return Ok(authenticated),
             Err(Rejection::NotReady(reason)) => return Err(not_ready(reason)),
-            Err(Rejection::Missing) => (None, "no credentials", NO_LOGIN),
-            Err(Rejection::Invalid(user, reason)) => (user, reason, INVALID),
+            Err(Rejection::Missing) => (None, Cow::from("no credentials"), NO_LOGIN),
+            Err(Rejection::Invalid(user, reason)) => (user, reason.into(), INVALID),
+            Err(Rejection::Unlinked(reason)) => (None, reason.into(), UNLINKED),
         };
-        self.record_login(Kind::Unauthenticated, user.as_ref(), origin.address, call, reason);
+        self.record_login(Kind::Unauthenticated, user.as_ref(), origin.address, call, &reason);
         Err(v1::Error::new(ErrorCode::AuthenticationFailed, message))
     }
 
@@ -225,6 +233,13 @@ impl Gate {
             return Err(Rejection::Invalid(identity.user().cloned(), "the credentials have expired"));
         }
         if identity.is_revoked(&security) {
+            if let Some(subject) = identity.unlinked_subject(&security) {
+                let is_taken = identity.user().is_some_and(|name| security.users.contains_key(name));
+                let more = if is_taken { "a user has its name" } else { "the JWT names no role of this cluster" };
+                return Err(Rejection::Unlinked(format!(
+                    "the JWT subject {subject:?} is linked to no user, and {more}"
+                )));
+            }
             return Err(Rejection::Invalid(
                 identity.user().cloned(),
                 "the user is unknown or disabled, or has logged out",
@@ -261,10 +276,11 @@ impl Gate {
             let identity = Identity::User { name: stored.user.clone(), roles, credential: Credential::Token { id } };
             return Ok((identity, stored.expires_ms));
         }
-        self.jwt.verify(token, &self.config, now_ms()).map_err(|error| match error {
+        let (claims, expires_ms) = self.jwt.verify(token, &self.config, now_ms()).map_err(|error| match error {
             JwtError::Invalid(reason) => Rejection::Invalid(None, reason),
             JwtError::Fetching => Rejection::NotReady("it is fetching the keys of the JWT issuer"),
-        })
+        })?;
+        Ok((Identity::of_jwt(claims, security), expires_ms))
     }
 
     /// Returns the verifier against which a login is checked, and the user's generation. A user that cannot log in gets

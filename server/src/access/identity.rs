@@ -6,6 +6,8 @@ use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::security::{Effect, Name, Operation, Resource};
 use tidelog_raft::metadata::security::{Roles, Security, built_in_roles, monitor};
 
+use super::claims::Claims;
+
 /// A caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Identity {
@@ -29,10 +31,16 @@ pub(crate) enum Credential {
     Session { generation: u64, issued_ms: i64 },
     Token { id: u64 },
     Certificate { name: String },
-    Jwt,
+    Jwt { subject: String },
 }
 
 impl Identity {
+    /// Returns the stored user for which a JWT stands, or else a user that exists only by the JWT.
+    pub(super) fn of_jwt(Claims { subject, name, roles }: Claims, security: &Security) -> Self {
+        let name = security.user_of_jwt(&subject).cloned().unwrap_or(name);
+        Self::User { name, roles: Roles::Further(roles), credential: Credential::Jwt { subject } }
+    }
+
     /// Returns the user, if the caller is one.
     pub(crate) const fn user(&self) -> Option<&Name> {
         if let Self::User { name, .. } = self { Some(name) } else { None }
@@ -46,7 +54,7 @@ impl Identity {
             Self::User { credential: Credential::Session { .. }, .. } => "password",
             Self::User { credential: Credential::Token { .. }, .. } => "token",
             Self::User { credential: Credential::Certificate { .. }, .. } => "certificate",
-            Self::User { credential: Credential::Jwt, .. } => "jwt",
+            Self::User { credential: Credential::Jwt { .. }, .. } => "jwt",
         }
     }
 
@@ -55,15 +63,24 @@ impl Identity {
         let Self::User { name, roles, credential } = self else { return false };
         let Some(user) = security.users.get(name) else {
             // The issuer of a JWT may vouch for a user that the cluster does not know, by naming a role that it knows.
-            return !matches!(roles, Roles::Further(roles) if roles.iter().any(|role| security.role(role).is_some()));
+            // Once the subject is linked, the rules of the stored user apply, so the caller must authenticate again.
+            let is_unlinked =
+                matches!(credential, Credential::Jwt { subject } if security.user_of_jwt(subject).is_none());
+            return !(is_unlinked && security.roles_of(name, roles).any(|(role, _)| security.role(role).is_some()));
         };
         !user.enabled
             || match credential {
                 Credential::Session { generation, .. } => user.generation != *generation,
                 Credential::Token { id } => !security.tokens.contains_key(id),
                 Credential::Certificate { name } => !user.certificate_names.contains(name),
-                Credential::Jwt => false,
+                Credential::Jwt { subject } => security.user_of_jwt(subject) != Some(name),
             }
+    }
+
+    /// Returns the subject of the caller's JWT, unless it stands for a stored user.
+    pub(crate) fn unlinked_subject(&self, security: &Security) -> Option<&str> {
+        let Self::User { credential: Credential::Jwt { subject }, .. } = self else { return None };
+        security.user_of_jwt(subject).is_none().then_some(subject)
     }
 
     /// Evaluates the rules, whatever the access mode. Returns `None` if no rule applies.

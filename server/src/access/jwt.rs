@@ -2,7 +2,6 @@
 //!
 //! The key decides about the algorithm, never the token. Issuer, audience and expiry are mandatory.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,12 +12,10 @@ use graviola::hashing::Sha256;
 use graviola::signing::{ecdsa, eddsa, rsa};
 use parking_lot::Mutex;
 use serde_json::Value;
-use tidelog_proto::security::Name;
-use tidelog_raft::metadata::security::Roles;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::identity::{Credential, Identity};
+use super::claims::Claims;
 use crate::config::BrokerConfig;
 
 /// The tolerated difference between the clocks of issuer and broker, in milliseconds.
@@ -73,8 +70,8 @@ impl JwtKeys {
         replaced
     }
 
-    /// Returns the user of a token, and when the token expires.
-    pub(crate) fn verify(&self, token: &str, config: &BrokerConfig, now_ms: i64) -> Result<(Identity, i64), JwtError> {
+    /// Returns the claims of a token, and when the token expires.
+    pub(crate) fn verify(&self, token: &str, config: &BrokerConfig, now_ms: i64) -> Result<(Claims, i64), JwtError> {
         let (issuer, audience) =
             config.jwt_issuer.as_ref().zip(config.jwt_audience.as_ref()).ok_or(invalid("the token is unknown"))?;
         let claims = self.signed_claims(token)?;
@@ -92,12 +89,8 @@ impl JwtKeys {
         if !claims["nbf"].is_null() && time_ms("nbf").is_none_or(|from_ms| from_ms > now_ms.saturating_add(SKEW_MS)) {
             return Err(invalid("the JWT is not valid yet"));
         }
-        let name = |value: &Value| Name::new(value.as_str()?).ok();
-        let user = name(claim(&claims, &config.jwt_user_claim)).ok_or(invalid("the JWT has no valid user name"))?;
-        let listed = config.jwt_roles_claim.iter().filter_map(|path| claim(&claims, path).as_array()).flatten();
-        let further: BTreeSet<Name> = listed.filter_map(name).collect();
-        let roles = if further.is_empty() { Roles::Own } else { Roles::Further(further) };
-        Ok((Identity::User { name: user, roles, credential: Credential::Jwt }, expires_ms))
+        let claims = Claims::read(&claims, &config.jwt_user_claim, config.jwt_roles_claim.as_deref());
+        Ok((claims.ok_or(invalid("the JWT has no valid claim for jwt_user_claim"))?, expires_ms))
     }
 
     /// Checks the signature, and returns the claims.
@@ -127,11 +120,6 @@ impl JwtKeys {
 
 const fn invalid(reason: &'static str) -> JwtError {
     JwtError::Invalid(reason)
-}
-
-/// Returns a claim. If none has this name, dots separate the names of nested claims, as in `realm_access.roles`.
-fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
-    claims.get(name).unwrap_or_else(|| name.split('.').fold(claims, |value, name| &value[name]))
 }
 
 impl PublicKey {
@@ -185,6 +173,7 @@ fn der(tag: u8, value: &[u8]) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use tidelog_proto::security::Name;
 
     use super::*;
 
@@ -213,8 +202,8 @@ mod tests {
             "iss": "https://issuer", "aud": ["a", "tidelog"], "exp": 2000, "sub": "ana", "realm": {"roles": ["reader"]},
         });
         let verify = |header: &Value, claims: &Value| keys.verify(&token(&key, header, claims), &config, NOW_MS);
-        let roles = Roles::Further([Name::new("reader").unwrap()].into());
-        let ana = Identity::User { name: Name::new("ana").unwrap(), roles, credential: Credential::Jwt };
+        let roles = [Name::new("reader").unwrap()].into();
+        let ana = Claims { subject: "ana".to_owned(), name: Name::new("ana").unwrap(), roles };
         assert_eq!(verify(&header, &claims), Ok((ana, 2_060_000)));
 
         let with = |object: &Value, name: &str, value: Value| {
@@ -228,7 +217,7 @@ mod tests {
             ("aud", json!(null)),
             ("exp", json!(null)),
             ("nbf", json!(1061)),
-            ("sub", json!("a b")),
+            ("sub", json!("")),
         ];
         for (name, value) in wrong {
             assert!(matches!(verify(&header, &with(&claims, name, value)), Err(JwtError::Invalid(_))), "{name}");

@@ -14,6 +14,7 @@ pub(crate) enum AlertRule {
     QueueFull,
     QueueRetention,
     QueueStalled,
+    QueueSuspended,
     SlowSync,
     UnderReplicated,
     WithoutLeader,
@@ -23,7 +24,7 @@ impl AlertRule {
     /// Returns whether the rule's alert fires as soon as one check finds a violation. That is the case for problems
     /// that do not disappear by themselves.
     pub(super) const fn fires_at_once(self) -> bool {
-        matches!(self, Self::Certificate | Self::ClockSkew | Self::OpenFiles)
+        matches!(self, Self::Certificate | Self::ClockSkew | Self::OpenFiles | Self::QueueSuspended)
     }
 
     /// Returns the rule's name as used in metrics, logs and the API.
@@ -40,6 +41,7 @@ impl AlertRule {
             Self::QueueFull => "queue-full",
             Self::QueueRetention => "queue-retention",
             Self::QueueStalled => "queue-stalled",
+            Self::QueueSuspended => "queue-suspended",
             Self::SlowSync => "slow-sync",
             Self::UnderReplicated => "under-replicated",
             Self::WithoutLeader => "without-leader",

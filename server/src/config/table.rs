@@ -123,7 +123,8 @@ broker_configs! {
     JwtKeys jwt_keys: Option<String> = "jwt_keys", (Kind::Text, None), None,
         "File or https address with the issuer's public keys, as a JSON Web Key Set for RS256, ES256 or EdDSA.";
     JwtUserClaim jwt_user_claim: String = "jwt_user_claim", (Kind::Text, None), Some("sub"),
-        "Claim of a JWT that holds the name of the user.";
+        "Claim of a JWT that holds its subject, which `tidelog user alter --add-jwt` links to a user. Use a claim that \
+         users cannot choose. Dots separate the keys of nested claims.";
     JwtRolesClaim jwt_roles_claim: Option<String> = "jwt_roles_claim", (Kind::Text, None), None,
         "Claim of a JWT that lists further roles, such as realm_access.roles. A user with such roles need not exist.";
     MetricsOpen metrics_open: bool = "metrics_open", (Kind::Flag, None), Some("false"),

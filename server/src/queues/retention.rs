@@ -1,7 +1,8 @@
 //! Keeps retention from deleting what queues still need: unsettled records, their failures, and the results of tasks.
 //!
 //! A queue holds its unsettled records for `retention_hold_ms` beyond the topic's `retention_ms`. After that, or when
-//! the disk is nearly full, the leader copies them to the dead-letter topic, so that retention can delete them.
+//! the disk is nearly full, the leader copies them to the dead-letter topic, so that retention can delete them. The
+//! topic's `queue_hold_max_ms` ends every hold, even if the records cannot be copied.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use tokio::time::timeout;
 use super::commands::Command;
 use super::dispatcher::CleanUp;
 use super::history::first_entry_since;
+use super::holds;
 use super::partition::{LedPartition, Waiter};
 use super::record::millis;
 use crate::replicas::Node;
@@ -41,6 +43,8 @@ struct Run {
     wanted: Offset,
     now_ms: i64,
     is_disk_low: bool,
+    /// The topic's `queue_hold_max_ms`.
+    hold_max: Option<Duration>,
 }
 
 /// Returns the oldest offset and log entry that a partition's queues still need. Retention must keep both. Also asks
@@ -69,6 +73,7 @@ async fn ask_queues(
 ) -> Option<Hold> {
     let (partition, log, config) = (group.identity().partition, group.reader().clone(), config.clone());
     let is_disk_low = node.path.metrics.disk().is_some_and(|(free, _)| free / 2 < node.config.disk_reserve_bytes);
+    let hold_max = holds::limit(node, node.metadata.state().borrow().topic(group.identity().topic_id)?);
     let needs = |queue: &Queue| {
         let needs = group.look_at_queues(|queues| queues.get(queue.number).map(|state| Needs::of(state)));
         needs.unwrap_or_else(|| Needs::of(&QueueState::new(queue.start(partition))))
@@ -77,8 +82,8 @@ async fn ask_queues(
     let unseen = log.committed_end();
     let asked: Vec<_> = queues.iter().map(|queue| (Arc::clone(queue), needs(queue))).collect();
     let judge_all = move || {
-        let run =
-            Run { wanted: log.retention_start(&config, now_ms).unwrap_or_default(), log, config, now_ms, is_disk_low };
+        let wanted = log.retention_start(&config, now_ms).unwrap_or_default();
+        let run = Run { log, config, wanted, now_ms, is_disk_low, hold_max };
         let judged = asked.iter().map(|(queue, needs)| (run.judge(&queue.configs.policy(), *needs), needs.unsettled));
         (run.wanted, judged.collect::<Vec<_>>())
     };
@@ -140,7 +145,7 @@ impl Run {
     /// Returns what the queue still needs, what it must release, and whether it has blocked retention for half of
     /// `retention_hold_ms`. May block the thread.
     fn judge(&self, policy: &QueuePolicy, needs: Needs) -> (Hold, CleanUp, bool) {
-        let held_for = policy.retention_hold;
+        let held_for = holds::within(policy.retention_hold, self.hold_max);
         let results_from = needs.result.map(|(_, index)| self.first_entry_within(index, policy.result_retention));
         let mut demands = CleanUp { results_before: results_from.unwrap_or_default(), ..CleanUp::default() };
         let mut hold = Hold { offset: needs.result.map(|(offset, _)| offset), index: results_from };
@@ -148,13 +153,25 @@ impl Run {
             hold = Hold::default();
         }
         if held_for.is_zero() {
-            return (hold, demands, false);
+            return (self.limited(hold), demands, false);
         }
         hold.offset = lower(hold.offset, Some(needs.unsettled));
         hold.index = lower(hold.index, needs.failure.map(|index| self.first_entry_within(index, held_for)));
         let wanted = self.wanted;
         demands.evict_below = if self.is_disk_low { wanted } else { wanted.min(self.start_after(held_for)) };
-        (hold, demands, needs.unsettled < wanted.min(self.start_after(held_for / 2)))
+        (self.limited(hold), demands, needs.unsettled < wanted.min(self.start_after(held_for / 2)))
+    }
+
+    /// Ends a hold at the topic's limit, whatever the queue still needs.
+    fn limited(&self, hold: Hold) -> Hold {
+        match self.hold_max {
+            None => hold,
+            Some(Duration::ZERO) => Hold::default(),
+            Some(limit) => Hold {
+                offset: hold.offset.map(|offset| offset.max(self.start_after(limit))),
+                index: hold.index.map(|index| self.first_entry_within(index, limit)),
+            },
+        }
     }
 
     /// Returns the offset below which all records are older than `retention_ms` plus `extra`.

@@ -1,6 +1,7 @@
 //! The gRPC service `tidelog.v1.Queues`.
 
 mod definition;
+mod quota;
 mod records;
 
 use std::fmt;
@@ -18,6 +19,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tonic::{Request, Response, Status, Streaming};
 
 use self::definition::{delete_queue, list_queues, put_queue, readable, task, unknown};
+use self::quota::StoreQuota;
 use super::commands::{Command, report};
 use super::members::{Answers, StreamId};
 use crate::access::Access;
@@ -201,10 +203,11 @@ async fn serve(
         joined = joined => joined?,
         () = ended(&mut ending) => return Err(reply_error::shutting_down()),
     };
+    let quota = StoreQuota::new(&node.path.gate, &access);
     // Release the node before the long-lived stream is served: the broker cannot shut down while a stream holds a
     // reference to it.
     drop(node);
-    let outcome = forward(requests, (stream, answers), &task, &mut ending, revoked).await;
+    let outcome = forward(requests, (stream, answers), &task, &mut ending, (revoked, quota)).await;
     match outcome {
         Ok(true) => drop(task.send(Command::Leave(stream)).await),
         _ => drop(task.send(Command::Lost(stream)).await),
@@ -219,13 +222,22 @@ async fn forward(
     (stream, answers): (StreamId, &Answers),
     task: &mpsc::Sender<Command>,
     ending: &mut watch::Receiver<bool>,
-    revoked: impl Future<Output = Denied>,
+    (revoked, quota): (impl Future<Output = Denied>, StoreQuota),
 ) -> Result<bool, Status> {
     let (mut revoked, unread_probe) = (std::pin::pin!(revoked), Arc::new(Semaphore::new(1)));
     loop {
+        let admitted = async {
+            let Some(request) = requests.message().await? else { return Ok::<_, Status>(None) };
+            tokio::select! {
+                biased;
+                () = quota.admit(&request) => Ok(Some(request)),
+                // The member has disconnected, and will repeat the request.
+                () = answers.closed() => Ok(None),
+            }
+        };
         let request = tokio::select! {
             denied = &mut revoked => return Err(denied.into()),
-            request = requests.message() => request?,
+            request = admitted => request?,
             () = ended(ending) => return Err(reply_error::shutting_down()),
             // The queue's task has ended, because the queue was deleted.
             () = task.closed() => return Ok(false),

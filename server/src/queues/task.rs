@@ -36,6 +36,7 @@ pub(crate) mod supervisor;
 
 use dead_letters::Copied;
 use rate::RateLimit;
+pub(super) use settlements::REASON_BYTES_MAX;
 
 /// Maximum number of commands and events that are handled before the results are sent.
 const HANDLED_TOGETHER_MAX: usize = 256;
@@ -186,6 +187,8 @@ impl QueueTask {
             Command::CleanUp { partition, demands, is_holding_long } => {
                 let Some(led) = self.led.get_mut(&partition) else { return };
                 let is_abandoned = self.members.is_empty() && self.last_member.elapsed() >= ABANDONED_AFTER;
+                // A suspended queue has unread records because it cannot write dead letters.
+                let is_abandoned = is_abandoned && super::owner::may_write(&self.node, &self.queue.name);
                 let (is_full, high_watermark) = (led.share.records_free() == 0, led.end());
                 led.follow_log_start();
                 led.dispatcher.clean_up(CleanUp { is_abandoned, is_full, high_watermark, ..demands }, now());

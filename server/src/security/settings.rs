@@ -82,6 +82,7 @@ pub(super) async fn describe_access(
         exposure: gate.exposure(),
         recovered_ms: security.recovered_ms,
         callers: if mode == AccessMode::Login { Vec::new() } else { gate.unauthorized.list() },
+        warnings: super::warnings::list(node, &access),
     })
 }
 

@@ -260,6 +260,7 @@ fn queues(names: &Names) -> Vec<Row> {
     let queue = || names.queue.to_owned();
     let configs = vec![v1::ConfigChange { key: "attempts_max".to_owned(), value: Some("7".to_owned()) }];
     let unchanged = v1::ConfigChange { key: "attempts_max".to_owned(), value: None };
+    let long_hold = v1::ConfigChange { key: "retention_hold_ms".to_owned(), value: Some("8d".to_owned()) };
     let cancel = v1::RecordAction::Cancel.into();
     vec![
         row!("Queues/PutQueue", PutQueueRequest { name: "new".to_owned(), topic: named(names.topic) }
@@ -268,6 +269,8 @@ fn queues(names: &Names) -> Vec<Row> {
             -> PutQueueResponse, "alter group:emails", "read topic:orders"),
         row!("Queues/PutQueue", PutQueueRequest { name: queue(), configs: vec![unchanged] }
             -> PutQueueResponse, "describe group:emails", "describe topic:orders"),
+        row!("Queues/PutQueue", PutQueueRequest { name: queue(), configs: vec![long_hold] }
+            -> PutQueueResponse, "alter group:emails", "read topic:orders", "alter-configs topic:orders"),
         row!("Queues/DeleteQueue", DeleteQueueRequest { name: queue() } -> DeleteQueueResponse, "delete group:emails"),
         row!("Queues/ListQueues", ListQueuesRequest {} -> ListQueuesResponse, "describe group:emails")
             .shows("\"emails\""),

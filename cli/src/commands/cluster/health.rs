@@ -222,6 +222,9 @@ pub(super) async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Rep
     for (broker, access) in held.keys().zip(join_all(held.keys().map(|broker| admin.describe_access(*broker))).await) {
         access.into_iter().for_each(|access| findings.access(*broker, access));
     }
+    if let Some(broker) = held.keys().next() {
+        findings.warnings.extend(admin.security_warnings(*broker).await.unwrap_or_default());
+    }
     if let Some(text) = missing_majority(&cluster, &held.keys().copied().collect()) {
         findings.problem("cluster", text);
     }

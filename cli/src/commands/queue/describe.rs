@@ -31,6 +31,7 @@ impl Describe {
         let dead_letters = queues.dead_letters(listing, Instant::now() + LOOKUP_TIMEOUT).await;
         let summary = Summary { listing: listing.clone(), described: Some(described), dead_letters };
         output.line(heading(&summary).join("\n") + "\n", || list::object(&summary))?;
+        super::owner::print(&client.listed_queue(listing.clone())?, output).await?;
         partitions.write(output)?;
         output.heading("")?;
         if !members.is_empty() {

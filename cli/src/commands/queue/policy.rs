@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{QueueBuilder, QueueListing};
+use tidelog_client::{Name, QueueBuilder, QueueListing};
 use tidelog_proto::text::annotated_ms;
 
 use crate::commands::topic::configs::key_value;
@@ -67,6 +67,10 @@ pub(super) struct Policy {
 pub(crate) struct Alter {
     /// Name of the queue.
     queue: String,
+    /// User with whose permissions the queue reads its topic and writes dead letters. Naming another user than yourself
+    /// needs the permission alter on security.
+    #[arg(long, value_name = "USER")]
+    owner: Option<Name>,
     #[command(flatten)]
     policy: Policy,
     #[command(flatten)]
@@ -116,12 +120,19 @@ impl Policy {
 
 impl Alter {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
-        if self.policy == Policy::default() {
+        if self.policy == Policy::default() && self.owner.is_none() {
             return Err(UsageError::NothingToAlter.into());
         }
         self.policy.check()?;
         let client = self.connection.connect().await?;
         let before = client.queue(&self.queue).open().await?;
+        if let Some(owner) = &self.owner {
+            before.set_owner(owner).await?;
+            super::owner::print(&before, output).await?;
+            if self.policy == Policy::default() {
+                return Ok(());
+            }
+        }
         let after = self.policy.apply(client.queue(&self.queue)).open().await?;
         let (mut lines, mut changed) = (Vec::new(), json!({}));
         for (key, (value, _)) in &after.listing().configs {

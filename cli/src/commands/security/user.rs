@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use serde_json::json;
 use tidelog_client::{Credentials, Name, UserChange};
-use tidelog_proto::security::Secret;
+use tidelog_proto::security::{JWT_PREFIX, Secret};
 
 use super::cluster::SecretLocation;
 use super::password::{PasswordSource, shown};
@@ -32,12 +32,13 @@ pub(crate) enum UserCommand {
     },
     /// List the users.
     List(Connection),
-    /// Change the roles and certificates of a user, disable it, or end its sessions.
+    /// Change the roles, certificates and JWT subjects of a user, disable it, or end its sessions.
     #[command(
         override_usage = "tidelog user alter <NAME> <OPTIONS>",
         after_help = "Examples:
   tidelog user alter ana --add-role reader
-  tidelog user alter billing --add-certificate dns:billing.example.org"
+  tidelog user alter billing --add-certificate dns:billing.example.org
+  tidelog user alter billing --add-jwt system:serviceaccount:shop:billing"
     )]
     Alter {
         #[command(flatten)]
@@ -60,9 +61,9 @@ pub(crate) enum UserCommand {
     Delete(User),
     /// Recover from a lost admin password with the cluster secret. Run it on a broker's machine, while the broker runs.
     ///
-    /// The user gets a new password and the role admin, and loses its other roles, its rules, tokens and certificates.
-    /// It is created if it does not exist. The audit log records the reset, and `tidelog cluster health` shows it for a
-    /// week.
+    /// The user gets a new password and the role admin, and loses its other roles, its rules, tokens, certificates and
+    /// JWT subjects. It is created if it does not exist. The audit log records the reset, and `tidelog cluster health`
+    /// shows it for a week.
     #[command(override_usage = "tidelog user reset-admin [OPTIONS] --data-dir <DIR> [NAME]")]
     #[command(after_help = "Example:
   tidelog user reset-admin --data-dir /var/lib/tidelog")]
@@ -102,6 +103,12 @@ pub(crate) struct Changes {
     /// Remove the name of a certificate.
     #[arg(long, value_name = "dns:NAME|uri:URI")]
     remove_certificate: Vec<String>,
+    /// Let JWTs with this subject identify the user. The broker config `jwt_user_claim` names the claim.
+    #[arg(long, value_name = "SUBJECT", allow_hyphen_values = true)]
+    add_jwt: Vec<String>,
+    /// Remove the subject of JWTs.
+    #[arg(long, value_name = "SUBJECT", allow_hyphen_values = true)]
+    remove_jwt: Vec<String>,
     /// Refuse all credentials of the user.
     #[arg(long, conflicts_with = "enable")]
     disable: bool,
@@ -166,7 +173,13 @@ impl Changes {
         let removed =
             self.remove_certificate.into_iter().map(|name| UserChange::RemoveCertificate(certificate_name(&name)));
         let enabled = (self.enable || self.disable).then_some(UserChange::Enabled(self.enable));
-        roles.chain(added).chain(removed).chain(enabled).chain(self.end_sessions.then_some(UserChange::EndSessions))
+        let subjects = self
+            .add_jwt
+            .into_iter()
+            .map(UserChange::AddJwt)
+            .chain(self.remove_jwt.into_iter().map(UserChange::RemoveJwt));
+        let ended = self.end_sessions.then_some(UserChange::EndSessions);
+        roles.chain(added).chain(removed).chain(subjects).chain(enabled).chain(ended)
     }
 }
 
@@ -179,9 +192,12 @@ fn certificate_name(text: &str) -> String {
 }
 
 async fn list(connection: &Connection, options: Options) -> Result<Outcome, CommandError> {
-    let mut table = Table::new(&["USER", "ROLES", "STATE", "PASSWORD", "RULES", "CERTIFICATES"]);
+    let mut table = Table::new(&["USER", "ROLES", "STATE", "PASSWORD", "RULES", "CERTIFICATES", "JWT SUBJECTS"]);
     let joined = |texts: &[String]| or_dash((!texts.is_empty()).then(|| texts.join(",")));
-    for user in connection.admin().await?.list_users().await?.users {
+    for mut user in connection.admin().await?.list_users().await?.users {
+        let subjects: Vec<String> =
+            user.certificate_names.iter().filter_map(|name| name.strip_prefix(JWT_PREFIX)).map(str::to_owned).collect();
+        user.certificate_names.retain(|name| !name.starts_with(JWT_PREFIX));
         let object = json!({
             "type": "user",
             "user": user.name,
@@ -190,6 +206,7 @@ async fn list(connection: &Connection, options: Options) -> Result<Outcome, Comm
             "has_password": user.has_password,
             "rule_count": user.rules.len(),
             "certificate_names": user.certificate_names,
+            "jwt_subjects": subjects,
         });
         let state = if user.is_enabled { "enabled" } else { "disabled" }.to_owned();
         let password = if user.has_password { "yes" } else { "no" }.to_owned();
@@ -201,6 +218,7 @@ async fn list(connection: &Connection, options: Options) -> Result<Outcome, Comm
                 password,
                 user.rules.len().to_string(),
                 joined(&user.certificate_names),
+                joined(&subjects),
             ],
             object,
         );

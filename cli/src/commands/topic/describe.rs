@@ -2,12 +2,12 @@
 
 use clap::Args;
 use serde_json::{Value, json};
-use tidelog_client::{BrokerId, ConfigEntry, ConfigSource, PartitionDescription, TopicDescription};
+use tidelog_client::{BrokerId, ConfigEntry, ConfigSource, PartitionDescription, RetentionHold, TopicDescription};
 use tidelog_proto::text::{annotated_bytes, annotated_ms};
 
 use crate::error::CommandError;
 use crate::session::Connection;
-use crate::terminal::{ByteCount, Output, Table};
+use crate::terminal::{ByteCount, Output, Table, or_dash};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Describe {
@@ -19,13 +19,35 @@ pub(crate) struct Describe {
 
 impl Describe {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
-        let topic = self.connection.admin().await?.describe_topic_at_leaders(&self.topic).await?;
+        let admin = self.connection.admin().await?;
+        let topic = admin.describe_topic_at_leaders(&self.topic).await?;
+        let holds = admin.retention_holds(&self.topic).await?;
         let (text, object) = heading(&topic);
         output.line(text + "\n", || object)?;
         partitions_table(&topic).write(output)?;
         output.heading("")?;
+        if !holds.is_empty() {
+            holds_table(holds).write(output)?;
+            output.heading("")?;
+        }
         configs_table(&topic.configs).write(output)
     }
+}
+
+/// Lists the queues that keep unsettled records beyond the topic's retention.
+fn holds_table(holds: Vec<RetentionHold>) -> Table<3> {
+    let mut table = Table::new(&["QUEUE", "OWNER", "HOLD BEYOND RETENTION"]);
+    for RetentionHold { queue, owner, duration, is_suspended, .. } in holds {
+        let hold_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        let object =
+            json!({ "type": "hold", "queue": queue, "owner": owner, "hold_ms": hold_ms, "suspended": is_suspended });
+        let more = if is_suspended { "; suspended, so dead records stay until queue_hold_max_ms ends" } else { "" };
+        table.row(
+            [queue.unwrap_or_else(|| "(hidden)".to_owned()), or_dash(owner), annotated_ms(hold_ms) + more],
+            object,
+        );
+    }
+    table
 }
 
 /// Returns the summary of a topic, as text and as a JSON object.

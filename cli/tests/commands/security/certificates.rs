@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{logged_in, private, secured_in};
-use crate::broker::{free_addresses, serve};
+use crate::broker::{Broker, free_addresses, serve};
 use crate::process::{Process, poll};
-use crate::shell::Run;
+use crate::shell::{Run, Shell};
 
 const EC: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
 
@@ -126,7 +126,7 @@ fn jwts_are_checked_with_keys_from_an_https_address() {
     let configs = format!("jwt_issuer=me jwt_audience=tidelog jwt_keys=https://{issuer}/keys jwt_roles_claim=roles");
     let mut command = serve(&path.join("data"), &format!("admin_password_file={password} {configs}"));
     command.env("SSL_CERT_FILE", path.join("ca.pem"));
-    let broker = crate::broker::Broker::start_by(command, dir);
+    let broker = Broker::start_by(command, dir);
 
     let whoami = |token: &str| -> Run { broker.shell(&format!("token={token}")).run("whoami") };
     let claims =
@@ -137,6 +137,76 @@ fn jwts_are_checked_with_keys_from_an_https_address() {
         assert!(run.stdout.starts_with("logged in as ana (roles: reader) by jwt"), "{run:?}");
         let forged = format!("{}.{}", admin.rsplit_once('.').unwrap().0, valid.rsplit_once('.').unwrap().1);
         whoami(&forged).is_refused("invalid");
-        whoami(&jwt(path, key, &claims("offline_access"))).is_refused("invalid");
+        whoami(&jwt(path, key, &claims("offline_access"))).is_refused("gives no access");
     }
+}
+
+/// Starts a broker that accepts the JWTs of `ec.key`, and returns it with the shell of its admin.
+fn with_issuer() -> (Broker, Shell) {
+    let dir = TempDir::new().unwrap();
+    issue(dir.path(), ("ca", "ec"), EC, "IP:127.0.0.1");
+    let public = sh(dir.path(), "openssl pkey -in ec.key -pubout -outform DER");
+    let [x, y] = [&public[27..59], &public[59..]].map(|number| BASE64.encode(number));
+    let key = json!({ "kty": "EC", "kid": "ec", "crv": "P-256", "x": x, "y": y });
+    private(dir.path(), "keys", json!({ "keys": [key] }).to_string());
+    let broker = secured_in(dir, "jwt_issuer=me jwt_audience=tidelog jwt_keys=DIR/keys jwt_roles_claim=roles log=info");
+    let admin = logged_in(broker.shell(""));
+    (broker, admin)
+}
+
+fn bearer(broker: &Broker, subject: &str, roles: &Value) -> Shell {
+    let claims = json!({ "iss": "me", "aud": "tidelog", "exp": 9_999_999_999_u64, "sub": subject, "roles": roles });
+    broker.shell(&format!("token={}", jwt(broker.dir.path(), "ec", &claims)))
+}
+
+/// The issuer's user `admin` was the cluster's admin.
+#[test]
+fn a_jwt_stands_for_a_stored_user_only_if_its_subject_is_linked() {
+    let (broker, admin) = with_issuer();
+    admin.done("user create billing --role writer --no-password");
+    for (subject, roles) in [("admin", json!([])), ("admin", json!(["reader"])), ("billing", json!([]))] {
+        bearer(&broker, subject, &roles).refuses("whoami", "--add-jwt");
+    }
+    let subject = "system:serviceaccount:shop:billing";
+    let billing = bearer(&broker, subject, &Value::Null);
+    billing.refuses("whoami", "--add-jwt");
+    sh(broker.dir.path(), &format!("grep -q '{subject}.* is linked to no user' log"));
+    admin.done(&format!("user alter billing --add-jwt {subject}"));
+    assert!(billing.done("whoami").starts_with("logged in as billing (roles: writer) by jwt"));
+    let listed = admin.json("user list", "user").remove(1);
+    assert_eq!((&listed["jwt_subjects"], &listed["certificate_names"]), (&json!([subject]), &json!([])));
+    admin.refuses(&format!("user alter admin --add-jwt {subject}"), "identifies user billing");
+    admin.done("user alter billing --disable");
+    bearer(&broker, subject, &json!(["reader"])).refuses("whoami", "invalid");
+    admin.done(&format!("user alter billing --enable --remove-jwt {subject}"));
+    billing.refuses("whoami", "--add-jwt");
+}
+
+/// Only subjects that were valid names of users were accepted, and only lists of plain roles.
+#[test]
+fn subjects_and_roles_of_common_issuers_are_accepted() {
+    let (broker, admin) = with_issuer();
+    for (subject, roles) in [("auth0|65a1", json!(["reader"])), ("-Ab_C", json!("reader")), ("ana", json!(["/reader"]))]
+    {
+        assert!(bearer(&broker, subject, &roles).done("whoami").contains("(roles: reader)"), "{subject}");
+    }
+
+    // A queue of such a caller uses the roles of the JWT, and follows a later link.
+    admin.done("role create team-a --prefix a.");
+    admin.done("topic create a.orders -p 1");
+    bearer(&broker, "auth0|65a1", &json!("team-a")).done("queue create a.jobs --topic a.orders");
+    let suspension = || admin.json("queue describe a.jobs", "owner")[0]["suspension"].clone();
+    assert_eq!(suspension(), Value::Null);
+    admin.done("user create left --no-password");
+    admin.done("user alter left --disable --add-jwt auth0|65a1");
+    assert_eq!(suspension(), "its owner left is disabled");
+}
+
+/// SIGHUP killed a broker without TLS, and systemd left it down.
+#[test]
+fn a_broker_with_nothing_to_reload_survives_sighup() {
+    let broker = secured_in(TempDir::new().unwrap(), "log=info");
+    broker.signal(Signal::HUP);
+    poll("the signal is logged", || sh(broker.dir.path(), "grep 'nothing to reload' log || true").first().map(drop));
+    assert_eq!(broker.end(Signal::TERM).0, 0);
 }

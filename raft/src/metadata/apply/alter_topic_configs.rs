@@ -4,18 +4,25 @@ use std::sync::Arc;
 
 use tidelog_proto::ids::TopicId;
 
-use super::{Applied, MetadataError, MetadataOutcome, MetadataState, check_configs_bytes};
+use super::{Applied, MetadataError, MetadataOutcome, MetadataState, check_configs_bytes, version_needed};
 use crate::metadata::Topic;
 use crate::metadata::command::ConfigChange;
+use crate::metadata::state::Cluster;
 
 impl MetadataState {
-    pub(super) fn alter_topic_configs(&mut self, topic_id: TopicId, changes: &[ConfigChange]) -> Applied {
+    pub(super) fn alter_topic_configs(
+        &mut self,
+        cluster: Cluster,
+        topic_id: TopicId,
+        changes: &[ConfigChange],
+    ) -> Applied {
         let mut topic = Arc::clone(self.changeable_topic(topic_id)?);
         if changes.is_empty() {
             return Err(MetadataError::NoChanges);
         }
         check_configs_bytes(changes)?;
         let configs = topic.configs.altered(changes)?;
+        cluster.require(version_needed(changes))?;
         if configs == topic.configs {
             return Ok(MetadataOutcome::Unchanged);
         }

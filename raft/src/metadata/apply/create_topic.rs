@@ -21,6 +21,7 @@ impl MetadataState {
         MetadataLimit::Partitions.check(self.partition_count + command.assignments.len())?;
         check_configs_bytes(&command.configs)?;
         let configs = TopicConfigs::default().altered(&command.configs)?;
+        cluster.require(super::version_needed(&command.configs))?;
         let first = command.assignments.first().ok_or(MetadataError::NoPartitions)?;
         MetadataLimit::ReplicasPerPartition.check(first.brokers.len())?;
         let first_partition = PartitionId::new(0);

@@ -3,24 +3,36 @@
 use std::sync::Arc;
 
 use tidelog_proto::group::GroupId;
+use tidelog_proto::security::Name;
 
 use super::{MetadataError, MetadataLimit, MetadataOutcome, MetadataState, check_configs_bytes};
 use crate::metadata::command::PutQueue;
+use crate::metadata::security::SecurityError;
 use crate::metadata::state::Cluster;
 use crate::metadata::{ClusterVersion, Queue, QueueConfigs};
 use crate::queues::QueueNumber;
 
 impl MetadataState {
-    /// Creates a queue, or changes the configs of an existing one.
+    /// Creates a queue, or changes the configs and the owner of an existing one.
     pub(super) fn put_queue(&mut self, cluster: Cluster, command: &PutQueue) -> Result<MetadataOutcome, MetadataError> {
         cluster.require(ClusterVersion::SECOND)?;
         check_configs_bytes(&command.configs)?;
+        if let Some(owner) = &command.owner {
+            cluster.require(ClusterVersion::THIRD)?;
+            if owner.jwt_subject.is_none() && !self.security.users.contains_key(&owner.user) {
+                return Err(SecurityError::UnknownUser(owner.user.clone()).into());
+            }
+        }
         let name = &command.name;
         let queue = match self.queues.get(name) {
             Some(queue) if queue.topic_id != command.topic_id => {
                 return Err(MetadataError::QueueExists { name: name.clone() });
             }
-            Some(queue) => Queue { configs: queue.configs.altered(&command.configs)?, ..Queue::clone(queue) },
+            Some(queue) => Queue {
+                configs: queue.configs.altered(&command.configs)?,
+                owner: command.owner.clone().or_else(|| queue.owner.clone()),
+                ..Queue::clone(queue)
+            },
             None => {
                 MetadataLimit::Queues.check(self.queues.len() + 1)?;
                 let starts = self.queues.values().map(|queue| queue.starts.len()).sum::<usize>();
@@ -42,6 +54,7 @@ impl MetadataState {
                     starts: command.starts.clone(),
                     dead_letter_topic: command.dead_letter_topic,
                     configs,
+                    owner: command.owner.clone(),
                 }
             }
         };
@@ -51,6 +64,15 @@ impl MetadataState {
         let queue = Arc::new(queue);
         Arc::make_mut(&mut self.queues).insert(name.clone(), Arc::clone(&queue));
         Ok(MetadataOutcome::QueuePut(queue))
+    }
+
+    /// Marks the owner of a deleted user's queues as deleted.
+    pub(super) fn disown_queues(&mut self, user: &Name) {
+        let is_owned = |queue: &Queue| queue.owner.as_ref().is_some_and(|owner| owner.user == *user);
+        for mut queue in self.queues().filter(|queue| is_owned(queue)).cloned().collect::<Vec<_>>() {
+            Arc::make_mut(&mut queue).owner.iter_mut().for_each(|owner| owner.is_deleted = true);
+            Arc::make_mut(&mut self.queues).insert(queue.name.clone(), queue);
+        }
     }
 
     /// Deletes a queue. The leaders of its topic's partitions remove the delivery state.

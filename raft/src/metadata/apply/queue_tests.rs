@@ -3,9 +3,13 @@
 
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::PartitionId;
+use tidelog_proto::security::Name;
 
-use super::test_commands::{Cluster, add_partitions, create, delete, delete_queue, format, put_queue, register, set};
-use crate::metadata::{ClusterVersion, MetadataCommand, MetadataError, MetadataOutcome};
+use super::test_commands::{
+    Cluster, add_partitions, create, delete, delete_queue, format, put_queue, register, set, topic, topic_id,
+};
+use crate::metadata::security::monitor;
+use crate::metadata::{ClusterVersion, MetadataCommand, MetadataError, MetadataOutcome, QueueOwner};
 
 fn of_version_2() -> Cluster {
     let mut cluster = Cluster::of(2);
@@ -62,4 +66,23 @@ fn queues_need_a_topic_its_partitions_and_cluster_version_2() {
     }
     let refused = older.apply(&put_queue("mails", 1, &[0], &[]));
     assert!(matches!(refused, Err(MetadataError::NeedsClusterVersion { .. })), "{refused:?}");
+}
+
+#[test]
+fn owners_and_the_limit_of_holds_need_cluster_version_3() {
+    let (mut cluster, user) = (of_version_2(), Name::new("ana").unwrap());
+    let MetadataCommand::PutQueue(mut owned) = put_queue("mails", 1, &[], &[]) else { unreachable!() };
+    let jwt_subject = Some("ana".to_owned());
+    owned.owner = Some(QueueOwner { user, jwt_subject, jwt_roles: [monitor()].into(), is_deleted: false });
+    let changes = vec![set("queue_hold_max_ms", "0")];
+    let mut limited = topic(3, "limited", &[&[1]]);
+    limited.configs.clone_from(&changes);
+    for command in [
+        MetadataCommand::PutQueue(owned),
+        MetadataCommand::AlterTopicConfigs { topic_id: topic_id(1), changes },
+        MetadataCommand::CreateTopic(limited),
+    ] {
+        let refused = cluster.apply(&command);
+        assert!(matches!(refused, Err(MetadataError::NeedsClusterVersion { needs: ClusterVersion::THIRD, .. })));
+    }
 }

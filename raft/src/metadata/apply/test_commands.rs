@@ -134,6 +134,7 @@ pub(crate) fn alter(topic: u32, changes: &[ConfigChange]) -> MetadataCommand {
 /// Builds a `PutQueue` command that uses `topic` both as the source and as the dead-letter topic.
 pub(crate) fn put_queue(name: &str, topic: u32, starts: &[u64], configs: &[ConfigChange]) -> MetadataCommand {
     MetadataCommand::PutQueue(PutQueue {
+        owner: None,
         name: GroupId::new(name).unwrap(),
         topic_id: topic_id(topic),
         starts: starts.iter().copied().map(Offset::new).collect(),

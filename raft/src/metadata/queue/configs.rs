@@ -102,7 +102,8 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
     key("result_retention_ms", number(0, 7 * DAY_MS), "3600000",
         "How long the result of a task is kept."),
     key("retention_hold_ms", number(0, 3_650 * DAY_MS), "604800000",
-        "How long unsettled records are kept beyond the topic's `retention_ms`; 0 lets retention delete them."),
+        "How long unsettled records are kept beyond the topic's `retention_ms`; 0 lets retention delete them. The \
+         topic's `queue_hold_max_ms` limits it."),
     key("ttl_ms", limit(SECOND_MS, 3_650 * DAY_MS), "none",
         "Time from the append of a record until it expires."),
     key("unsettled_max", number(10, 100_000), "50000",
@@ -193,6 +194,13 @@ impl QueueConfigs {
         self.set.get(key.name).map_or(key.default, String::as_str)
     }
 
+    /// Returns the effective `retention_hold_ms`.
+    #[must_use]
+    pub fn retention_hold(&self) -> Duration {
+        let hold_ms = find("retention_hold_ms").and_then(|key| self.in_force(&key).parse().ok());
+        Duration::from_millis(hold_ms.unwrap_or(0))
+    }
+
     /// Returns the effective configs. Each call compiles the filter, so callers should cache the result.
     #[must_use]
     pub fn policy(&self) -> QueuePolicy {
@@ -215,7 +223,7 @@ impl QueueConfigs {
             rate: text("rate").parse().ok(),
             reconnect_timeout: time("reconnect_timeout_ms"),
             result_retention: time("result_retention_ms"),
-            retention_hold: time("retention_hold_ms"),
+            retention_hold: self.retention_hold(),
             ttl: limit("ttl_ms"),
             unsettled_max: text("unsettled_max").parse().unwrap_or(0),
         }

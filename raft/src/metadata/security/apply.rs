@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::scram::Verifier;
-use tidelog_proto::security::{AccessMode, Grantee, Name, Rule};
+use tidelog_proto::security::{AccessMode, Grantee, JWT_PREFIX, Name, Rule, is_jwt_subject};
 
 use super::{
     JoinToken, Role, Security, SecurityCommand, SecurityError, Token, User, UserChange, admin, built_in_roles,
@@ -30,6 +30,7 @@ impl Security {
         if next != *self {
             next.version += 1;
             next.index_certificates();
+            next.index_jwt_namesakes();
             next.check_limits()?;
         }
         Ok(next)
@@ -114,7 +115,9 @@ impl Security {
         for name in &change.add_certificate_names {
             let is_dns = name.strip_prefix("dns:").is_some_and(|host| *host == host.to_ascii_lowercase());
             let is_text = name.bytes().all(|byte| byte.is_ascii_graphic());
-            if !(is_dns || name.starts_with("uri:"))
+            if let Some(subject) = name.strip_prefix(JWT_PREFIX) {
+                is_jwt_subject(subject).then_some(()).ok_or(SecurityError::JwtSubject)?;
+            } else if !(is_dns || name.starts_with("uri:"))
                 || !is_text
                 || !(5..=CERTIFICATE_NAME_BYTES_MAX).contains(&name.len())
             {
@@ -181,7 +184,7 @@ impl Security {
             ("rules", 10_000, rules.sum()),
             ("roles of all users and tokens together", 30_000, held.sum()),
             ("verifiers of a password", 2, users().map(|user| user.verifiers.len()).max().unwrap_or(0)),
-            ("certificate names", 5000, self.certificates.len()),
+            ("certificate names and JWT subjects", 5000, self.certificates.len()),
             ("tokens", 20_000, self.tokens.len()),
             ("tokens of one user", 100, tokens_by_user.into_values().max().unwrap_or(0)),
             (

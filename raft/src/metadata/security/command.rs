@@ -100,8 +100,11 @@ pub enum SecurityError {
     /// The name of a certificate is malformed.
     #[error("the name of a certificate must be dns:NAME in lower case, or uri:URI, with at most 256 characters")]
     CertificateName,
-    /// The name of a certificate identifies another user.
-    #[error("this certificate name identifies user {0}")]
+    /// The subject of a JWT is malformed.
+    #[error("the subject of a JWT must have 1 to 255 bytes, and no control characters")]
+    JwtSubject,
+    /// The name of a certificate, or the subject of a JWT, identifies another user.
+    #[error("this certificate name or JWT subject identifies user {0}")]
     CertificateTaken(Name),
     /// The join token cannot be used.
     #[error(
@@ -134,6 +137,7 @@ impl SecurityError {
             Self::BuiltIn(_)
             | Self::RoleNotHeld { .. }
             | Self::CertificateName
+            | Self::JwtSubject
             | Self::LoginNeedsSecret
             | Self::Limit { .. } => ErrorCode::InvalidRequest,
         }

@@ -186,3 +186,32 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn only_users_from_before_version_3_without_other_credentials_are_namesakes_of_jwts() {
+    let mut state = formatted(ClusterVersion::SECOND);
+    let verifiers = Verifier::all_of(&Secret::new("a long password")).unwrap();
+    apply(&mut state, SecurityCommand::Initialize { verifiers }).unwrap();
+    apply(&mut state, create("ana", &[])).unwrap();
+    apply(&mut state, create("billing", &[])).unwrap();
+    let token = Token { user: name("billing"), hash: [7; 32], roles: [].into(), expires_ms: 9, description: "".into() };
+    apply(&mut state, SecurityCommand::CreateToken { id: 5, token, now_ms: 1 }).unwrap();
+    let subjects = BTreeSet::from(["jwt:a|1".to_owned()]);
+    let link = SecurityCommand::AlterUser(UserChange { add_certificate_names: subjects.clone(), ..unchanged("ana") });
+    assert!(matches!(apply(&mut state, link.clone()), Err(MetadataError::NeedsClusterVersion { .. })));
+    assert!(state.security().users.values().all(|user| !user.needs_jwt_link), "0.2.0 cannot read the field");
+
+    apply_any(&mut state, &MetadataCommand::SetClusterVersion { cluster_version: ClusterVersion::THIRD }).unwrap();
+    apply(&mut state, SecurityCommand::DeleteToken { id: 5 }).unwrap();
+    apply(&mut state, create("new", &[])).unwrap();
+    let accepted = |state: &MetadataState| {
+        let subjects = ["admin", "ana", "billing", "new", "a|1"].into_iter();
+        subjects.filter(|subject| state.security().user_of_jwt(subject).is_some()).collect::<Vec<_>>()
+    };
+    assert_eq!(accepted(&state), ["ana"]);
+    apply(&mut state, link).unwrap();
+    assert_eq!(accepted(&state), ["a|1"]);
+    let unlink = UserChange { remove_certificate_names: subjects, ..unchanged("ana") };
+    apply(&mut state, SecurityCommand::AlterUser(unlink)).unwrap();
+    assert!(accepted(&state).is_empty());
+}

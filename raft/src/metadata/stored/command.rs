@@ -71,7 +71,7 @@ stored_structs! {
         broker_id, address, rack, directory_id, boot_counter, boot_id, cluster_version_max
     }
     CreateTopic = CreateTopic { topic_id, name, internal, assignments, configs, replicas_wanted }
-    PutQueue = PutQueue { name, topic_id, starts, dead_letter_topic, configs }
+    PutQueue = PutQueue { name, topic_id, starts, dead_letter_topic, configs, owner }
     Assignment = Assignment { [brokers = broker_ids] }
     ConfigChange = Config { key, value }
 }

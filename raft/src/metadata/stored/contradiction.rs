@@ -132,7 +132,8 @@ impl MetadataState {
         let mut numbers = BTreeSet::new();
         for queue in self.queues() {
             let is_issued = queue.number.get() <= self.last_queue && numbers.insert(queue.number);
-            let is_supported = self.cluster_version() >= Some(ClusterVersion::SECOND);
+            let needs = if queue.owner.is_some() { ClusterVersion::THIRD } else { ClusterVersion::SECOND };
+            let is_supported = self.cluster_version() >= Some(needs);
             if !is_issued || !is_supported || self.topic(queue.topic_id).is_none() {
                 return Err(Contradiction::Queue { name: queue.name.clone() });
             }

@@ -69,7 +69,7 @@ stored_structs! {
 }
 
 stored_entries! {
-    name: Name => User = User { roles, verifiers, enabled, generation, certificate_names, rules, quota }
+    name: Name => User = User { roles, verifiers, enabled, generation, certificate_names, rules, quota, needs_jwt_link }
     name: Name => Role = Role { rules }
     id: u64 => JoinToken = JoinToken { broker_id, expires_ms }
 }
@@ -148,6 +148,7 @@ impl Stored<messages::Security> for Security {
             return Err(StoredError::Field { field });
         }
         security.index_certificates();
+        security.index_jwt_namesakes();
         Ok(security)
     }
 }

@@ -12,7 +12,7 @@ use super::{Stored, StoredEntry, StoredError, decode, messages, stored_entries, 
 use crate::metadata::state::Cluster;
 use crate::metadata::{
     Broker, ClusterVersion, ConfigChange, DeletedTopic, MetadataLimit, MetadataState, Partition, Queue, QueueConfigs,
-    RemovedBroker, Topic, TopicConfigs,
+    QueueOwner, RemovedBroker, Topic, TopicConfigs,
 };
 
 /// Maximum size of a snapshot in bytes. It suffices even for a cluster that has reached all metadata limits.
@@ -116,7 +116,8 @@ fn decode_entries<K: Ord, V: StoredEntry<K, M>, M: Message + Default>(
 stored_structs! {
     Cluster = Cluster { [id = cluster_id] [version = cluster_version] }
     Topic = Topic { [id = topic_id] name, internal, replication_factor, partitions, configs, replicas_wanted }
-    Queue = Queue { number, name, topic_id, starts, dead_letter_topic, configs }
+    Queue = Queue { number, name, topic_id, starts, dead_letter_topic, configs, owner }
+    QueueOwner = QueueOwner { user, jwt_subject, jwt_roles, is_deleted }
 }
 
 stored_entries! {

@@ -271,6 +271,7 @@ fn snapshot_of_a_cluster_at_its_limits_fits() {
             starts: vec![Offset::MAX; usize::try_from(starts / count).unwrap()],
             dead_letter_topic: Some(topic_id(2)),
             configs: QueueConfigs::default(),
+            owner: None,
         };
         queues.insert(queue.name.clone(), Arc::new(queue));
     }

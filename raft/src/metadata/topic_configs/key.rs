@@ -116,6 +116,10 @@ topic_config_keys! {
     MinCompactionLagMs = "min_compaction_lag_ms", Some("milliseconds"),
         ConfigKind::Number { min: 0, max: NUMBER_MAX }, ConfigValue::Number(0),
         "Minimum age of a segment's last record before the segment is compacted.";
+    QueueHoldMaxMs = "queue_hold_max_ms", Some("milliseconds"),
+        ConfigKind::NumberOrNone { min: 0, max: NUMBER_MAX }, ConfigValue::Unlimited,
+        "Maximum time for which queues keep records beyond retention_ms; after it, retention deletes even unsettled \
+         records. With none, a queue's retention_hold_ms above 7 days needs the permission alter-configs on the topic.";
     RetentionBytes = "retention_bytes", Some("bytes"),
         ConfigKind::NumberOrNone { min: 0, max: NUMBER_MAX }, ConfigValue::Unlimited,
         "How many bytes of records a partition keeps; older segments are deleted. Only whole segments are deleted, so a \

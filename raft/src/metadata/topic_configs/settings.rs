@@ -26,6 +26,8 @@ pub struct TopicSettings {
     pub min_cleanable_dirty_ratio: f64,
     /// Minimum age of a segment's last record before the segment is compacted.
     pub min_compaction_lag_ms: u64,
+    /// Maximum time for which queues keep records beyond `retention_ms`; `None` for no limit.
+    pub queue_hold_max_ms: Option<u64>,
     /// Size-based retention keeps at least this many bytes of each partition; `None` disables it.
     pub retention_bytes: Option<u64>,
     /// Minimum time that records are kept; `None` keeps them forever.
@@ -73,6 +75,7 @@ impl TopicConfigs {
             index_interval_bytes: small(TopicConfigKey::IndexIntervalBytes),
             min_cleanable_dirty_ratio: share(value(TopicConfigKey::MinCleanableDirtyRatio)),
             min_compaction_lag_ms: number(TopicConfigKey::MinCompactionLagMs),
+            queue_hold_max_ms: limit(value(TopicConfigKey::QueueHoldMaxMs)),
             retention_bytes: limit(value(TopicConfigKey::RetentionBytes)),
             retention_ms: limit(value(TopicConfigKey::RetentionMs)),
             segment_bytes: number(TopicConfigKey::SegmentBytes),

@@ -70,6 +70,7 @@ fn bounds_and_defaults_match_the_documentation() {
         ("index_interval_bytes", "4096", "a whole number from 512 to 67108864"),
         ("min_cleanable_dirty_ratio", "0.5", "a number from 0 to 1 of at most 6 decimals"),
         ("min_compaction_lag_ms", "0", "a whole number from 0 to 9223372036854775807"),
+        ("queue_hold_max_ms", "none", "a whole number from 0 to 9223372036854775807, or none"),
         ("retention_bytes", "none", "a whole number from 0 to 9223372036854775807, or none"),
         ("retention_ms", "604800000", "a whole number from 0 to 9223372036854775807, or none"),
         ("segment_bytes", "1073741824", "a whole number from 512 to 2147483648"),

@@ -11,6 +11,7 @@ use crate::access::Access;
 use crate::access::permission::DescribeTopic;
 use crate::admin::checks::{check_count, find_topic};
 use crate::admin::describe;
+use crate::queues::holds;
 use crate::replicas::Node;
 
 pub(crate) async fn list_topics(
@@ -63,6 +64,7 @@ fn description(node: &Node, access: &Access, topic: &Topic) -> v1::TopicDescript
         partitions: partitions.collect(),
         configs: topic.configs.describe(&node.config.topic).filter(|_| sees_configs).map(v1::Config::from).collect(),
         replicas_wanted: topic.replicas_wanted,
+        holds: holds::list(node, access, topic),
     }
 }
 

@@ -30,6 +30,7 @@ use crate::admin::describe;
 use crate::admin::topics::create::create;
 use crate::fetch::list_offsets::list_offsets;
 use crate::queues::commands::Command;
+use crate::queues::{holds, owner};
 use crate::replicas::Node;
 use crate::reply_error::{overloaded, status};
 
@@ -73,7 +74,7 @@ async fn existing(node: &Node, permit: &Permit<impl Permission<Target = GroupId>
     state.borrow().queue(name).cloned().ok_or_else(|| unknown(name.as_str()))
 }
 
-/// Creates a queue, or changes its configs.
+/// Creates a queue, or changes its configs or its owner.
 pub(super) async fn put_queue(
     node: &Node,
     access: &Access,
@@ -89,12 +90,15 @@ pub(super) async fn put_queue(
     let (created, mut skipped) = (state.queue(&name).is_none(), 0);
     let configs =
         request.configs.iter().map(|change| canonical_queue_config(&change.key, change.value.clone())).collect();
+    let topics = owner::Topics::after(&state, &name, &selector, &request);
+    let owner = topics.as_ref().map(|topics| topics.owner(&state, access, request.owner.as_deref(), created));
     let mut command = PutQueue {
         name: name.clone(),
         topic_id: TopicId::new([0; 16]),
         starts: Vec::new(),
         dead_letter_topic: None,
         configs,
+        owner: owner.transpose()?.flatten(),
     };
     // Clients open an existing queue with this call, which then changes nothing.
     let is_unchanged = state.queue(&name).is_some_and(|queue| {
@@ -107,6 +111,10 @@ pub(super) async fn put_queue(
         None => describe::topic::<DescribeTopic>(&state, access, &selector)?.0.clone(),
     };
     command.topic_id = topic.id;
+    if let Some((topics, owner)) = topics.zip(command.owner.as_ref()).filter(|_| permit.is_some()) {
+        topics.authorize(state.security(), access, owner)?;
+    }
+    holds::authorize(node, &state, access, &command, &topic)?;
     // Validate first, so that a request with invalid configs does not leave a dead-letter topic behind.
     state.validate(&MetadataCommand::PutQueue(command.clone())).map_err(|error| v1::Error::from(&error))?;
     if let Some(permit) = permit.as_ref().filter(|_| created) {
@@ -148,7 +156,7 @@ async fn put_dead_letter_queue(
     propose(
         node,
         permit,
-        &MetadataCommand::PutQueue(PutQueue { name, topic_id, starts, dead_letter_topic: None, configs }),
+        &MetadataCommand::PutQueue(PutQueue { name, topic_id, starts, dead_letter_topic: None, configs, owner: None }),
     )
     .await
 }
@@ -348,5 +356,7 @@ fn listing(state: &MetadataState, queue: &Queue) -> v1::QueueListing {
         topic: topic(queue.topic_id).unwrap_or_default(),
         dead_letter_topic: queue.dead_letter_topic.and_then(topic),
         configs: QUEUE_CONFIGS.iter().map(config).collect(),
+        owner: queue.owner.as_ref().map(|owner| owner.user.to_string()),
+        suspension: owner::suspension(state, queue),
     }
 }

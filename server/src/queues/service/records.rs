@@ -177,7 +177,12 @@ pub(super) async fn wait(
         };
         match queue.visit(look).await? {
             (.., Some(original), _) => offset = original,
-            (.., Some(changed)) => drop(timeout_at(deadline, changed).await),
+            (.., Some(changed)) => {
+                drop(timeout_at(deadline, changed).await);
+                // The caller may have lost its permissions while it waited.
+                let (found, ..) = task::<ReadGroup>(node, access, &request.queue).await?;
+                readable::<DescribeTopic>(node, access, &found)?;
+            }
             (status, failure, entry, None, None) => {
                 let respond = move |reader: &RecordReader| {
                     let (log, since_ms) =

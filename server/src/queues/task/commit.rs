@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::dead_letters::{self, Copied};
 use super::{Done, QueueTask, RETRY};
 use crate::queues::dispatcher::{DeadRecord, Now};
+use crate::queues::owner;
 use crate::queues::partition::now;
 
 /// The maximum number of dead letters in flight for a partition.
@@ -95,6 +96,10 @@ impl QueueTask {
         led.activity.is_copying = true;
         let (node, reader) = (Arc::clone(&self.node), led.reader.clone());
         self.start(number, async move {
+            if !owner::may_write(&node, &reader.queue) {
+                sleep(RETRY).await;
+                return Some(Done::Copied(Copied::Below(0)));
+            }
             let copied = dead_letters::copy(&node, &reader, dead, topic_id, writer).await;
             if let Copied::Failed(error) = &copied {
                 tracing::warn!(queue = %reader.queue, partition = %number, error, "dead letter not written, will retry");

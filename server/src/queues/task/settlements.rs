@@ -18,7 +18,7 @@ use crate::queues::partition::{MessageNumber, Waiter, now};
 use crate::reply_error::overloaded;
 
 /// Maximum length, in bytes, of the reason that a member gives for a failure. Longer reasons are truncated.
-const REASON_BYTES_MAX: usize = 256;
+pub(crate) const REASON_BYTES_MAX: usize = 256;
 
 /// Once this many requests are waiting for commits in a partition, a settlement that would have to be deferred is
 /// rejected instead.

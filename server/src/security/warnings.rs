@@ -1,0 +1,67 @@
+//! Finds settings that still work but should be changed, for `tidelog cluster health`.
+
+use tidelog_proto::security::{AccessMode, Operation, Resource};
+use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue};
+
+use crate::access::Access;
+use crate::queues::{holds, owner};
+use crate::replicas::Node;
+
+/// How many users or queues a warning names.
+const NAMED_MAX: usize = 5;
+
+/// Returns the warnings, each with its remedy. They name only the users and queues that the caller may describe.
+pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
+    let state = node.metadata.state().borrow().clone();
+    let security = state.security();
+    let upgrade =
+        if state.cluster_version() < Some(ClusterVersion::THIRD) { "tidelog cluster upgrade, then " } else { "" };
+    let mut warnings = Vec::new();
+    if security.mode != AccessMode::Open {
+        let remedy = format!("for each, run: {upgrade}tidelog queue alter QUEUE --owner USER");
+        let is_privileged =
+            |queue: &Queue| queue.dead_letter_topic.is_some() || queue.configs.retention_hold() > holds::UNASKED_MAX;
+        warnings.extend(queues(&state, access, |queue| queue.owner.is_none() && is_privileged(queue)).map(|names| {
+            format!(
+                "queues without an owner write dead letters and hold records whatever the rules say ({names}); {remedy}"
+            )
+        }));
+        let verb = if security.mode == AccessMode::Login { "are" } else { "would be" };
+        warnings.extend(queues(&state, access, |queue| owner::lacking(&state, queue).is_some()).map(|names| {
+            format!(
+                "queues {verb} suspended because their owners lack permissions ({names}); restore these, or {remedy}"
+            )
+        }));
+    }
+    if node.config.jwt_issuer.is_some() && !upgrade.is_empty() {
+        warnings.push(format!(
+            "a JWT with the name of a user that has a password, token or certificate is refused; to link them, run: \
+             {upgrade}tidelog user alter NAME --add-jwt SUBJECT"
+        ));
+    }
+    let sees_users = access.may(Operation::Describe, Resource::Security);
+    let namesakes = security.jwt_namesakes().iter().filter(|_| node.config.jwt_issuer.is_some());
+    warnings.extend(listed(namesakes.map(|name| (name.as_str(), sees_users))).map(|names| {
+        let remedy = format!("for each, run: {upgrade}tidelog user alter NAME --add-jwt SUBJECT");
+        format!("JWTs stand for users by their name alone ({names}); {remedy}")
+    }));
+    warnings
+}
+
+fn queues(state: &MetadataState, access: &Access, is_meant: impl Fn(&Queue) -> bool) -> Option<String> {
+    let names = state.queues().filter(|queue| is_meant(queue)).map(|queue| queue.name.as_str());
+    listed(names.map(|name| (name, access.sees_group(name))))
+}
+
+/// Lists some of the names that are visible, and counts the others. Returns `None` if there are no names.
+fn listed<'a>(names: impl Iterator<Item = (&'a str, bool)>) -> Option<String> {
+    let names: Vec<_> = names.collect();
+    let named: Vec<&str> =
+        names.iter().filter_map(|(name, is_seen)| is_seen.then_some(*name)).take(NAMED_MAX).collect();
+    match (named.join(", "), names.len() - named.len()) {
+        _ if names.is_empty() => None,
+        (named, 0) => Some(named),
+        (named, more) if named.is_empty() => Some(format!("{more} in all")),
+        (named, more) => Some(format!("{named} and {more} more")),
+    }
+}
