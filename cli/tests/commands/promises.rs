@@ -14,7 +14,7 @@ mod promised;
 
 /// Every command that writes JSON. The order matters: earlier commands create the data for later ones. `DIR` is a
 /// placeholder for a directory.
-const COMMANDS: [(&str, &str); 67] = [
+const COMMANDS: [(&str, &str); 84] = [
     ("topic create", "t -p 2 -c retention_ms=none"),
     ("topic create", "u -p 1 -r 1"),
     ("produce", "t -p 0 -k k -H a:b -v one"),
@@ -59,6 +59,23 @@ const COMMANDS: [(&str, &str); 67] = [
     ("bench produce", "--duration 1 --warm-up 0 --rate 50 --topic measured --keep"),
     ("bench consume", "--duration 1 --rate 50 --topic measured"),
     ("bench e2e", "--duration 1 --warm-up 0 --rate 50"),
+    ("role create", "team --prefix team."),
+    ("role list", ""),
+    ("user create", "ana --role team"),
+    ("user alter", "ana --add-role reader"),
+    ("user list", ""),
+    ("acl allow", "ana read topic:t"),
+    ("acl deny", "ana write topic:t"),
+    ("acl check", "ana read topic:t"),
+    ("acl list", ""),
+    ("quota set", "ana --fetch 20MiB"),
+    ("quota list", ""),
+    ("quota remove", "ana"),
+    ("token create", "ana"),
+    ("token list", ""),
+    ("user delete", "ana"),
+    ("role delete", "team"),
+    ("cluster upgrade", ""),
     ("cluster members", ""),
     ("cluster health", ""),
     ("cluster transfer-leader", "t/0"),
