@@ -84,6 +84,18 @@ class Broker:
         return identity.get(1, 0), identity.get(2, 0)
 
 
+def differences(path, was, now):
+    """Yields every value that has changed."""
+    if isinstance(was, dict) and isinstance(now, dict):
+        for key in sorted(was):  # later versions may add fields
+            yield from differences(f"{path}.{key}", was.get(key, "(absent)"), now.get(key, "(absent)"))
+    elif isinstance(was, list) and isinstance(now, list) and len(was) == len(now):
+        for n, pair in enumerate(zip(was, now)):
+            yield from differences(f"{path}[{n}]", *pair)
+    elif was != now:
+        yield f"{path}: was {str(was)[:200]}, is {str(now)[:200]}"
+
+
 # ---- protobuf
 
 def number(n):

@@ -18,3 +18,18 @@ mod produce;
 mod readme;
 #[path = "../compat/examples/replay_range.rs"]
 mod replay_range;
+
+#[path = "../compat/examples/0.2.0"]
+mod release_0_2_0 {
+    mod admin;
+    mod consume;
+    mod documents;
+    mod group;
+    mod notifications;
+    mod order_pipeline;
+    mod partitioner;
+    mod produce;
+    mod reminder;
+    mod replay_range;
+    mod worker_pool;
+}

@@ -5,14 +5,25 @@ use std::process::Command;
 
 use crate::shell::Run;
 
-#[test]
-fn data_of_every_release_is_readable() {
-    let check = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/compat/check");
+/// Runs a script of `tests/compat` on the program, and checks that it has reached its `last` directory.
+fn check(script: &str, arguments: &[&str], last: &str) {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/compat").join(script);
     if Command::new("python3").arg("--version").output().is_err() {
-        eprintln!("NOT RUN: {} needs python3", check.display());
+        eprintln!("NOT RUN: {} needs python3", script.display());
         return;
     }
-    let run = Run::of(Command::new("python3").arg(check).args(["--tidelog", env!("CARGO_BIN_EXE_tidelog")]));
+    let mut command = Command::new("python3");
+    let run = Run::of(command.arg(script).args(arguments).args(["--tidelog", env!("CARGO_BIN_EXE_tidelog")]));
     assert_eq!(run.code, 0, "{}{}", run.stdout, run.stderr);
-    assert!(run.stdout.contains("format-1 killed"), "{}", run.stdout);
+    assert!(run.stdout.contains(last), "{}", run.stdout);
+}
+
+#[test]
+fn data_of_every_release_is_readable() {
+    check("check", &[], "format-1 killed");
+}
+
+#[test]
+fn queues_users_and_codecs_of_every_release_are_readable() {
+    check("features", &["check"], "cluster-2 killed");
 }
