@@ -38,7 +38,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         fs::write(folder.join(&file), batch.bytes())?;
         batches.push(describe(&file, &batch)?);
     }
-    let manifest = json!({ "encoder": format!("tidelog-proto {}", env!("CARGO_PKG_VERSION")), "batches": batches });
+    let manifest = json!({ "encoder": "tidelog-proto", "batches": batches });
     fs::write(folder.join("manifest.json"), format!("{manifest:#}\n"))?;
     println!("{} batches written to {}", batches.len(), folder.display());
     Ok(())

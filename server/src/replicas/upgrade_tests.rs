@@ -1,4 +1,4 @@
-//! Tests of the upgrade from cluster version 1 to 2.
+//! Tests of the upgrade from cluster version 1 to the newest.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
@@ -71,7 +71,7 @@ async fn cluster_keeps_its_version_until_it_is_upgraded() {
     let refused = admin.upgrade_cluster(v1::UpgradeClusterRequest {}).await.unwrap().into_inner();
     let error = refused.error.unwrap();
     assert_eq!((refused.cluster_version, error.known_code()), (1, Some(ErrorCode::UnsupportedVersion)));
-    assert!(error.message.starts_with("broker 2 supports cluster versions up to 1, not 2"), "{}", error.message);
+    assert!(error.message.starts_with("broker 2 supports cluster versions up to 1, not 3"), "{}", error.message);
 
     metadata.propose(&other(2, ClusterVersion::NEWEST)).await.unwrap();
     let upgraded = admin.upgrade_cluster(v1::UpgradeClusterRequest {}).await.unwrap().into_inner();
