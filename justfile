@@ -120,3 +120,8 @@ api-listing:
 # Add new commands, flags, configs, metrics, JSON fields, routes and calls to the lists of released names
 promises:
     TIDELOG_ADD_PROMISES=1 cargo test --workspace --test integration --test commands --bin tidelog released
+
+# Freeze the client's public API in tests/compat/client_api.rs; only for a release
+client-api:
+    RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS='-Z unstable-options --output-format json' cargo doc --no-deps --all-features -p tidelog-client -p tidelog-proto
+    tests/compat/freeze_api "${CARGO_TARGET_DIR:-target}/doc" tests/compat/client_api.rs

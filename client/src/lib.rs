@@ -36,6 +36,8 @@
 //! ```
 
 #![forbid(unsafe_code)]
+// A released type that is exhaustive can never grow: see tests/compat/README.md.
+#![deny(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
 mod admin;
 mod client;

@@ -14,6 +14,7 @@ pub use tidelog_proto::key_hash::murmur2;
 
 /// The properties of a record that a partitioner may use.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct PartitionRequest<'a> {
     /// The topic of the record.
     pub topic: &'a TopicName,

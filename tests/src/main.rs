@@ -4,6 +4,9 @@
 
 #![forbid(unsafe_code)]
 
+#[path = "../compat/client_api.rs"]
+#[rustfmt::skip]
+mod client_api;
 mod descriptors;
 mod end_to_end;
 mod format_document;

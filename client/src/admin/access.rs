@@ -12,6 +12,7 @@ use crate::cluster::Target;
 
 /// The identity of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct Caller {
     /// The user; `None` if the client is anonymous.
     pub user: Option<String>,
@@ -27,6 +28,7 @@ pub struct Caller {
 
 /// An API token to create.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct NewToken {
     /// The user that the token identifies; `None` for the caller.
     pub user: Option<Name>,
@@ -40,6 +42,7 @@ pub struct NewToken {
 
 /// An API token, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct TokenListing {
     /// The ID, which follows `tidelog_` in the token.
     pub id: String,
@@ -55,6 +58,7 @@ pub struct TokenListing {
 
 /// The access settings of the cluster and of one broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct AccessDescription {
     /// The access mode of the cluster.
     pub mode: AccessMode,
@@ -72,6 +76,7 @@ pub struct AccessDescription {
 
 /// Calls that a required login would refuse.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct UnauthorizedCaller {
     /// The caller's IP address.
     pub address: String,

@@ -10,6 +10,7 @@ use crate::cluster::Target;
 
 /// A cluster and its brokers.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct ClusterDescription {
     /// The id of the cluster, which never changes.
     pub cluster_id: String,
@@ -27,6 +28,7 @@ pub struct ClusterDescription {
 
 /// The result of a cluster upgrade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct ClusterUpgrade {
     /// The cluster version before the upgrade.
     pub previous_version: u32,
@@ -36,6 +38,7 @@ pub struct ClusterUpgrade {
 
 /// A broker and its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct BrokerDescription {
     /// The id of the broker.
     pub id: BrokerId,
@@ -47,6 +50,7 @@ pub struct BrokerDescription {
 
 /// The status that a broker reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct BrokerStatus {
     /// The id and address of the broker.
     pub broker: BrokerDescription,
@@ -79,6 +83,7 @@ pub struct BrokerStatus {
 /// How many records and bytes clients have produced to a broker and fetched from it. The byte counts measure batches as
 /// they were sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct Traffic {
     /// Appended records.
     pub produced_records: u64,
@@ -92,6 +97,7 @@ pub struct Traffic {
 
 /// A partition that is offline or under-replicated.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct TroubledPartition {
     /// The name of the topic, or `(metadata)` for the metadata group.
     pub topic: String,
@@ -114,6 +120,7 @@ impl TroubledPartition {
 
 /// The election of a broker as the leader of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct Election {
     /// The name of the topic; `None` for the metadata group.
     pub topic: Option<String>,
@@ -127,6 +134,7 @@ pub struct Election {
 
 /// A lasting problem that needs an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct Alert {
     /// The alert rule, such as `group-lag`.
     pub rule: String,
@@ -140,6 +148,7 @@ pub struct Alert {
 
 /// A data directory and its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct DataDirStatus {
     /// The size of the file system in bytes.
     pub total_bytes: u64,
@@ -153,6 +162,7 @@ pub struct DataDirStatus {
 
 /// The progress of removing a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum BrokerRemoval {
     /// The broker's replicas are still moving to other brokers.
     Moving {

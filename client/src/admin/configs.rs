@@ -9,6 +9,7 @@ use crate::cluster::Target;
 
 /// The effective value of a config.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct ConfigEntry {
     /// The key of the config.
     pub key: String,
@@ -24,6 +25,7 @@ pub struct ConfigEntry {
 
 /// The source of a config's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum ConfigSource {
     /// The built-in default.
     Default,
@@ -37,6 +39,7 @@ pub enum ConfigSource {
 
 /// A change of one config.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum ConfigChange {
     /// Sets the value.
     Set {

@@ -10,6 +10,7 @@ use crate::{BrokerError, CallError};
 
 /// What a request is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum Subject {
     /// The cluster as a whole.
     Cluster,
@@ -37,6 +38,7 @@ impl fmt::Display for Subject {
 
 /// An administrative request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum AdminError {
     /// The name of the topic is invalid.
     #[error("topic {topic:?}: {error}")]

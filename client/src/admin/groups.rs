@@ -16,6 +16,7 @@ use crate::{CallError, OffsetCommit};
 
 /// A summary of a consumer group, as returned when groups are listed.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct GroupListing {
     /// The name of the group.
     pub group_id: String,
@@ -29,6 +30,7 @@ pub struct GroupListing {
 
 /// The lag of a group over all of its partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct GroupLag {
     /// The number of records after the committed offsets.
     pub records: u64,
@@ -38,6 +40,7 @@ pub struct GroupLag {
 
 /// A consumer group in detail.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct GroupDescription {
     /// The coordinator of the group.
     pub coordinator: BrokerId,
@@ -53,6 +56,7 @@ pub struct GroupDescription {
 
 /// A member of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct GroupMember {
     /// The id of the member.
     pub member_id: String,
@@ -70,6 +74,7 @@ pub struct GroupMember {
 
 /// A partition that a group consumes, with its assigned member and its committed offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct GroupPartition {
     /// The id of the topic.
     pub topic_id: TopicId,
@@ -88,6 +93,7 @@ pub struct GroupPartition {
 
 /// The offset that a group has committed for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct CommittedOffset {
     /// The offset of the next record to read.
     pub offset: Offset,

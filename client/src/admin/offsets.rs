@@ -13,6 +13,7 @@ use crate::{BrokerError, OffsetCheck, OffsetCommit, OffsetRange};
 
 /// The lag of a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct Lag {
     /// The high watermark: the offset after the last committed record.
     pub end: Offset,

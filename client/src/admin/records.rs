@@ -20,6 +20,7 @@ const QUERIES_MAX: usize = 1000;
 
 /// An offset to look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum OffsetSpec {
     /// The log start offset.
     Earliest,
@@ -48,6 +49,7 @@ impl OffsetSpec {
 
 /// The result of an offset lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct ListedOffset {
     /// The offset; `None` if no record has the requested timestamp or a later one.
     pub offset: Option<Offset>,

@@ -47,6 +47,7 @@ impl NewTopic {
 
 /// The result of creating or checking a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct CreatedTopic {
     /// The id of the topic; `None` after [`Admin::check_topic`].
     pub id: Option<TopicId>,
@@ -61,6 +62,7 @@ pub struct CreatedTopic {
 
 /// A summary of a topic, as returned when topics are listed.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct TopicListing {
     /// The name of the topic.
     pub name: TopicName,
@@ -76,6 +78,7 @@ pub struct TopicListing {
 
 /// A topic in detail.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct TopicDescription {
     /// The name of the topic.
     pub name: TopicName,
@@ -96,6 +99,7 @@ pub struct TopicDescription {
 
 /// A partition in detail.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct PartitionDescription {
     /// The number of the partition.
     pub partition: PartitionId,
@@ -113,6 +117,7 @@ pub struct PartitionDescription {
 
 /// The state of a replica at the moment when its broker answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct ReplicaDescription {
     /// The first offset in the log, inclusive.
     pub log_start_offset: Offset,

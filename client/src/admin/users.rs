@@ -38,6 +38,7 @@ pub enum UserChange {
 
 /// All users.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct UserList {
     /// The users, sorted by name.
     pub users: Vec<UserListing>,
@@ -47,6 +48,7 @@ pub struct UserList {
 
 /// A user.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct UserListing {
     /// The name.
     pub name: String,
@@ -66,6 +68,7 @@ pub struct UserListing {
 
 /// A role.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct RoleListing {
     /// The name.
     pub name: String,

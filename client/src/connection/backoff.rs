@@ -19,6 +19,7 @@ impl Moment {
 /// A wait that doubles with every failure up to a maximum. It is randomised, so that clients that failed together do
 /// not retry together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct Backoff {
     /// The wait after the first failure, before randomisation.
     pub initial: Duration,

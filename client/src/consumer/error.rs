@@ -13,6 +13,7 @@ use crate::{AdminError, BrokerError, CallError, OffsetCheck, OffsetRange};
 
 /// The configuration of a consumer is invalid, or its topics cannot be looked up.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum ConsumerConfigError {
     /// The consumer has neither assigned partitions nor a subscription.
     #[error("the consumer has nothing to read; call assign, or group and subscribe")]
@@ -114,6 +115,7 @@ impl ConsumerConfigError {
 ///
 /// The consumer handles temporary failures, such as a stopped broker or a new leader, without an error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum ConsumeError {
     /// The position is not in the log, and [`OutOfRange::Error`](crate::OutOfRange::Error) is set.
     #[error(fmt = fmt_out_of_range)]
@@ -216,6 +218,7 @@ fn fmt_out_of_range(
 /// The partition is not assigned to the consumer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{topic}/{partition} is not assigned to this consumer, which reads only partitions from assign or its group")]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct NotAssigned {
     /// The name of the topic, not validated.
     pub topic: String,
@@ -225,6 +228,7 @@ pub struct NotAssigned {
 
 /// Offsets were not committed, or the outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum CommitError {
     /// The group has reassigned one of the partitions or removed this member. Uncommitted records are read again.
     #[error("the partition was reassigned; its new group member reads the uncommitted records again")]

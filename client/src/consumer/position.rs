@@ -4,6 +4,7 @@ use tidelog_proto::ids::Offset;
 
 /// The position at which a consumer starts to read a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum Position {
     /// The first record in the log.
     Start,
@@ -29,6 +30,7 @@ impl From<Position> for tidelog_proto::api::Position {
 
 /// What happens if a position is not in the log: retention has deleted its record, or it is beyond the end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum OutOfRange {
     /// Continue at the first record in the log. The deleted records are skipped.
     Earliest,

@@ -12,6 +12,7 @@ use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId, TopicName};
 
 /// A record and its position in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct ConsumedRecord {
     /// The topic of the record, shared by all records of the topic.
     pub topic: Arc<TopicName>,

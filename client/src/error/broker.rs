@@ -38,6 +38,7 @@ struct Details {
 
 /// A config that was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct InvalidConfig {
     /// The key of the config.
     pub key: String,
@@ -49,6 +50,7 @@ pub struct InvalidConfig {
 
 /// The leader of a partition, as another broker reported it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct Leader {
     /// The id of the leader.
     pub broker: BrokerId,
@@ -60,6 +62,7 @@ pub struct Leader {
 
 /// The readable offsets of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct OffsetRange {
     /// The first readable offset, inclusive.
     pub log_start_offset: Offset,
@@ -69,6 +72,7 @@ pub struct OffsetRange {
 
 /// A limit and the value that exceeded it. The limit's name states the unit of both, as in `batch_bytes_max`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct ExceededLimit {
     /// The name of the limit, such as `batch_bytes_max`.
     pub name: String,

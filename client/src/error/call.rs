@@ -11,6 +11,7 @@ use crate::connection::bootstrap::fault;
 
 /// A call to a broker failed as a whole. The call may still have taken effect, unless the broker refused it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum CallError {
     /// No broker answered before the timeout.
     #[error(

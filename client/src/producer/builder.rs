@@ -36,6 +36,7 @@ const REQUEST_OVERHEAD_BYTES: usize = 1024;
 
 /// Determines the partition of each record that does not specify its partition.
 #[derive(Debug)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum Partitioning {
     /// Uses [`KeyHash`]: by the hash of the key, like Kafka's Java client. Records without a key go to [`Sticky`].
     KeyHash,

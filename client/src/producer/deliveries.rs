@@ -37,6 +37,7 @@ struct Run {
 /// [`Producer::send_all`](super::Producer::send_all) has rejected a record, and sends only the records before it.
 #[derive(Debug, thiserror::Error)]
 #[error("record {} was not accepted: {error}", .accepted.len())]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct SendAllError {
     /// Why the record was rejected.
     pub error: SendError,

@@ -14,6 +14,7 @@ use crate::ProduceError;
 
 /// The position of an acknowledged record in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct RecordMetadata {
     /// The topic of the record.
     pub topic: TopicName,

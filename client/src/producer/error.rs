@@ -11,6 +11,7 @@ use crate::{BrokerError, CallError};
 
 /// The configuration of a producer is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum ProducerConfigError {
     /// A setting is out of range.
     #[error("{name} is {value}, allowed are {min} to {max}")]
@@ -34,6 +35,7 @@ pub enum ProducerConfigError {
 
 /// A record was not accepted, and is not sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum SendError {
     /// The name of the topic is invalid.
     #[error("topic {topic:?}: {error}")]
@@ -128,6 +130,7 @@ impl SendError {
 
 /// `send` accepted the record, but storing it failed or the outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum ProduceError {
     /// The broker refused the batch of the record.
     #[error("{topic}/{partition}: {error}{}", earlier_try(.may_be_stored))]

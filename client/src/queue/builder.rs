@@ -30,6 +30,7 @@ pub struct QueueBuilder {
 
 /// The position in the topic from which a new queue starts delivering.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum QueueStart {
     /// The oldest record of each partition.
     Earliest,
@@ -47,6 +48,7 @@ pub enum QueueStart {
 
 /// The result of [`QueueBuilder::put`].
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct OpenedQueue {
     /// The queue.
     pub queue: Queue,

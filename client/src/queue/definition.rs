@@ -27,6 +27,7 @@ pub struct Queue {
 
 /// A queue and its configs.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct QueueListing {
     /// The name of the queue.
     pub name: String,

@@ -18,6 +18,7 @@ const LEADER_WAIT: Duration = Duration::from_millis(500);
 
 /// The delivery state of a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct QueueDescription {
     /// The partitions that have a leader, ordered by number.
     pub partitions: Vec<QueuePartition>,
@@ -27,6 +28,7 @@ pub struct QueueDescription {
 
 /// The delivery state of a queue in one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct QueuePartition {
     /// The partition.
     pub partition: u32,
@@ -78,6 +80,7 @@ pub struct QueuePartition {
 
 /// A connected member of a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct QueueMember {
     /// The ID of the member.
     pub member_id: String,

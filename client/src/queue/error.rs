@@ -151,6 +151,7 @@ impl QueueError {
 /// Settling a record (for example accepting or rejecting it) failed, or its effect is unknown. The queue may deliver
 /// the record again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum SettleError {
     /// The broker refused the outcome, most likely because the lock of the record has expired.
     #[error("{0}")]

@@ -9,6 +9,7 @@ use tidelog_proto::api::{FieldError, v1};
 /// Identifies a record of a queue. Any client can use the ID to look up the record. Its text form is
 /// `QUEUE/PARTITION/OFFSET`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct TaskId {
     /// The name of the queue.
     pub queue: String,
@@ -21,6 +22,7 @@ pub struct TaskId {
 /// The error for a string that cannot be parsed as a [`TaskId`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a task ID; expected QUEUE/PARTITION/OFFSET, such as emails/3/1842")]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct TaskIdError {
     /// The invalid text.
     pub text: String,
@@ -28,6 +30,7 @@ pub struct TaskIdError {
 
 /// The status and the result of a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct TaskStatus {
     /// The status.
     pub status: RecordStatus,
@@ -37,6 +40,7 @@ pub struct TaskStatus {
 
 /// What a queue knows about a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct RecordStatus {
     /// The state.
     pub state: RecordState,
@@ -58,6 +62,7 @@ pub struct RecordStatus {
 
 /// The delivery state of a record in a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum RecordState {
     /// The record is ready to be delivered to a consumer.
     Available,

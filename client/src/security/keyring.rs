@@ -38,6 +38,7 @@ pub struct Keyring {
 
 /// Keys cannot be read, or a value cannot be decrypted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum KeyringError {
     /// The file cannot be used.
     #[error("{0}")]

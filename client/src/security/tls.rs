@@ -34,6 +34,7 @@ pub struct Tls(Arc<ClientConfig>);
 /// The files for TLS cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct TlsError {
     /// What is wrong, with the name of the file.
     pub reason: String,

@@ -12,6 +12,7 @@ use crate::{CallError, CommitError};
 
 /// An offset to commit for a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct OffsetCommit {
     /// The name of the topic.
     pub topic: String,

@@ -18,6 +18,7 @@ use crate::consumer::fetch::partition::{Assignment, Slot};
 
 /// Selects which records a group member commits automatically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum AutoCommit {
     /// All records that the application has taken. A returned record counts as taken once the application asks for the
     /// next one.

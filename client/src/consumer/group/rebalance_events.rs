@@ -17,6 +17,7 @@ const EVENTS_MAX: usize = 64;
 
 /// A partition that is assigned to a group member.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct AssignedPartition {
     /// The topic of the partition.
     pub topic: Arc<TopicName>,
@@ -26,6 +27,7 @@ pub struct AssignedPartition {
 
 /// A change of the partitions that are assigned to a group member.
 #[derive(Debug)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum Rebalance {
     /// The group assigned these partitions to the member.
     Assigned {

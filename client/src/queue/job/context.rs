@@ -23,6 +23,7 @@ pub struct JobContext(Arc<Delivered>);
 
 /// Why the application should stop processing a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum Interruption {
     /// A client has asked to cancel the task. The lock stays valid: accepting the job still completes the task, and any
     /// other outcome cancels it.

@@ -14,6 +14,7 @@ use crate::{ConsumedRecord, Position};
 
 /// An administrative change to the delivery state of records. The caller need not hold the records' locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum RecordAction {
     /// Makes the records deliverable at once, ignoring their delay and expiry, and resets their failed attempts to 0.
     /// Skips a record if a consumer holds it, if it waits for an earlier record with the same key, or if the queue has
@@ -33,6 +34,7 @@ pub enum RecordAction {
 
 /// The result of [`Queue::change_records`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct ChangedRecords {
     /// The offsets of the records that the action changed.
     pub changed: Vec<u64>,
@@ -42,6 +44,7 @@ pub struct ChangedRecords {
 
 /// The result of an operation on selected records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct ChangeSummary {
     /// The number of selected records.
     pub selected: u64,

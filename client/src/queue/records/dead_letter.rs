@@ -10,6 +10,7 @@ use crate::{ConsumedRecord, Record};
 /// A record that a queue has given up on and copied to its dead-letter topic. The failure details are parsed from the
 /// record's headers; a field is empty if its header is missing or malformed.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct DeadLetter {
     /// The record in the dead-letter topic.
     pub record: ConsumedRecord,
@@ -30,6 +31,7 @@ pub struct DeadLetter {
 
 /// The position of the record from which a dead letter was copied. Its text form is `TOPIC/PARTITION@OFFSET`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct DeadLetterSource {
     /// The topic.
     pub topic: String,
@@ -41,6 +43,7 @@ pub struct DeadLetterSource {
 
 /// A failure in the history of a dead letter.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct FailedAttempt {
     /// The time in milliseconds since the Unix epoch.
     pub time_ms: i64,

@@ -14,6 +14,7 @@ use crate::{Admin, ConsumedRecord, IsolationLevel, Offset, OffsetSpec, Position}
 
 /// Selects records of a queue. All conditions must hold. The default selects all unsettled records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct RecordSelection {
     /// The partition. Default: all.
     pub partition: Option<u32>,
@@ -32,6 +33,7 @@ pub struct RecordSelection {
 
 /// A record with its delivery state.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct QueueRecord {
     /// The record.
     pub record: ConsumedRecord,

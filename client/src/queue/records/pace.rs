@@ -18,6 +18,7 @@ const STEP: Duration = Duration::from_millis(50);
 
 /// The limits for a bulk operation on records. By default there are none.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct Pace {
     /// The maximum number of records per second.
     pub rate: Option<f64>,
