@@ -139,6 +139,8 @@ pub(crate) enum CommandError {
     /// Records were deleted before the group read them.
     #[error("{error}; {}", Resume { group })]
     Overtaken { group: String, error: ConsumeError },
+    #[error("the last commit of group {group} failed, so it may read the last records again: {error}")]
+    NotCommitted { group: String, error: CallError },
     #[error("{0}")]
     Batch(#[from] BatchError),
     /// A seek has no partitions to reset: the group has no committed offsets, and the user named no topics.

@@ -55,7 +55,7 @@ const TURN: Duration = Duration::from_millis(50);
 /// An error stops only the affected partition; [`Consumer::seek`] restarts it. The stream ends (`None`) when every
 /// partition has reached its end or is stopped.
 ///
-/// Dropping the consumer stops it without waiting; [`Consumer::close`] waits.
+/// Dropping the consumer stops it without waiting; [`Consumer::close`] and [`Consumer::close_after_failure`] wait.
 #[derive(Debug)]
 pub struct Consumer {
     fetching: Arc<ConsumerShared>,
@@ -244,22 +244,36 @@ impl Consumer {
 
     /// Stops reading and waits until the streams are closed.
     ///
-    /// A group member commits its positions and leaves the group, so that other members take over at once. This takes
-    /// no longer than the request timeout.
+    /// A group member commits what its [`AutoCommit`] counts as processed and leaves the group, so that other members
+    /// take over at once. This takes no longer than the request timeout.
+    ///
+    /// **With [`AutoCommit::Taken`], the last returned record or batch counts as processed.** If processing it has
+    /// failed, call [`Consumer::close_after_failure`] instead.
     ///
     /// # Errors
+    /// If the last commit has failed or its outcome is unknown; the group may then deliver processed records again.
     /// [`CallError::Closed`] if the runtime has already stopped the consumer's task.
     pub async fn close(mut self) -> Result<(), CallError> {
         self.settle();
+        self.close_after_failure().await
+    }
+
+    /// Like [`Consumer::close`], but does not count the last returned record or batch as processed, so the group
+    /// delivers it again. Earlier and marked records are committed.
+    ///
+    /// # Errors
+    /// See [`Consumer::close`].
+    pub async fn close_after_failure(mut self) -> Result<(), CallError> {
         self.current = None;
-        if let Some(member) = self.member.take() {
-            member.leave().await;
-        }
-        self.stop();
-        match self.task.take() {
-            Some(task) => task.await.map_err(|_| CallError::Closed),
+        let committed = match self.member.take() {
+            Some(member) => member.leave().await,
             None => Ok(()),
+        };
+        self.stop();
+        if let Some(task) = self.task.take() {
+            task.await.map_err(|_| CallError::Closed)?;
         }
+        committed
     }
 
     fn stop(&self) {

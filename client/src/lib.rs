@@ -78,8 +78,8 @@ pub use consumer::{
 pub use error::broker::{BrokerError, ExceededLimit, InvalidConfig, Leader, OffsetRange};
 pub use error::call::CallError;
 pub use producer::{
-    Deliveries, Delivery, Partitioning, ProduceError, Producer, ProducerBuilder, ProducerConfigError, RecordMetadata,
-    SendAllError, SendError,
+    Deliveries, Delivery, FailedRecords, Partitioning, ProduceError, Producer, ProducerBuilder, ProducerConfigError,
+    RecordMetadata, SendAllError, SendError,
 };
 pub use queue::{
     ChangeSummary, ChangedRecords, DeadLetter, DeadLetterSource, DeadLetters, FailedAttempt, Failure, Interruption,

@@ -3,7 +3,7 @@
 //! - `accumulator` (records to send, by partition), `window` (batches in flight, by partition) and `dispatch` (which
 //!   batch to send where and when) are state machines without I/O
 //! - `sender_task` and `produce_stream` do the I/O; `shared` is the state that they share with the producer
-//! - `builder`, `delivery`, `deliveries` and `error` are the public types
+//! - `builder`, `delivery`, `deliveries`, `failed_records` and `error` are the public types
 
 mod accumulator;
 mod batch;
@@ -13,6 +13,7 @@ mod delivery;
 mod dispatch;
 mod encoding;
 mod error;
+mod failed_records;
 #[cfg(test)]
 mod model_tests;
 mod produce_stream;
@@ -32,6 +33,7 @@ pub use deliveries::{Deliveries, SendAllError};
 pub use delivery::{Delivery, RecordMetadata};
 use dispatch::SendSettings;
 pub use error::{ProduceError, ProducerConfigError, SendError};
+pub use failed_records::FailedRecords;
 #[cfg(feature = "opentelemetry")]
 use send_span::SendSpan;
 use sender_task::{Command, SenderTask};
@@ -252,7 +254,10 @@ impl Producer {
     /// Sends all accepted records without lingering, and waits until each is acknowledged or has failed.
     ///
     /// # Errors
-    /// [`SendError::Closed`] if the producer is already closed.
+    /// - If records have failed and their deliveries were dropped, see [`SendError::failed_records`]. A delivery that
+    ///   the application still holds returns its own error instead. Each record is reported once, by the next `flush`
+    ///   or `close` of any clone. The producer remains usable.
+    /// - [`SendError::Closed`] if the producer is already closed.
     pub async fn flush(&self) -> Result<(), SendError> {
         self.command(false).await
     }
@@ -261,7 +266,7 @@ impl Producer {
     /// acknowledged or has failed. With `Acks::None`, waits until the brokers have received the records.
     ///
     /// # Errors
-    /// [`SendError::Closed`] if the producer is already closed.
+    /// See [`Producer::flush`]. The producer is closed in any case.
     pub async fn close(self) -> Result<(), SendError> {
         self.command(true).await
     }
@@ -269,7 +274,8 @@ impl Producer {
     async fn command(&self, closes: bool) -> Result<(), SendError> {
         let (reply, done) = oneshot::channel();
         self.commands.send(Command { closes, reply }).await.map_err(|_| SendError::Closed)?;
-        done.await.map_err(|_| SendError::Closed)
+        done.await.map_err(|_| SendError::Closed)?;
+        self.gathering.unreported.report()
     }
 
     /// Fetches the metadata of a topic that is not in the cache.

@@ -156,13 +156,17 @@ impl Consume {
         };
         // Even after a failure, flush the records read so far and leave the consumer group.
         let flushed = output.flush();
-        // All records are read, so errors on closing do not matter.
-        drop(consumer.close().await);
+        // All records are read, so closing matters only for the commit of a group.
+        let committed = match (consumer.close().await, &self.group) {
+            (Err(error), Some(group)) => Err(CommandError::NotCommitted { group: group.clone(), error }),
+            _ => Ok(()),
+        };
         match ended? {
             End::Interrupted if self.is_bounded() => {
+                committed?;
                 Err(Interrupted::after(Counted(written, "record", "records")).into())
             }
-            End::Complete | End::Interrupted => flushed.map(|()| Outcome::Done),
+            End::Complete | End::Interrupted => flushed.and(committed).map(|()| Outcome::Done),
         }
     }
 

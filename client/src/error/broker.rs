@@ -7,6 +7,8 @@ use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Sequence, TopicName};
 
+use crate::FailedRecords;
+
 /// An error that a broker returned about a topic, partition, batch or config, or about a whole call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerError {
@@ -34,6 +36,8 @@ struct Details {
     limit: Option<ExceededLimit>,
     config: Option<InvalidConfig>,
     next_sequence: Option<Sequence>,
+    /// Set only by the producer, for the error of `flush` and `close`.
+    failed_records: Option<FailedRecords>,
 }
 
 /// A config that was refused.
@@ -129,6 +133,15 @@ impl BrokerError {
         self.details.as_ref()?.next_sequence
     }
 
+    pub(crate) fn failed_records(&self) -> Option<&FailedRecords> {
+        self.details.as_ref()?.failed_records.as_ref()
+    }
+
+    pub(crate) fn with_failed_records(mut self, failed: FailedRecords) -> Self {
+        self.details.get_or_insert_default().failed_records = Some(failed);
+        self
+    }
+
     /// Checks whether the error shows that the client's metadata is stale.
     pub(crate) fn is_stale_metadata(&self) -> bool {
         matches!(
@@ -188,6 +201,7 @@ impl From<v1::Error> for BrokerError {
             }),
             config: error.config.map(|v1::InvalidConfig { key, value, allowed }| InvalidConfig { key, value, allowed }),
             next_sequence: error.sequence.map(|expected| Sequence::new(expected.next_sequence)),
+            failed_records: None,
         };
         Self {
             code,

@@ -11,11 +11,12 @@ use super::send_span::SendSpan;
 use crate::{ProduceError, SendError};
 
 /// A future that resolves once every record is acknowledged or has failed for good. If any records fail, it returns the
-/// first one's error. Dropping the future does not affect the records.
+/// first one's error. Dropping the future does not affect the records. If they then fail,
+/// [`flush`](crate::Producer::flush) or [`close`](crate::Producer::close) returns the error.
 ///
 /// To learn the offset or the error of each record, use [`Deliveries::each`].
 #[derive(Debug, Default)]
-#[must_use = "only awaited deliveries show whether the records are stored"]
+#[must_use = "await the deliveries, or drop them and check the result of `flush` or `close`"]
 pub struct Deliveries {
     /// The records, in the order in which they were accepted.
     runs: Vec<Run>,
@@ -60,7 +61,7 @@ impl Deliveries {
 
     /// Returns a delivery for each record, in the order of the records.
     pub fn each(&self) -> impl Iterator<Item = Delivery> {
-        self.runs.iter().flat_map(|run| (0..run.records).map(|distance| run.first.later(distance)))
+        self.runs.iter().flat_map(|run| (0..run.records).map(|distance| run.first.later(distance, run.records)))
     }
 
     /// Adds the record that was just appended to `batch`.
@@ -71,9 +72,12 @@ impl Deliveries {
         partition: PartitionId,
         timestamp_ms: i64,
     ) {
-        match self.runs.last_mut() {
-            Some(run) if batch.extend(&run.first, run.records, timestamp_ms) => run.records += 1,
-            _ => self.runs.push(Run { first: batch.join(topic, partition, timestamp_ms), records: 1 }),
+        if let Some(run) = self.runs.last_mut()
+            && batch.extend(&mut run.first, run.records, timestamp_ms)
+        {
+            run.records += 1;
+        } else {
+            self.runs.push(Run { first: batch.join(topic, partition, timestamp_ms), records: 1 });
         }
     }
 
@@ -90,11 +94,12 @@ impl Future for Deliveries {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
         while let Some(run) = this.runs.get_mut(this.resolved) {
-            if let Err(error) = ready!(Pin::new(&mut run.first).poll(context)) {
+            if let Err(error) = ready!(run.first.poll_batch(context)) {
                 this.first_error.get_or_insert(error);
             }
             this.resolved += 1;
         }
+        this.runs.iter_mut().for_each(|run| run.first.mark_reported());
         #[cfg(feature = "opentelemetry")]
         if let (Some(span), Some(error)) = (this.span.take(), &this.first_error) {
             span.fail(error);
@@ -105,10 +110,13 @@ impl Future for Deliveries {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use futures_util::FutureExt;
     use tidelog_proto::ids::Offset;
 
     use super::super::batch::Appended;
+    use super::super::failed_records::Unreported;
     use super::*;
 
     fn join(deliveries: &mut Deliveries, batch: &mut BatchDeliveries, timestamp_ms: i64) {
@@ -129,8 +137,8 @@ mod tests {
         join(&mut own, &mut first, 1);
         join(&mut own, &mut first, 2);
         join(&mut own, &mut second, 2);
-        first.resolve(stored_at(10));
-        second.resolve(stored_at(50));
+        first.resolve(stored_at(10), &Arc::default());
+        second.resolve(stored_at(50), &Arc::default());
         let stored = own.each().map(|delivery| delivery.now_or_never().unwrap().unwrap());
         let stored: Vec<_> = stored.map(|stored| (stored.offset.unwrap().get(), stored.timestamp_ms)).collect();
         assert_eq!(stored, [(10, 1), (11, 1), (13, 1), (14, 2), (50, 2)]);
@@ -145,9 +153,35 @@ mod tests {
         join(&mut deliveries, &mut slow, 0);
         drop(failing);
         assert!((&mut deliveries).now_or_never().is_none());
-        slow.resolve(stored_at(0));
+        slow.resolve(stored_at(0), &Arc::default());
         assert!(matches!((&mut deliveries).now_or_never(), Some(Err(ProduceError::Abandoned))));
         let are_stored: Vec<bool> = deliveries.each().map(|it| it.now_or_never().unwrap().is_ok()).collect();
         assert_eq!(are_stored, [false, true]);
+    }
+
+    #[test]
+    fn a_failed_record_is_reported_by_its_delivery_or_else_by_the_producer() {
+        // Three records have failed, and a fourth is in flight. Returns how many the producer reports after `read`.
+        let reported_after = |read: fn(&mut Deliveries, BatchDeliveries)| {
+            let (unreported, mut deliveries) = (Arc::new(Unreported::default()), Deliveries::default());
+            let (mut failing, mut slow) = (BatchDeliveries::default(), BatchDeliveries::default());
+            (0..3).for_each(|_| join(&mut deliveries, &mut failing, 0));
+            join(&mut deliveries, &mut slow, 0);
+            failing.resolve(Err(ProduceError::Abandoned), &unreported);
+            assert_eq!(unreported.report(), Ok(()), "the application still holds the deliveries");
+            read(&mut deliveries, slow);
+            drop(deliveries);
+            unreported.report().map_or_else(|error| error.failed_records().unwrap().count, |()| 0)
+        };
+        assert_eq!(reported_after(|_, _| {}), 3);
+        assert_eq!(reported_after(|deliveries, _slow| assert!(deliveries.now_or_never().is_none())), 3);
+        assert_eq!(reported_after(|deliveries, _| drop(deliveries.each().next().unwrap().now_or_never())), 2);
+        assert_eq!(reported_after(|deliveries, _| deliveries.each().chain(deliveries.each()).for_each(drop)), 3);
+        assert_eq!(reported_after(|deliveries, _| deliveries.each().for_each(|it| drop(it.now_or_never()))), 0);
+        let awaited = |deliveries: &mut Deliveries, slow: BatchDeliveries| {
+            slow.resolve(stored_at(0), &Arc::default());
+            assert!(deliveries.now_or_never().unwrap().is_err());
+        };
+        assert_eq!(reported_after(awaited), 0);
     }
 }

@@ -1,13 +1,15 @@
 //! The futures that report the result of each sent record. All futures of a batch are resolved together.
 
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use parking_lot::Mutex;
 use tidelog_proto::ids::{Offset, PartitionId, TopicName};
 
 use super::batch::Appended;
+use super::failed_records::Unreported;
 #[cfg(feature = "opentelemetry")]
 use super::send_span::SendSpan;
 use crate::ProduceError;
@@ -28,9 +30,12 @@ pub struct RecordMetadata {
     pub timestamp_ms: i64,
 }
 
-/// Resolves when the record is acknowledged or has failed for good. Dropping it does not affect the record.
+/// Resolves when the record is acknowledged or has failed for good.
+///
+/// Dropping it does not affect the record. If the record then fails, [`flush`](crate::Producer::flush) or
+/// [`close`](crate::Producer::close) returns the error.
 #[derive(Debug)]
-#[must_use = "only an awaited delivery shows whether the record is stored"]
+#[must_use = "await the delivery, or drop it and check the result of `flush` or `close`"]
 pub struct Delivery {
     batch: Arc<BatchOutcome>,
     /// The index of the record in its batch.
@@ -38,6 +43,9 @@ pub struct Delivery {
     timestamp_ms: i64,
     /// The index of this delivery's waker in `BatchOutcome::wakers`; `None` until the delivery first has to wait.
     waker_place: Option<usize>,
+    /// The number of records whose result this delivery still has to return. It is above 1 only inside `Deliveries`,
+    /// which hands records on to other deliveries through a shared reference.
+    unreported: AtomicU32,
     /// The tracing span of the record, which ends when the delivery resolves; `None` if the record is not traced.
     #[cfg(feature = "opentelemetry")]
     span: Option<SendSpan>,
@@ -55,17 +63,31 @@ impl Delivery {
 
 impl Delivery {
     /// Returns the delivery for a later record of the same batch, `distance` records after this one. Both records must
-    /// have the same timestamp.
-    pub(super) fn later(&self, distance: u32) -> Self {
-        Self::new(Arc::clone(&self.batch), self.place + distance, self.timestamp_ms)
+    /// have the same timestamp. This delivery stands for `records` records, and hands each of them on once, in order.
+    pub(super) fn later(&self, distance: u32, records: u32) -> Self {
+        let left = records - distance;
+        let is_handed_on =
+            self.unreported.compare_exchange(left, left - 1, Ordering::Relaxed, Ordering::Relaxed).is_ok();
+        Self::new(Arc::clone(&self.batch), self.place + distance, self.timestamp_ms, is_handed_on.into())
     }
 
-    const fn new(batch: Arc<BatchOutcome>, place: u32, timestamp_ms: i64) -> Self {
+    /// Waits for the result of the batch. Unlike `poll`, it does not count the result as reported.
+    pub(super) fn poll_batch(&mut self, context: &Context<'_>) -> Poll<Result<Appended, ProduceError>> {
+        self.batch.poll(&mut self.waker_place, context.waker()).cloned().map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// Notes that the application has received the result.
+    pub(super) fn mark_reported(&mut self) {
+        *self.unreported.get_mut() = 0;
+    }
+
+    const fn new(batch: Arc<BatchOutcome>, place: u32, timestamp_ms: i64, unreported: u32) -> Self {
         Self {
             batch,
             place,
             timestamp_ms,
             waker_place: None,
+            unreported: AtomicU32::new(unreported),
             #[cfg(feature = "opentelemetry")]
             span: None,
         }
@@ -77,16 +99,13 @@ impl Future for Delivery {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let delivery = &mut *self;
-        let outcome = match delivery.batch.poll(&mut delivery.waker_place, context.waker()) {
-            None => return Poll::Pending,
-            Some(Err(error)) => Err(error.clone()),
-            Some(Ok(appended)) => Ok(RecordMetadata {
-                topic: delivery.batch.topic.clone(),
-                partition: delivery.batch.partition,
-                offset: appended.base_offset.and_then(|base| base.checked_add(delivery.place.into())),
-                timestamp_ms: appended.log_append_time_ms.unwrap_or(delivery.timestamp_ms),
-            }),
-        };
+        let outcome = ready!(delivery.poll_batch(context)).map(|appended| RecordMetadata {
+            topic: delivery.batch.topic.clone(),
+            partition: delivery.batch.partition,
+            offset: appended.base_offset.and_then(|base| base.checked_add(delivery.place.into())),
+            timestamp_ms: appended.log_append_time_ms.unwrap_or(delivery.timestamp_ms),
+        });
+        delivery.mark_reported();
         #[cfg(feature = "opentelemetry")]
         if let Some(span) = delivery.span.take() {
             span.end(&outcome);
@@ -99,6 +118,10 @@ impl Drop for Delivery {
     fn drop(&mut self) {
         if let Some(place) = self.waker_place {
             self.batch.remove_waker(place);
+        }
+        let records = *self.unreported.get_mut();
+        if records > 0 {
+            self.batch.note_dropped(records);
         }
     }
 }
@@ -114,6 +137,19 @@ struct BatchOutcome {
     /// The wakers of the deliveries that are being awaited. An entry is `None` if its delivery was dropped. The lock is
     /// never held while a waker is woken or dropped.
     wakers: Mutex<Vec<Option<Waker>>>,
+    /// Locked while `result` is set, so that each dropped delivery is counted exactly once.
+    dropped: Mutex<Dropped>,
+}
+
+/// What becomes of the records of a batch whose deliveries are dropped before they return the result.
+#[derive(Debug)]
+enum Dropped {
+    /// The batch has no result yet. Holds the number of such records so far.
+    Counted(u32),
+    /// The batch has failed, and the producer reports such records.
+    Reported(Arc<Unreported>),
+    /// The batch is stored, or the producer has stopped.
+    Ignored,
 }
 
 impl BatchOutcome {
@@ -148,11 +184,28 @@ impl BatchOutcome {
         drop(waker);
     }
 
-    fn resolve(&self, result: Result<Appended, ProduceError>) {
-        if self.result.set(result).is_ok() {
-            let wakers = std::mem::take(&mut *self.wakers.lock());
-            wakers.into_iter().flatten().for_each(Waker::wake);
+    /// Notes that the application will not receive the result of `records` records.
+    fn note_dropped(&self, records: u32) {
+        match (&mut *self.dropped.lock(), self.result.get()) {
+            (Dropped::Counted(counted), _) => *counted += records,
+            (Dropped::Reported(unreported), Some(Err(error))) => unreported.add(&self.topic, records, error),
+            _ => {}
         }
+    }
+
+    /// Sets the result, and wakes the deliveries. `unreported` is `None` if the producer has stopped.
+    fn resolve(&self, result: Result<Appended, ProduceError>, unreported: Option<&Arc<Unreported>>) {
+        let mut dropped = self.dropped.lock();
+        *dropped = match (&*dropped, self.result.get_or_init(|| result), unreported) {
+            (Dropped::Counted(records), Err(error), Some(unreported)) => {
+                unreported.add(&self.topic, *records, error);
+                Dropped::Reported(Arc::clone(unreported))
+            }
+            _ => Dropped::Ignored,
+        };
+        drop(dropped);
+        let wakers = std::mem::take(&mut *self.wakers.lock());
+        wakers.into_iter().flatten().for_each(Waker::wake);
     }
 }
 
@@ -168,28 +221,29 @@ impl BatchDeliveries {
     /// Adds a delivery for the next record. All records of a batch have the same partition.
     pub(super) fn join(&mut self, topic: &TopicName, partition: PartitionId, timestamp_ms: i64) -> Delivery {
         let outcome = self.outcome.get_or_insert_with(|| {
-            let (result, wakers) = (OnceLock::new(), Mutex::default());
-            Arc::new(BatchOutcome { topic: topic.clone(), partition, result, wakers })
+            let (result, wakers, dropped) = (OnceLock::new(), Mutex::default(), Mutex::new(Dropped::Counted(0)));
+            Arc::new(BatchOutcome { topic: topic.clone(), partition, result, wakers, dropped })
         });
         let place = self.records;
         self.records += 1;
-        Delivery::new(Arc::clone(outcome), place, timestamp_ms)
+        Delivery::new(Arc::clone(outcome), place, timestamp_ms, 1)
     }
 
     /// Adds the next record without creating a `Delivery` for it. This works only if the delivery can be derived
-    /// afterwards with `first.later(distance)`. Returns whether the record was added.
-    pub(super) fn extend(&mut self, first: &Delivery, distance: u32, timestamp_ms: i64) -> bool {
+    /// afterwards with `first.later`. Returns whether the record was added.
+    pub(super) fn extend(&mut self, first: &mut Delivery, distance: u32, timestamp_ms: i64) -> bool {
         let is_next = self.outcome.as_ref().is_some_and(|outcome| Arc::ptr_eq(outcome, &first.batch))
             && first.place + distance == self.records
             && first.timestamp_ms == timestamp_ms;
         self.records += u32::from(is_next);
+        *first.unreported.get_mut() += u32::from(is_next);
         is_next
     }
 
-    /// Resolves all deliveries of the batch.
-    pub(super) fn resolve(mut self, result: Result<Appended, ProduceError>) {
+    /// Resolves all deliveries of the batch. If it has failed, dropped deliveries add their records to `unreported`.
+    pub(super) fn resolve(mut self, result: Result<Appended, ProduceError>, unreported: &Arc<Unreported>) {
         if let Some(outcome) = self.outcome.take() {
-            outcome.resolve(result);
+            outcome.resolve(result, Some(unreported));
         }
     }
 }
@@ -197,14 +251,14 @@ impl BatchDeliveries {
 impl Drop for BatchDeliveries {
     fn drop(&mut self) {
         if let Some(outcome) = self.outcome.take() {
-            outcome.resolve(Err(ProduceError::Abandoned));
+            outcome.resolve(Err(ProduceError::Abandoned), None);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::atomic::AtomicUsize;
     use std::task::Wake;
 
     use super::*;
@@ -241,7 +295,7 @@ mod tests {
     fn each_record_of_a_batch_resolves_with_its_own_offset_and_time() {
         let mut waiting = BatchDeliveries::default();
         let mut deliveries = [join(&mut waiting, 5), join(&mut waiting, 6)];
-        waiting.resolve(appended_at(40));
+        waiting.resolve(appended_at(40), &Arc::default());
         let stored = deliveries.each_mut().map(|delivery| match Arc::new(Wakes::default()).poll(delivery) {
             Poll::Ready(Ok(stored)) => (stored.offset.map(Offset::get), stored.timestamp_ms, stored.partition.get()),
             other => panic!("{other:?}"),
@@ -258,7 +312,7 @@ mod tests {
         assert!(new.poll(&mut pending).is_pending());
         drop(dropped);
         assert_eq!((Arc::strong_count(&old), Arc::strong_count(&unused)), (1, 1), "unused wakers are dropped");
-        waiting.resolve(appended_at(0));
+        waiting.resolve(appended_at(0), &Arc::default());
         assert_eq!([&old, &new, &unused].map(|wakes| wakes.count()), [0, 1, 0]);
         assert!(new.poll(&mut pending).is_ready());
     }

@@ -7,7 +7,7 @@ use tidelog_proto::batch::BuildError;
 use tidelog_proto::ids::{PartitionId, TopicName, TopicNameError};
 
 use crate::error::broker::AboutTopic;
-use crate::{BrokerError, CallError};
+use crate::{BrokerError, CallError, FailedRecords};
 
 /// The configuration of a producer is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,7 +33,8 @@ pub enum ProducerConfigError {
     },
 }
 
-/// A record was not accepted, and is not sent.
+/// A record was not accepted, and is not sent. From `flush` and `close`: accepted records have failed, see
+/// [`SendError::failed_records`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum SendError {
@@ -45,12 +46,14 @@ pub enum SendError {
         /// The naming rule that the name violates.
         error: TopicNameError,
     },
-    /// The brokers returned an error instead of the topic's metadata.
-    #[error("{}", AboutTopic(.topic, .error))]
+    /// The brokers returned an error instead of the topic's metadata. From `flush` and `close`: records have failed,
+    /// see [`SendError::failed_records`].
+    #[error(fmt = fmt_topic)]
     Topic {
-        /// The topic of the record.
+        /// The topic of the record, or of the first failed record.
         topic: TopicName,
-        /// The broker's error.
+        /// The broker's error. Its code is [`RequestTimedOut`](crate::ErrorCode::RequestTimedOut) if no broker answered
+        /// for the first failed record.
         error: BrokerError,
     },
     /// No broker answered the request for the topic's metadata.
@@ -112,11 +115,22 @@ pub enum SendError {
 }
 
 impl SendError {
-    /// Checks whether sending the same record again may succeed.
+    /// Returns the failed records that [`flush`](crate::Producer::flush) or [`close`](crate::Producer::close) reports
+    /// with this error; `None` for any other error.
+    #[must_use]
+    pub fn failed_records(&self) -> Option<&FailedRecords> {
+        match self {
+            Self::Topic { error, .. } => error.failed_records(),
+            _ => None,
+        }
+    }
+
+    /// Checks whether sending the same record again may succeed. Returns false for
+    /// [failed records](Self::failed_records), because another `flush` does not send them again.
     #[must_use]
     pub fn is_retriable(&self) -> bool {
         match self {
-            Self::Topic { error, .. } => error.is_retriable(),
+            Self::Topic { error, .. } => error.is_retriable() && error.failed_records().is_none(),
             Self::Metadata { error, .. } => error.is_retriable(),
             Self::BufferFull { .. } => true,
             Self::TopicName { .. }
@@ -219,6 +233,13 @@ impl ProduceError {
             Self::OutcomeUnknown { .. } | Self::Abandoned => true,
             Self::Call { .. } | Self::Encode { .. } => false,
         }
+    }
+}
+
+fn fmt_topic(topic: &TopicName, error: &BrokerError, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    match error.failed_records() {
+        Some(failed) => write!(f, "{failed}"),
+        None => write!(f, "{}", AboutTopic(topic, error)),
     }
 }
 

@@ -300,7 +300,7 @@ impl SenderTask {
         let mut bytes = 0;
         for completion in done {
             bytes += completion.buffered_bytes;
-            completion.tokens.resolve(completion.result);
+            completion.tokens.resolve(completion.result, &self.gathering.unreported);
         }
         if bytes > 0 {
             self.gathering.state.lock().accumulator.release(bytes);

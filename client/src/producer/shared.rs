@@ -1,5 +1,6 @@
 //! State that a producer shares with its task.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -12,6 +13,7 @@ use tokio::time::Instant;
 
 use super::accumulator::{Accumulator, BatchSettings};
 use super::delivery::BatchDeliveries;
+use super::failed_records::Unreported;
 use crate::connection::backoff::Moment;
 use crate::metadata::Topic;
 use crate::partitioner::{PartitionRequest, Partitioner};
@@ -31,6 +33,8 @@ pub(super) struct ProducerShared {
     pub(super) wake: Notify,
     /// When the producer started. The accumulator measures all times from this instant.
     pub(super) started: Instant,
+    /// Shared with the deliveries of failed batches, which may be dropped at any time.
+    pub(super) unreported: Arc<Unreported>,
 }
 
 #[derive(Debug)]
@@ -49,6 +53,7 @@ impl ProducerShared {
             room: Semaphore::new(batches.buffer_bytes),
             wake: Notify::new(),
             started: Instant::now(),
+            unreported: Arc::default(),
         }
     }
 

@@ -9,10 +9,10 @@ use tokio::time::{Instant, sleep_until};
 
 use super::commands::{Command, Commits, PendingCommit};
 use super::commit_position::PartitionLease;
-use super::membership::{GroupSettings, Membership};
+use super::membership::{AutoCommit, GroupSettings, Membership};
 use super::rebalance_events::{AssignedPartition, Rebalance, Revocation};
-use crate::CommitError;
 use crate::consumer::shared::ConsumerShared;
+use crate::{CallError, CommitError};
 
 /// The state of a group member, which persists across reconnections to the coordinator.
 pub(crate) struct Member {
@@ -31,6 +31,14 @@ pub(crate) struct Member {
     /// The channel for rebalance events, if the application listens for them.
     pub(crate) listener: Option<mpsc::Sender<Rebalance>>,
     pub(crate) commits: Commits,
+    /// The last error of a session or a commit; `None` if the member has received an assignment since.
+    pub(crate) last_error: Option<CallError>,
+    /// Whether the member has lost a partition before its progress was committed. The next assignment resets it,
+    /// because the group then delivers these records again, unless the member is leaving.
+    pub(crate) has_lost_progress: bool,
+    /// Whether the leaving member has completed its last commit. Progress may still change afterwards, because the
+    /// fetcher resolves start positions and skips filtered records, but the application has no part in it.
+    pub(crate) has_committed_last: bool,
 }
 
 impl Member {
@@ -82,6 +90,9 @@ impl Member {
 
     /// Applies an assignment.
     pub(crate) fn assign(&mut self, assignment: &v1::GroupAssignment) -> Result<(), FieldError> {
+        if self.leave_until.is_none() {
+            (self.last_error, self.has_lost_progress) = (None, false);
+        }
         let mut state = self.fetching.state.lock();
         let changes = self.membership.take(assignment, &mut state.fetcher, self.settings.start)?;
         let (revoked, progress): (Vec<_>, Vec<_>) = changes.revoked.into_iter().unzip();
@@ -100,6 +111,7 @@ impl Member {
     /// Reports them to the application as lost.
     pub(crate) fn lose(&mut self) {
         let lost = self.membership.assigned();
+        self.has_lost_progress |= self.has_uncommitted();
         let mut state = self.fetching.state.lock();
         self.membership.lose(&mut state.fetcher);
         drop(state);
@@ -115,6 +127,20 @@ impl Member {
         for waiting in self.waiting.drain(..) {
             waiting.answer(Err(CommitError::Fenced));
         }
+    }
+
+    /// Returns the result of closing the consumer: an error if progress that should be committed automatically is not.
+    pub(crate) fn last_commit(self) -> Result<(), CallError> {
+        let is_committed = !self.has_lost_progress && !self.has_uncommitted();
+        if is_committed || self.settings.auto_commit == AutoCommit::Off {
+            return Ok(());
+        }
+        let (address, after) = (self.commits.addresses.to_string(), self.commits.request_timeout);
+        Err(self.last_error.unwrap_or(CallError::TimedOut { address, after }))
+    }
+
+    fn has_uncommitted(&self) -> bool {
+        !self.has_committed_last && self.membership.has_uncommitted()
     }
 
     /// Extends the session to `until`. Before then, the group will not reassign this member's partitions.

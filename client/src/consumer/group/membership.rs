@@ -21,7 +21,8 @@ use crate::consumer::fetch::partition::{Assignment, Slot};
 #[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum AutoCommit {
     /// All records that the application has taken. A returned record counts as taken once the application asks for the
-    /// next one.
+    /// next one, or calls [`Consumer::close`](crate::Consumer::close). Dropping the consumer and
+    /// [`Consumer::close_after_failure`](crate::Consumer::close_after_failure) do not take the last record.
     #[default]
     Taken,
     /// Records marked by [`Consumer::mark_processed`](crate::Consumer::mark_processed).
@@ -150,6 +151,11 @@ impl Membership {
             Some(ToCommit { key: *key, offset, metadata: String::new() })
         });
         done.collect()
+    }
+
+    /// Checks whether any partition has progress that is not committed.
+    pub(crate) fn has_uncommitted(&self) -> bool {
+        self.partitions.values().any(|held| held.progress.done().is_some_and(|done| held.committed != Some(done)))
     }
 
     /// Marks the records that the application has taken as processed, in every partition.

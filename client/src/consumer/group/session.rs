@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::error_code::ErrorCode;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Status, Streaming};
@@ -11,7 +12,7 @@ use tonic::{Status, Streaming};
 use super::commands::PendingCommit;
 use super::member::Member;
 use super::membership::{AutoCommit, Membership, ToCommit};
-use crate::{CallError, CommitError};
+use crate::{BrokerError, CallError, CommitError};
 
 /// The maximum number of offsets in one commit. A commit must fit into one entry of the coordinator's log.
 const OFFSETS_MAX: usize = 5_000;
@@ -84,14 +85,16 @@ impl Session {
                 return Ok(());
             }
             self.step(member, has_finished);
-            if let Some(until) = member.leave_until.filter(|_| self.committing.is_none()) {
+            // A member that has reconnected can commit only after it has received its assignment.
+            let is_rejoining = self.heartbeat_interval.is_none() && member.is_member;
+            if let Some(until) = member.leave_until.filter(|_| self.committing.is_none() && !is_rejoining) {
                 let is_new = self.heartbeat_interval.is_none() && !member.is_member;
                 if has_finished || self.refused || is_new {
                     return timeout_at(until, self.leave(member, responses)).await.unwrap_or(Ok(()));
                 }
                 // Run the loop once more before leaving, because the last step may have completed a commit or released
                 // a partition.
-                has_finished = true;
+                (has_finished, member.has_committed_last) = (true, true);
                 continue;
             }
             tokio::select! {
@@ -234,7 +237,13 @@ impl Session {
             Some(v1::join_response::Event::Committed(committed)) => {
                 let done = self.committing.take_if(|committing| committing.sequence == committed.sequence);
                 let Some(Committing { offsets, waiting, .. }) = done else { return Ok(()) };
-                let error = committed.error.map(|error| CommitError::Refused(error.into()));
+                let error = committed.error.map(BrokerError::from);
+                let fenced = || BrokerError::of_code(ErrorCode::FencedMemberEpoch, CommitError::Fenced.to_string());
+                if let Some(error) = error.clone().or_else(|| (!committed.refused.is_empty()).then(fenced)) {
+                    member.last_error = Some(CallError::Refused { address: self.address.clone(), error });
+                    member.has_lost_progress |= member.leave_until.is_some();
+                }
+                let error = error.map(CommitError::Refused);
                 match &error {
                     None => member.membership.committed(&offsets),
                     Some(_) => {

@@ -8,9 +8,9 @@ use futures_util::stream;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::groups_client::GroupsClient;
 use tidelog_proto::error_code::ErrorCode;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
 
 use super::commands::{Command, Commits};
@@ -40,7 +40,10 @@ const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 pub(crate) struct MemberHandle {
     pub(crate) auto_commit: AutoCommit,
     commands: mpsc::Sender<Command>,
-    task: JoinHandle<()>,
+    /// Dropped with the consumer or when it closes. The task then ends within the request timeout.
+    open: oneshot::Sender<()>,
+    /// Returns the result of the last commit.
+    task: JoinHandle<Result<(), CallError>>,
     pub(crate) commits: Commits,
     /// Used to check the offsets that the application commits explicitly.
     pub(crate) admin: Admin,
@@ -66,11 +69,15 @@ impl MemberHandle {
                 waiting: VecDeque::new(),
                 listener: None,
                 commits: commits.clone(),
+                last_error: None,
+                has_lost_progress: false,
+                has_committed_last: false,
             },
             member_id: new_member_id(),
             must_refresh: false,
         };
-        Self { auto_commit, commands, task: tokio::spawn(task.run()), commits, admin }
+        let (open, closed) = oneshot::channel();
+        Self { auto_commit, commands, open, task: tokio::spawn(task.run(closed)), commits, admin }
     }
 
     /// Returns a stream of rebalances, starting with the current assignment.
@@ -81,12 +88,13 @@ impl MemberHandle {
         rebalances
     }
 
-    /// Commits the remaining offsets and leaves the group.
-    pub(crate) async fn leave(self) {
-        // If this fails, the group removes the member after the session timeout.
-        if self.commands.send(Command::Leave).await.is_ok() {
-            drop(timeout(self.commits.request_timeout, self.task).await);
-        }
+    /// Commits the remaining offsets and leaves the group. Only a failed commit is an error: if leaving fails, the
+    /// group removes the member after the session timeout.
+    pub(crate) async fn leave(self) -> Result<(), CallError> {
+        drop(self.open);
+        // Sending fails only if the task has ended.
+        drop(self.commands.send(Command::Leave).await);
+        self.task.await.unwrap_or(Err(CallError::Closed))
     }
 }
 
@@ -101,13 +109,28 @@ struct MemberTask {
 }
 
 impl MemberTask {
-    async fn run(mut self) {
+    async fn run(mut self, closed: oneshot::Receiver<()>) -> Result<(), CallError> {
+        let request_timeout = self.member.commits.request_timeout;
+        let timed_out = async {
+            drop(closed.await);
+            sleep(request_timeout).await;
+        };
+        tokio::select! {
+            () = self.keep_session() => {}
+            () = timed_out => {}
+        }
+        self.member.last_commit()
+    }
+
+    /// Runs one session after the other, until the member has left or the group has refused it.
+    async fn keep_session(&mut self) {
         let mut failures = 0;
         loop {
             let started = Instant::now();
             let Err(error) = self.session().await else { return };
             self.update_coordinator(&error);
             self.must_refresh = true;
+            self.member.last_error = Some(error.clone());
             failures = if started.elapsed() > self.member.settings.session_timeout { 1 } else { failures + 1 };
             let code = match &error {
                 CallError::Refused { error, .. } => error.code,

@@ -1,0 +1,103 @@
+//! What `flush` and `close` report and commit.
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use tidelog_client::{
+    AutoCommit, Client, ConsumerBuilder, ErrorCode, NewTopic, Position, ProduceError, Rebalance, Record, RecordRef,
+};
+use tokio::time::timeout;
+
+use crate::running::{PATIENCE, Running, next, send};
+
+fn member(client: &Client, group: &str) -> ConsumerBuilder {
+    client.consumer().group(group).subscribe(["orders"]).start(Position::Start)
+}
+
+async fn committed(client: &Client, group: &str) -> u64 {
+    let described = client.admin().describe_group(group).await.unwrap();
+    described.partitions[0].committed.as_ref().unwrap().offset.get()
+}
+
+/// Regression test: `flush` and `close` returned `Ok` although the broker had refused every record.
+#[tokio::test]
+async fn flush_and_close_report_failed_records_whose_deliveries_were_dropped() {
+    let (running, client) = Running::with_topic("orders", 1).await;
+    client.admin().create_topic(NewTopic::new("latest").config("cleanup_policy", "compact")).await.unwrap();
+    let producer = client.producer().build().await.unwrap();
+    let keyless = || Record::to("latest").value("v");
+
+    let held = producer.send(keyless()).await.unwrap();
+    for _ in 0..100 {
+        drop(producer.send(keyless()).await.unwrap());
+        drop(producer.send(Record::to("orders").value("v")).await.unwrap());
+    }
+    let error = producer.flush().await.unwrap_err();
+    let failed = error.failed_records().unwrap();
+    assert_eq!((failed.count, error.is_retriable()), (100, false));
+    let ProduceError::Refused { error: refusal, .. } = &failed.first_error else { panic!("{failed}") };
+    assert_eq!(refusal.code, Some(ErrorCode::InvalidRecord));
+    assert!(error.to_string().starts_with("100 records failed; the first error: latest/0: "), "{error}");
+
+    held.await.unwrap_err();
+    assert_eq!(producer.flush().await, Ok(()), "each failure is reported once");
+
+    drop(producer.send_all("latest", &[RecordRef::new().value("a"), RecordRef::new().value("b")]).await.unwrap());
+    assert_eq!(producer.close().await.unwrap_err().failed_records().unwrap().count, 2);
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn closing_after_a_failure_does_not_commit_the_last_record() {
+    let (running, client) = Running::with_topic("orders", 1).await;
+    send(&client, (0..6).map(|_| Record::to("orders").value("v"))).await;
+    let mut consumer = member(&client, "g").build().await.unwrap();
+    while next(&mut consumer).await.offset.get() < 3 {}
+    consumer.close_after_failure().await.unwrap();
+    assert_eq!(committed(&client, "g").await, 3);
+
+    let mut consumer = member(&client, "g").build().await.unwrap();
+    let batch = timeout(PATIENCE, consumer.next_batch()).await.unwrap().unwrap().unwrap();
+    assert_eq!(batch.next_offset().get(), 4);
+    consumer.close_after_failure().await.unwrap();
+    assert_eq!(committed(&client, "g").await, 3);
+
+    // The example of release 0.2.0 reads one record, and relies on `close` to commit it.
+    let mut consumer = member(&client, "g").build().await.unwrap();
+    next(&mut consumer).await;
+    consumer.close().await.unwrap();
+    assert_eq!(committed(&client, "g").await, 4);
+    running.stop().await;
+}
+
+/// Regression test: `close` returned `Ok` after its commit had timed out.
+#[tokio::test(flavor = "multi_thread")]
+async fn close_fails_if_processed_records_are_not_committed() {
+    let (running, client) = Running::with_topic("orders", 1).await;
+    send(&client, [Record::to("orders").value("v")]).await;
+    let impatient = Client::builder(running.broker.address().to_string()).request_timeout(Duration::from_secs(3));
+    let impatient = impatient.connect().await.unwrap();
+    let reading = async |group: &str, session_seconds| {
+        let member = member(&impatient, group).session_timeout(Duration::from_secs(session_seconds));
+        let mut consumer = member.auto_commit(AutoCommit::Marked, PATIENCE).build().await.unwrap();
+        let record = next(&mut consumer).await;
+        (consumer, record)
+    };
+    let (mut idle, _) = reading("idle", 30).await;
+    idle.commit().await.unwrap();
+    let (marking, record) = reading("marking", 30).await;
+    let (expiring, _) = reading("expiring", 4).await;
+    let rebalances = expiring.rebalances().await.unwrap();
+    running.stop().await;
+
+    marking.mark_processed(&record);
+    expiring.mark_processed(&record);
+    let after_expiry = async {
+        let is_lost = rebalances.any(async |rebalance| matches!(rebalance, Rebalance::Lost(_)));
+        assert!(timeout(PATIENCE, is_lost).await.unwrap());
+        expiring.close().await
+    };
+    let (idle, marking, expired) = tokio::join!(idle.close(), marking.close(), after_expiry);
+    assert!(idle.is_ok() && marking.is_err() && expired.is_err(), "{idle:?}, {marking:?}, {expired:?}");
+}
