@@ -72,7 +72,8 @@ pub(crate) struct Produce {
     /// decode the key or the value, append {hex}, {base64} or {json} to its field, as in %v{hex}.
     ///
     /// `--format json` uses no pattern. It reads each line as a whole record, as printed by
-    /// `tidelog consume --output json` and `tidelog replay --output json`.
+    /// `tidelog consume --output json` and `tidelog replay --output json`, or by kcat and rpk. It rejects lines with
+    /// other fields. To store each line of JSON as a value, leave out --format.
     #[arg(short, long)]
     format: Option<RecordFormat>,
     /// Read CSV, separated by commas, semicolons or tabs. The first row names the columns: key, value, partition,

@@ -9,7 +9,11 @@ use tidelog_proto::text::{Basis, TimeError, parse_time};
 use crate::ranges::timestamp::clock;
 use crate::records::byte_codec::{read_base64, read_hex};
 use crate::records::format_parts::{Encoding, Field, FormatError, FormatParts, Part};
-use crate::terminal::Counted;
+use crate::terminal::{Counted, listed};
+
+/// How many names of unknown fields an error shows, and how many characters of each.
+const NAMES_SHOWN: usize = 10;
+const NAME_CHARS_SHOWN: usize = 40;
 
 /// The layout of an input record: its fields, and the delimiter after each.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +51,17 @@ pub(crate) enum InputError {
     JsonLines { hint: &'static str },
     #[error("the object has no field value; to store each line as it is, leave out --format json")]
     NoValue,
+    /// The object has fields that no supported tool writes, so reading it as a record would lose them.
+    #[error(
+        "{} not a part of a record: {}; allowed are key, value, headers, timestamp and partition; to store each line \
+         as it is, leave out --format json",
+        Counted(.names.len() as u64, "field is", "fields are"),
+        shown(.names)
+    )]
+    UnknownFields { names: Vec<String> },
+    /// Two fields of an object, of the same name or of different ones, set the same part of the record.
+    #[error("the object has both {first:?} and {second:?}, and one of them would be lost; remove one")]
+    FieldTwice { first: &'static str, second: &'static str },
     #[error("the row has {}, not {expected}", Counted(*.found as u64, "column", "columns"))]
     Columns { found: usize, expected: usize },
     /// The first row has one column, so it probably holds a title rather than column names.
@@ -77,6 +92,11 @@ pub(crate) enum InputError {
          FILE"
     )]
     NotUtf8,
+}
+
+fn shown(names: &[String]) -> String {
+    let quoted = |name: &String| format!("{:?}", name.chars().take(NAME_CHARS_SHOWN).collect::<String>());
+    listed(names.iter().take(NAMES_SHOWN).map(quoted))
 }
 
 impl InputFormat {

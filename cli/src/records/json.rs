@@ -1,9 +1,10 @@
 //! Parses records from JSON objects, one in each line, as `consume --output json` and `replay --output json` write
 //! them. The field names of kcat and rpk work too.
 
-use std::collections::BTreeMap;
+use std::fmt;
 
 use bytes::Bytes;
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use tidelog_proto::text::parse_time;
 
@@ -11,27 +12,109 @@ use crate::ranges::timestamp::clock;
 use crate::records::byte_codec::read_hex;
 use crate::records::input_format::{InputError, InputRecord, record_timestamp};
 
-/// The members of a JSON object. They are kept as raw text, because parsing a number may lose digits.
-type Members<'a> = BTreeMap<String, &'a RawValue>;
+const VALUE: [&str; 2] = ["value", "payload"];
+const TIMESTAMP: [&str; 3] = ["timestamp_ms", "ts", "timestamp"];
 
-/// Parses one JSON line as a record. Ignores the topic and the offset, because they describe where the record came
-/// from. Also ignores the partition, unless `keeps_partition` is set.
+/// The fields that say where a record came from, in the output of `tidelog`, kcat and rpk.
+const ORIGIN: [&str; 6] = ["topic", "offset", "tstype", "broker", "key_schema_id", "value_schema_id"];
+
+/// The fields that `log dump`, `queue records` and `queue dlq` add to a record. They are ignored only in objects whose
+/// `type` shows that origin, because other JSON often has fields of these names.
+const STATUS: [&str; 12] = [
+    "task",
+    "state",
+    "attempts",
+    "member_id",
+    "held_ms",
+    "due_ms",
+    "cause",
+    "reason",
+    "blocks",
+    "source",
+    "incomplete",
+    "history",
+];
+
+/// Parses one JSON line as a record. Ignores the fields that describe where the record came from, and the partition
+/// unless `keeps_partition` is set. Rejects any other field, because its contents would be lost.
 pub(crate) fn read(line: &[u8], keeps_partition: bool) -> Result<InputRecord, InputError> {
     let mut object: Members<'_> = serde_json::from_slice(line).map_err(|error| refused(line, &error))?;
-    if !["value", "value_hex", "payload"].iter().any(|name| object.contains_key(*name)) {
+    if !object.0.iter().any(|(name, _)| name == "value_hex" || VALUE.contains(&name.as_str())) {
         return Err(InputError::NoValue);
     }
-    let value = bytes(&mut object, "value")?.or(bytes(&mut object, "payload")?);
-    let partition = object.get("partition").filter(|_| keeps_partition);
+    let (key, key_hex) = (object.take(&["key"])?, object.take(&["key_hex"])?);
+    let (value, value_hex) = (object.take(&VALUE)?, object.take(&["value_hex"])?);
+    let (time, listed) = (object.take_named(&TIMESTAMP)?, object.take(&["headers"])?);
+    let partition = object.take(&["partition"])?.filter(|_| keeps_partition);
+    let has_status = object.0.iter().any(is_record_type);
+    object.0.retain(|member| {
+        let name = member.0.as_str();
+        !(ORIGIN.contains(&name) || is_record_type(member) || has_status && STATUS.contains(&name))
+    });
+    object.finish()?;
     let partition = partition.map(|partition| serde_json::from_str(partition.get()));
     Ok(InputRecord {
-        key: bytes(&mut object, "key")?,
-        value,
+        value: bytes("value", value, value_hex)?,
+        key: bytes("key", key, key_hex)?,
         partition: partition.transpose().map_err(|_| field("partition", "a whole number"))?,
-        timestamp_ms: timestamp(&object)?,
-        headers: headers(object.get("headers").copied())?,
+        timestamp_ms: timestamp(time)?,
+        headers: headers(listed)?,
         ..InputRecord::default()
     })
+}
+
+fn is_record_type((name, json): &(String, &RawValue)) -> bool {
+    name == "type" && [r#""record""#, r#""dead_letter""#].contains(&json.get())
+}
+
+/// The members of a JSON object, in their order and with repeated names. They are kept as raw text, because parsing a
+/// number may lose digits.
+struct Members<'a>(Vec<(String, &'a RawValue)>);
+
+impl<'a> Members<'a> {
+    /// Removes the member that has one of `names`, and returns it with its name. Fails if there are several.
+    fn take_named(&mut self, names: &[&'static str]) -> Result<Option<(&'static str, &'a RawValue)>, InputError> {
+        let mut found: Option<(&'static str, &RawValue)> = None;
+        for (name, json) in &self.0 {
+            let Some(&second) = names.iter().find(|known| **known == name.as_str()) else { continue };
+            if let Some((first, _)) = found.replace((second, *json)) {
+                return Err(InputError::FieldTwice { first, second });
+            }
+        }
+        self.0.retain(|(name, _)| !names.contains(&name.as_str()));
+        Ok(found)
+    }
+
+    fn take(&mut self, names: &[&'static str]) -> Result<Option<&'a RawValue>, InputError> {
+        Ok(self.take_named(names)?.map(|(_, json)| json))
+    }
+
+    /// Checks that no member is left.
+    fn finish(self) -> Result<(), InputError> {
+        let names: Vec<String> = self.0.into_iter().map(|(name, _)| name).collect();
+        if names.is_empty() { Ok(()) } else { Err(InputError::UnknownFields { names }) }
+    }
+}
+
+impl<'a> Deserialize<'a> for Members<'a> {
+    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'a> Visitor<'a> for Members<'a> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<M: MapAccess<'a>>(mut self, mut map: M) -> Result<Self, M::Error> {
+        while let Some(member) = map.next_entry()? {
+            self.0.push(member);
+        }
+        Ok(self)
+    }
 }
 
 /// Returns the error for a line that is not an object.
@@ -54,13 +137,13 @@ const fn field(field: &'static str, expected: &'static str) -> InputError {
     InputError::Field { field, expected }
 }
 
-/// Returns the bytes of the member `name`. Prefers `{name}_hex` if present, because it preserves invalid UTF-8.
-fn bytes(object: &mut Members<'_>, name: &'static str) -> Result<Option<Bytes>, InputError> {
-    if let Some(hex) = object.remove(&format!("{name}_hex")) {
+/// Returns the bytes of the key or value `name`. Prefers `hex` if present, because it preserves invalid UTF-8.
+fn bytes(name: &'static str, plain: Option<&RawValue>, hex: Option<&RawValue>) -> Result<Option<Bytes>, InputError> {
+    if let Some(hex) = hex {
         let bytes = serde_json::from_str::<String>(hex.get()).ok().and_then(|hex| read_hex(hex.as_bytes()));
         return bytes.map(|bytes| Some(bytes.into())).ok_or(field(name, "two hexadecimal digits for each byte"));
     }
-    object.remove(name).map_or(Ok(None), text)
+    plain.map_or(Ok(None), text)
 }
 
 /// Converts a JSON value to bytes. A string loses its quotes, null becomes `None`, and anything else stays raw JSON.
@@ -74,12 +157,13 @@ fn text(json: &RawValue) -> Result<Option<Bytes>, InputError> {
     Ok(text.map(Bytes::from))
 }
 
-fn timestamp(object: &Members<'_>) -> Result<Option<i64>, InputError> {
+fn timestamp(member: Option<(&str, &RawValue)>) -> Result<Option<i64>, InputError> {
     let wrong = field("timestamp", "milliseconds since 1970, or a time such as 2026-03-01T06:38:00Z");
-    if let Some(ms) = object.get("timestamp_ms").or_else(|| object.get("ts")) {
-        return serde_json::from_str(ms.get()).map(Some).map_err(|_| wrong);
-    }
-    let Some(time) = object.get("timestamp").map(|time| time.get()) else { return Ok(None) };
+    let time = match member {
+        None => return Ok(None),
+        Some(("timestamp", time)) => time.get(),
+        Some((_, ms)) => return serde_json::from_str(ms.get()).map(Some).map_err(|_| wrong),
+    };
     let ms = match serde_json::from_str::<Option<String>>(time) {
         Ok(None) => return Ok(None),
         Ok(Some(text)) => parse_time(&text, &clock()).ok().map(|time| time.ms),
@@ -95,14 +179,16 @@ fn headers(json: Option<&RawValue>) -> Result<Vec<(String, Option<Bytes>)>, Inpu
     let Some(json) = json.map(RawValue::get).filter(|json| *json != "null") else { return Ok(Vec::new()) };
     if json.starts_with('{') {
         let headers: Members<'_> = serde_json::from_str(json).map_err(|_| wrong())?;
-        return headers.into_iter().map(|(name, value)| Ok((name, text(value)?))).collect();
+        return headers.0.into_iter().map(|(name, value)| Ok((name, text(value)?))).collect();
     }
     let headers: Vec<&RawValue> = serde_json::from_str(json).map_err(|_| wrong())?;
     let name = |json: &RawValue| serde_json::from_str::<String>(json.get()).map_err(|_| wrong());
     if headers.iter().all(|header| header.get().starts_with('{')) {
         let header = |header: &RawValue| {
             let mut header: Members<'_> = serde_json::from_str(header.get()).map_err(|_| wrong())?;
-            Ok((name(header.remove("key").ok_or_else(wrong)?)?, bytes(&mut header, "value")?))
+            let key = name(header.take(&["key"])?.ok_or_else(wrong)?)?;
+            let value = bytes("value", header.take(&["value"])?, header.take(&["value_hex"])?)?;
+            if header.0.is_empty() { Ok((key, value)) } else { Err(wrong()) }
         };
         return headers.into_iter().map(header).collect();
     }
@@ -134,7 +220,7 @@ mod tests {
                 r#""headers":[{"key":"a","value":"1"},{"key":"b","value":null}]}"#
             ),
             concat!(
-                r#"{"topic":"t","partition":3,"offset":9,"tstype":"create","ts":1000,"key":"k","payload":"v","#,
+                r#"{"topic":"t","partition":3,"offset":9,"tstype":"create","ts":1000,"broker":1,"key":"k","payload":"v","#,
                 r#""headers":["a","1","b",null]}"#
             ),
             r#"{"timestamp":"1970-01-01T00:00:01Z","key":"k","value":"v","headers":{"a":"1","b":null}}"#,
@@ -157,6 +243,13 @@ mod tests {
         let record = read(line.as_bytes(), false).unwrap();
         assert_eq!((record.key, record.value), (some(number), some(object)));
         assert_eq!(record.headers, [("n".to_owned(), some(number))]);
+    }
+
+    /// Regression test: the last of several headers of one name replaced the others.
+    #[test]
+    fn headers_in_an_object_keep_their_order_and_repetitions() {
+        let record = read(br#"{"value":1,"headers":{"b":"1","a":"2","b":"3"}}"#, false).unwrap();
+        assert_eq!(record.headers, [("b", "1"), ("a", "2"), ("b", "3")].map(|(name, it)| (name.to_owned(), some(it))));
     }
 
     #[test]

@@ -85,6 +85,26 @@ fn invalid_input_is_rejected_with_the_cause() {
     }
 }
 
+/// Regression test: `--format json` stored the field `value`, and dropped all fields that it did not know.
+#[test]
+fn json_with_fields_that_would_be_lost_is_rejected() {
+    let broker = Broker::start();
+    broker.done("topic create t");
+    for (line, expected) in [
+        (r#"{"sensor":"t1","value":21.5,"unit":"C"}"#, r#"2 fields are not a part of a record: "sensor", "unit""#),
+        (r#"{"Key":"k","value":1}"#, r#"1 field is not a part of a record: "Key""#),
+        (r#"{"type":"reading","state":"on","value":1}"#, r#""type", "state""#),
+        (r#"{"payload":null,"payload_error":"no schema"}"#, r#""payload_error""#),
+        (r#"{"value":1,"payload":2}"#, r#"both "value" and "payload""#),
+        (r#"{"key":1,"key":2,"value":1}"#, r#"both "key" and "key""#),
+        (r#"{"value":1,"ts":1,"timestamp":2}"#, r#"both "ts" and "timestamp""#),
+        (r#"{"value":1,"headers":[{"key":"a","Value":"1"}]}"#, "the list of headers is not"),
+    ] {
+        broker.run_with_input("produce t --format json", line).is_refused(expected);
+    }
+    assert_eq!(broker.done("consume t -o :end"), "");
+}
+
 #[test]
 fn a_copy_through_json_equals_its_source() {
     let broker = Broker::start();
