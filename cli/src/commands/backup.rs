@@ -20,13 +20,14 @@ use clap::Args;
 use serde_json::json;
 use tidelog_client::{
     Admin, AdminError, Client, ConfigSource, ErrorCode, GroupPartition, IsolationLevel, Offset, OutOfRange, Position,
-    TopicDescription,
+    QueueError, TopicDescription,
 };
 use tidelog_proto::text::parse_size;
 
 pub(crate) use self::error::BackupError;
 use self::manifest::{BackedUpPartition, GroupOffsets, Manifest};
 use self::partition_files::PartitionFiles;
+use crate::commands::topic::queues::TopicQueue;
 use crate::error::{CommandError, Interrupted};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
@@ -34,7 +35,7 @@ use crate::ranges::offsets::Place;
 use crate::ranges::read_range::offset_at;
 use crate::records::totals::Totals;
 use crate::session::{Connection, Interrupt, running};
-use crate::terminal::{ByteCount, Counted, Progress, note};
+use crate::terminal::{ByteCount, Counted, Output, Progress, note};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Backup {
@@ -62,7 +63,7 @@ impl Backup {
 
     async fn back_up(&self, options: Options, mut interrupt: Interrupt) -> Result<Outcome, CommandError> {
         let interrupted = Interrupted::before("any record was copied");
-        let Source { client, topic, groups, ends } = interrupt.cancels(interrupted, self.source()).await?;
+        let Source { client, topic, groups, queues, ends } = interrupt.cancels(interrupted, self.source()).await?;
         self.create_dir()?;
         let mut copied = Copied { totals: Totals::default(), bytes: 0, progress: Progress::bytes(options.quiet) };
         let partitions = tokio::select! {
@@ -75,17 +76,24 @@ impl Backup {
         drop(progress);
         let written = partitions.and_then(|partitions| {
             let configs = own_configs(&topic);
-            Manifest { topic: self.topic.clone(), partitions, configs, totals, groups }.write(&self.dir)
+            let omitted_queues = queues.clone();
+            Manifest { topic: self.topic.clone(), partitions, configs, totals, groups, omitted_queues }.write(&self.dir)
         });
         written.map_err(|error| BackupError::Unfinished { dir: self.dir.clone(), cause: error.to_string() })?;
         let (records, size, dir) = (Counted(totals.records, "record", "records"), ByteCount(bytes), self.dir.display());
-        options.print_line(
+        let mut output = Output::new(options.output);
+        output.line(
             format_args!("topic {}: {records} backed up to {dir} ({size})", self.topic),
-            || json!({ "type": "backup", "topic": self.topic, "bytes": bytes, "totals": totals }),
-        )
+            || json!({ "type": "backup", "topic": self.topic, "bytes": bytes, "totals": totals, "omitted_queues": queues }),
+        )?;
+        for queue in queues.iter().flatten() {
+            output.heading(format_args!("{queue} is not backed up: a backup holds no configs or state of queues"))?;
+        }
+        output.finish()?;
+        Ok(Outcome::Done)
     }
 
-    /// Looks up the topic, its log end offsets, and the offsets that groups have committed for it.
+    /// Looks up the topic, its queues, its log end offsets, and the offsets that groups have committed for it.
     async fn source(&self) -> Result<Source, CommandError> {
         let client = self.connection.connect().await?;
         let topic = client.admin().describe_topic(&self.topic).await?;
@@ -98,11 +106,13 @@ impl Backup {
                 GroupOffsets::new()
             }
         };
+        let unknown = |error: &QueueError| note(format_args!("the backup lacks any queues of the topic: {error}"));
+        let queues = TopicQueue::list(&client, &self.topic).await.inspect_err(unknown).ok();
         let mut ends = Vec::new();
         for partition in &topic.partitions {
             ends.push(self.offset(&client, partition.partition.get(), Place::End).await?);
         }
-        Ok(Source { client, topic, groups, ends })
+        Ok(Source { client, topic, groups, queues, ends })
     }
 
     async fn offset(&self, client: &Client, partition: u32, place: Place) -> Result<Offset, CommandError> {
@@ -168,6 +178,8 @@ struct Source {
     client: Client,
     topic: TopicDescription,
     groups: GroupOffsets,
+    /// `None` if the queues could not be listed.
+    queues: Option<Vec<TopicQueue>>,
     /// The log end offset of each partition.
     ends: Vec<Offset>,
 }

@@ -6,6 +6,7 @@ mod create;
 mod delete;
 pub(crate) mod describe;
 mod list;
+pub(crate) mod queues;
 
 use clap::Subcommand;
 
@@ -39,7 +40,7 @@ pub(crate) enum TopicCommand {
     #[command(after_help = "Example:
   tidelog topic add-partitions orders 12")]
     AddPartitions(alter::AddPartitions),
-    /// Delete a topic with all its records. This cannot be undone.
+    /// Delete a topic with all its records and queues. This cannot be undone.
     #[command(after_help = "Example:
   tidelog topic delete orders")]
     Delete(delete::Delete),

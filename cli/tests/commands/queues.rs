@@ -4,6 +4,7 @@ mod console;
 mod dead_letters;
 mod definitions;
 mod tasks;
+mod topics;
 
 use serde_json::Value;
 

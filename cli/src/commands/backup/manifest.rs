@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::BackupError;
+use crate::commands::topic::queues::TopicQueue;
 use crate::error::CommandError;
 use crate::records::text_input::read_to_string;
 use crate::records::totals::Totals;
@@ -31,6 +32,9 @@ pub(crate) struct Manifest {
     pub(crate) totals: Totals,
     /// The committed offsets of consumer groups. Empty in backups written by older versions.
     pub(crate) groups: GroupOffsets,
+    /// The queues of the topic, which the backup does not hold. `None` if they could not be listed, and in backups
+    /// written by older versions.
+    pub(crate) omitted_queues: Option<Vec<TopicQueue>>,
 }
 
 /// Committed offsets by group, then by partition.
@@ -78,6 +82,7 @@ impl Manifest {
             "configs": self.configs,
             "totals": self.totals,
             "groups": self.groups,
+            "omitted_queues": self.omitted_queues,
         });
         state_file::write(&dir.join(FILE), format!("{object:#}\n").as_bytes())
     }
@@ -122,6 +127,7 @@ impl Manifest {
             configs: members(object, "configs")?,
             totals: Totals::deserialize(&object["totals"]).map_err(|_| "totals")?,
             groups: if object["groups"].is_null() { GroupOffsets::new() } else { members(object, "groups")? },
+            omitted_queues: Option::deserialize(&object["omitted_queues"]).map_err(|_| "omitted_queues")?,
         })
     }
 }
@@ -173,6 +179,7 @@ mod tests {
             configs: BTreeMap::from([("retention_ms".to_owned(), "1000".to_owned())]),
             totals: Totals { records: 4, bytes: 40, checksum: 17 },
             groups: BTreeMap::from([("billing".to_owned(), BTreeMap::from([(0, 5)]))]),
+            omitted_queues: Some(vec![TopicQueue { queue: "q".to_owned(), backlog: Some(2), dead_letter_topic: None }]),
         }
     }
 
@@ -199,7 +206,7 @@ mod tests {
         fs::write(dir.path().join(FILE), text).unwrap();
         let (_, manifest) = Manifest::read(dir.path()).unwrap();
         assert_eq!(manifest.partitions, [BackedUpPartition { start: 3, end: 7, next_files: Vec::new() }]);
-        assert!(manifest.groups.is_empty());
+        assert!(manifest.groups.is_empty() && manifest.omitted_queues.is_none());
     }
 
     #[test]

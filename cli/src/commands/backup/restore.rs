@@ -26,7 +26,7 @@ use crate::records::copy::copy;
 use crate::records::deliveries::Deliveries;
 use crate::records::totals::Totals;
 use crate::session::{Connection, Interrupt, running};
-use crate::terminal::{Counted, Output, Progress, Table, or_dash};
+use crate::terminal::{Counted, Output, Progress, Table, or_dash, printable};
 
 /// Permissive topic configs for the duration of the restore, so that no restored record is rejected, changed or
 /// deleted. The configs from the backup replace them once all records are written.
@@ -103,15 +103,36 @@ impl Restore {
         let records = Counted(totals.records, "record", "records");
         output.line(
             format_args!("topic {} was restored with {records} from {}", self.topic, self.dir.display()),
-            || json!({ "type": "restored", "topic": self.topic, "from": manifest.topic, "totals": totals }),
+            || {
+                json!({
+                    "type": "restored",
+                    "topic": self.topic,
+                    "from": manifest.topic,
+                    "totals": totals,
+                    "omitted_queues": manifest.omitted_queues,
+                })
+            },
         )?;
         self.partitions_table(&partitions).write(&mut output)?;
+        self.name_omitted_queues(&manifest, &mut output)?;
         output.flush()?;
         if self.groups {
             self.restore_groups(&admin, &manifest, &partitions, &mut output).await?;
         }
         output.finish()?;
         Ok(Outcome::Done)
+    }
+
+    fn name_omitted_queues(&self, manifest: &Manifest, output: &mut Output) -> Result<(), CommandError> {
+        let Some(queues) = &manifest.omitted_queues else {
+            return output.heading("no queues are restored; the backup does not say whether the topic had any");
+        };
+        queues.iter().try_for_each(|queue| {
+            let create = format!("tidelog queue create {} --topic {}", printable(&queue.queue), self.topic);
+            output.heading(format_args!(
+                "{queue} is not restored; to process all records again, run: {create} --start earliest"
+            ))
+        })
     }
 
     /// Builds a table that shows how far the offsets of each partition moved when its records were renumbered from 0.

@@ -4,10 +4,11 @@ use clap::Args;
 use serde_json::json;
 use tidelog_client::Offset;
 
+use super::queues::TopicQueue;
 use crate::error::CommandError;
 use crate::ranges::read_range::chosen;
 use crate::session::Connection;
-use crate::terminal::{Confirmation, Output};
+use crate::terminal::{Confirmation, Output, listed, note};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Delete {
@@ -56,14 +57,31 @@ fn before(text: &str) -> Result<Before, String> {
 
 impl Delete {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
-        let admin = self.connection.admin().await?;
+        let client = self.connection.connect().await?;
         let (topic, cluster) = (&self.topic, self.connection.cluster()?);
-        self.confirmation.ask(&cluster, format_args!("topic {topic} with all its records"))?;
-        admin.delete_topic(topic).await?;
-        output.line(
-            format_args!("topic {topic} is deleted from the cluster at {cluster}"),
-            || json!({ "type": "deleted", "topic": topic, "name": topic, "cluster": cluster.addresses }),
-        )
+        let queues = TopicQueue::list(&client, topic).await;
+        let and_queues = match &queues {
+            Ok(queues) if queues.is_empty() => String::new(),
+            Ok(queues) => format!(" and {}", listed(queues)),
+            Err(_) => " and any queues".to_owned(),
+        };
+        self.confirmation.ask(&cluster, format_args!("topic {topic} with all its records{and_queues}"))?;
+        client.admin().delete_topic(topic).await?;
+        let queues = queues.inspect_err(|error| note(format_args!("any queues of the topic are deleted too: {error}")));
+        let queues = queues.ok();
+        output.line(format_args!("topic {topic} is deleted from the cluster at {cluster}"), || {
+            json!({
+                "type": "deleted",
+                "topic": topic,
+                "name": topic,
+                "cluster": cluster.addresses,
+                "deleted_queues": queues,
+            })
+        })?;
+        queues.iter().flatten().try_for_each(|queue| {
+            let kept = queue.dead_letter_topic.as_ref().map(|topic| format!("; its dead-letter topic {topic} stays"));
+            output.heading(format_args!("{queue} is deleted with it{}", kept.unwrap_or_default()))
+        })
     }
 }
 

@@ -1,12 +1,19 @@
 //! Forms for creating, changing and deleting topics, and for deleting records.
 
+use std::time::Duration;
+
 use maud::{Markup, html};
 use tidelog_client::{Client, ConfigChange, NewTopic, Offset, TopicDescription};
+use tokio::time::timeout;
 
+use crate::commands::topic::queues::TopicQueue;
 use crate::console::components::form::{Field, FieldError, Form, check_confirmation};
 use crate::console::request::{Parameters, configs, field};
 use crate::console::view::View;
 use crate::error::CommandError;
+
+/// How long the page of a topic waits for the queues that the form for deleting it names.
+const QUEUES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parses a whole number; `None` if the field is empty.
 fn whole(fields: &Parameters, name: &'static str) -> Result<Option<u32>, FieldError> {
@@ -108,11 +115,20 @@ pub(crate) async fn delete_records(client: &Client, topic: &str, fields: &Parame
     Ok(format!("/topics/{topic}?done=trimmed&partition={partition}&start={start}#partitions"))
 }
 
-pub(super) fn delete_form(view: View<'_>, topic: &TopicDescription) -> Markup {
+pub(super) async fn delete_form(view: View<'_>, topic: &TopicDescription) -> Markup {
     let form = Form::new("deletion", view.refusal);
     let button = html! { button.danger { "Delete the topic and its records permanently" } };
     let action = format!("/topics/{}/deletion", topic.name);
-    form.section("delete-topic", "Delete the topic", &action, &form.confirmation(topic.name.as_str()), &button)
+    let queues = timeout(QUEUES_TIMEOUT, TopicQueue::list(view.client, topic.name.as_str())).await;
+    let fields = html! {
+        @if let Ok(Ok(queues)) = queues {
+            @for queue in queues { p { "This also deletes " (queue) "." } }
+        } @else {
+            p { "This also deletes any queues of the topic." }
+        }
+        (form.confirmation(topic.name.as_str()))
+    };
+    form.section("delete-topic", "Delete the topic", &action, &fields, &button)
 }
 
 /// Deletes a topic and returns the URL of the topic list.

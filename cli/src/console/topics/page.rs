@@ -67,7 +67,7 @@ pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
             (configs(&described))
         }
         @if may(Operation::AlterConfigs) { (changes::alter_form(view, &described)) }
-        @if may(Operation::Delete) { (changes::delete_form(view, &described)) }
+        @if may(Operation::Delete) { (changes::delete_form(view, &described).await) }
     })
 }
 

@@ -1,0 +1,49 @@
+//! The queues of a topic, for the commands that delete them or leave them out.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use tidelog_client::{Client, QueueError};
+
+use crate::commands::queue::summary::{LOOKUP_TIMEOUT, Queues, Summary, unsettled};
+use crate::terminal::{Counted, printable};
+
+/// A queue of a topic. The fields are those of the JSON output, and of `backup.json`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TopicQueue {
+    pub(crate) queue: String,
+    /// The number of unsettled records; `None` if the leader of any partition did not answer.
+    pub(crate) backlog: Option<u64>,
+    pub(crate) dead_letter_topic: Option<String>,
+}
+
+impl TopicQueue {
+    /// Returns the queues of a topic that the user may see, by name.
+    pub(crate) async fn list(client: &Client, topic: &str) -> Result<Vec<Self>, QueueError> {
+        let queues = Queues::list(client).await?;
+        let own: Vec<_> = queues.listings.iter().filter(|queue| queue.topic == topic).collect();
+        if own.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (admin, summaries) = (client.admin(), queues.summaries(&own, LOOKUP_TIMEOUT));
+        let (described, summaries) = tokio::join!(admin.describe_topic(topic), summaries);
+        let partition_count = described.ok().map(|topic| topic.partitions.len());
+        let queue = |summary: Summary| {
+            // A description omits the partitions that have no leader.
+            let is_complete = summary.described.as_ref().map(|queue| queue.partitions.len()) == partition_count;
+            let backlog = summary.sum(unsettled).filter(|_| is_complete);
+            Self { queue: summary.listing.name, backlog, dead_letter_topic: summary.listing.dead_letter_topic }
+        };
+        Ok(summaries.into_iter().map(queue).collect())
+    }
+}
+
+impl fmt::Display for TopicQueue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "queue {}", printable(&self.queue))?;
+        match self.backlog {
+            Some(records) => write!(f, " (backlog: {})", Counted(records, "record", "records")),
+            None => f.write_str(" (backlog unknown)"),
+        }
+    }
+}

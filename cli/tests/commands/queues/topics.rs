@@ -1,0 +1,45 @@
+//! Commands for topics and records, on a topic that has queues.
+
+use serde_json::json;
+
+use crate::broker::Broker;
+use crate::http::get;
+
+/// Regression test: following the manual's section on backups destroyed the queues of a topic, and no command said so.
+#[test]
+fn commands_name_the_queues_that_they_leave_out_or_delete() {
+    let broker = Broker::with_queue("console_changes=true", "");
+    broker.done("topic create other");
+    broker.done("queue create unrelated --topic other");
+    broker.produce("orders", "1\n2\n3\n4\n5\n");
+    broker.take("emails", 3);
+    let queues = |backlog: u64| [json!([{ "queue": "emails", "backlog": backlog, "dead_letter_topic": "emails.dlq" }])];
+    let names = |text: String, expected: &str| {
+        let is_named = text.contains(&format!("queue emails (backlog: 2 records){expected}"));
+        assert!(is_named && !text.contains("unrelated"), "{text}");
+    };
+    let [first, second] = ["first", "second"].map(|name| broker.path(name));
+
+    names(broker.done(&format!("backup orders {first}")), " is not backed up");
+    assert_eq!(broker.column(&format!("backup orders {second}"), "backup", "omitted_queues"), queues(2));
+    names(get(&broker.http_address, "/topics/orders", "localhost").1, ".");
+    names(broker.done("topic delete orders"), " is deleted with it; its dead-letter topic emails.dlq stays");
+    names(broker.done(&format!("restore orders {first}")), " is not restored");
+    assert_eq!(broker.column(&format!("restore copy {second}"), "restored", "omitted_queues"), queues(2));
+
+    broker.done("queue create emails --topic orders --start earliest");
+    assert_eq!(broker.column("topic delete orders", "deleted", "deleted_queues"), queues(5));
+    assert_eq!(broker.column("topic delete copy", "deleted", "deleted_queues"), [json!([])]);
+}
+
+#[test]
+fn records_and_dead_letters_that_are_listed_as_json_can_be_produced() {
+    let broker = Broker::with_queue("", "");
+    broker.done("topic create copy -p 1");
+    broker.add_dead_letters("a:dead\n");
+    broker.produce("orders -f %k:%v", "b:ready\n");
+    for listing in ["dlq", "records"] {
+        broker.produce("copy --format json", broker.done(&format!("queue {listing} emails --output json")));
+    }
+    assert_eq!(broker.done("consume copy -o :end -f %k:%v,"), "a:dead,b:ready,");
+}
