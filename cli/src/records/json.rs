@@ -188,7 +188,7 @@ fn headers(json: Option<&RawValue>) -> Result<Vec<(String, Option<Bytes>)>, Inpu
             let mut header: Members<'_> = serde_json::from_str(header.get()).map_err(|_| wrong())?;
             let key = name(header.take(&["key"])?.ok_or_else(wrong)?)?;
             let value = bytes("value", header.take(&["value"])?, header.take(&["value_hex"])?)?;
-            if header.0.is_empty() { Ok((key, value)) } else { Err(wrong()) }
+            header.0.is_empty().then_some((key, value)).ok_or(field("header", "an object with only key and value"))
         };
         return headers.into_iter().map(header).collect();
     }

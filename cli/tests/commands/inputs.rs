@@ -98,7 +98,7 @@ fn json_with_fields_that_would_be_lost_is_rejected() {
         (r#"{"value":1,"payload":2}"#, r#"both "value" and "payload""#),
         (r#"{"key":1,"key":2,"value":1}"#, r#"both "key" and "key""#),
         (r#"{"value":1,"ts":1,"timestamp":2}"#, r#"both "ts" and "timestamp""#),
-        (r#"{"value":1,"headers":[{"key":"a","Value":"1"}]}"#, "the list of headers is not"),
+        (r#"{"value":1,"headers":[{"key":"a","Value":"1"}]}"#, "the header is not an object with only key and value"),
     ] {
         broker.run_with_input("produce t --format json", line).is_refused(expected);
     }
