@@ -76,8 +76,8 @@ impl LogWriter {
     /// than `min_compaction_lag_ms`.
     ///
     /// A round is due when the uncompacted share of the eligible bytes reaches `min_cleanable_dirty_ratio`, or when an
-    /// uncompacted record is `segment_ms` old. Only one round can exist at a time: no new round is planned until the
-    /// previous one is installed or dropped. The caller must check the clean-up policy.
+    /// uncompacted record is `segment_ms` or `max_compaction_lag_ms` old. Only one round can exist at a time: no new
+    /// round is planned until the previous one is installed or dropped. The caller must check the clean-up policy.
     #[must_use]
     pub fn plan_compaction(&mut self, now_ms: i64, decode_limits: DecodeLimits) -> Option<CompactionPlan> {
         let turn = self.compaction_turns.start()?;
@@ -102,13 +102,15 @@ impl LogWriter {
 
 /// Limits the cost of compaction rounds that are triggered by the age of records rather than by the dirty ratio. A
 /// large log waits longer between such rounds, so that they rewrite at most this many bytes per second on average.
+/// `max_compaction_lag_ms` takes precedence.
 const LATE_BYTES_PER_SECOND: u64 = 8 * 1024 * 1024;
 
 /// Returns whether uncompacted records are so old that a round is due, however few they are.
 fn is_late(since_ms: i64, now_ms: i64, all_bytes: u64, config: &LogConfig) -> bool {
     // A time in the future comes from a clock that was ahead. The real age is unknown, so the records count as overdue.
     let age_ms = if since_ms > now_ms { u64::MAX } else { now_ms.abs_diff(since_ms) };
-    age_ms >= config.segment_ms.max(all_bytes.saturating_mul(1000) / LATE_BYTES_PER_SECOND)
+    let affordable_ms = config.segment_ms.max(all_bytes.saturating_mul(1000) / LATE_BYTES_PER_SECOND);
+    age_ms >= affordable_ms.min(config.max_compaction_lag_ms.unwrap_or(u64::MAX))
 }
 
 impl CompactionPlan {

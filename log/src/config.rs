@@ -37,6 +37,8 @@ pub struct LogConfig {
     pub min_cleanable_dirty_ratio: f64,
     /// Compaction skips segments whose last entry is younger than this.
     pub min_compaction_lag_ms: u64,
+    /// A segment is sealed and compacted once its first uncompacted entry is this old. `None`: no limit.
+    pub max_compaction_lag_ms: Option<u64>,
     /// Memory for the key table of one compaction. If the keys do not all fit, compaction takes several rounds.
     pub compaction_buffer_bytes: usize,
 }
@@ -54,6 +56,7 @@ impl Default for LogConfig {
             delete_retention_ms: 24 * 60 * 60 * 1000,
             min_cleanable_dirty_ratio: 0.5,
             min_compaction_lag_ms: 0,
+            max_compaction_lag_ms: None,
             compaction_buffer_bytes: 32 * 1024 * 1024,
         }
     }

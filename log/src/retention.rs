@@ -57,8 +57,9 @@ impl ActiveSegment {
     /// Returns whether the active segment must roll at `now_ms`. Clean-up can process a segment only once it is sealed.
     ///
     /// It must roll if all of its records are deleted, or if it alone exceeds `retention_bytes`. It must also roll
-    /// after `segment_ms` if the log is compacted or if the segment's append times are in the future. A segment without
-    /// records never rolls, so an idle log rolls only once.
+    /// after `segment_ms` if the log is compacted or if the segment's append times are in the future, and after
+    /// `max_compaction_lag_ms` if the log is compacted. A segment without records never rolls, so an idle log rolls
+    /// only once.
     #[must_use]
     pub fn is_due(&self, log_start_offset: Offset, config: &LogConfig, now_ms: i64) -> bool {
         if self.end_offset <= self.base_offset {
@@ -67,7 +68,9 @@ impl ActiveSegment {
         let policy = config.cleanup_policy;
         let is_surplus =
             policy.deletes() && config.retention_bytes.is_some_and(|kept_bytes| self.log_bytes > kept_bytes);
-        let is_old = self.first_append_time_ms.is_none_or(|first_ms| age_ms(now_ms, first_ms) >= config.segment_ms);
+        let lag_ms = config.max_compaction_lag_ms.filter(|_| policy.compacts());
+        let roll_ms = config.segment_ms.min(lag_ms.unwrap_or(u64::MAX));
+        let is_old = self.first_append_time_ms.is_none_or(|first_ms| age_ms(now_ms, first_ms) >= roll_ms);
         log_start_offset >= self.end_offset || is_surplus || (is_old && (policy.compacts() || self.is_ahead))
     }
 }

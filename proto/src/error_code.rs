@@ -133,8 +133,8 @@ error_codes! {
         "Look up the coordinator of the group, and send the request there.";
     /// The name of the topic is invalid (Kafka: INVALID_TOPIC_EXCEPTION).
     InvalidTopic = 17, "INVALID_TOPIC", FINAL, INVALID_ARGUMENT,
-        "Use 1 to 249 letters, digits, dots, underscores and hyphens. Names that start with `__` are reserved for the \
-         brokers.";
+        "Use 1 to 249 letters, digits, dots, underscores and hyphens. The names of internal topics, such as \
+         `__coordinator`, are reserved.";
     /// Too few replicas are online to commit.
     NotEnoughReplicas = 19, "NOT_ENOUGH_REPLICAS", RETRIABLE, UNAVAILABLE,
         "Start the missing brokers. `tidelog cluster health` names them.";

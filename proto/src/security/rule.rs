@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::ParseError;
+use super::{ParseError, RESERVED_TOPICS};
 use crate::api::v1;
 use crate::group::GroupId;
 use crate::ids::TopicName;
@@ -141,7 +141,7 @@ impl Rule {
         match (&self.resource, resource) {
             (ResourcePattern::Topic(pattern), Resource::Topic(name)) => {
                 let is_guarded =
-                    allows && name.starts_with(INTERNAL) && !matches!(operation, Describe | DescribeConfigs);
+                    allows && RESERVED_TOPICS.contains(&name) && !matches!(operation, Describe | DescribeConfigs);
                 pattern.matches(name) && (!is_guarded || pattern.text().starts_with(INTERNAL))
             }
             (ResourcePattern::Group(pattern), Resource::Group(name)) => pattern.matches(name),
@@ -319,6 +319,10 @@ mod tests {
 
     #[test]
     fn internal_topics_are_allowed_only_by_name_and_denied_by_any_pattern() {
+        assert!(rule(Allow, "all", "topic:*").applies(Read, Resource::Topic("__debezium-heartbeat.db")));
+        assert!(
+            RESERVED_TOPICS.iter().all(|name| !rule(Allow, "all", "topic:*").applies(Write, Resource::Topic(name)))
+        );
         let audit = Resource::Topic("__audit");
         assert!(
             !rule(Allow, "all", "topic:*").applies(Read, audit) && !rule(Allow, "all", "topic:_*").applies(Read, audit)

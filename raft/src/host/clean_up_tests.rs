@@ -98,13 +98,18 @@ async fn the_snapshot_covers_a_purge_that_was_pending_during_the_next_clean_up()
 
 #[tokio::test]
 async fn idle_partition_is_compacted_when_its_segment_is_due() {
+    compacts_after_an_hour(LogConfig { segment_ms: HOUR_MS.unsigned_abs(), ..LogConfig::default() }).await;
+}
+
+#[tokio::test]
+async fn overwritten_values_are_removed_after_the_maximum_compaction_lag() {
+    let max_compaction_lag_ms = Some(HOUR_MS.unsigned_abs());
+    compacts_after_an_hour(LogConfig { max_compaction_lag_ms, ..LogConfig::default() }).await;
+}
+
+async fn compacts_after_an_hour(config: LogConfig) {
     let (machine, _host, group) = start(SimulatedEnvironment::new(4)).await;
-    let config = LogConfig {
-        cleanup_policy: CleanupPolicy::Compact,
-        segment_ms: HOUR_MS.unsigned_abs(),
-        min_cleanable_dirty_ratio: 0.9,
-        ..LogConfig::default()
-    };
+    let config = LogConfig { cleanup_policy: CleanupPolicy::Compact, min_cleanable_dirty_ratio: 0.9, ..config };
     group.set_config(config.clone(), Durability::Synced).await.expect("the config is valid");
     let now_ms = machine.machine.now_ms();
     let mut written_ms = now_ms;

@@ -138,9 +138,3 @@ fn check_configs_bytes(changes: &[ConfigChange]) -> Result<(), LimitPassed> {
     let bytes = |change: &ConfigChange| change.key.len() + change.value.as_ref().map_or(0, String::len);
     MetadataLimit::ConfigsBytes.check(changes.iter().map(bytes).sum())
 }
-
-/// Returns the lowest cluster version whose brokers know all these topic configs.
-fn version_needed(changes: &[ConfigChange]) -> ClusterVersion {
-    let is_new = |change: &ConfigChange| change.key == super::TopicConfigKey::QueueHoldMaxMs.as_str();
-    if changes.iter().any(is_new) { ClusterVersion::THIRD } else { ClusterVersion::FIRST }
-}

@@ -160,7 +160,8 @@ pub struct RegisterBroker {
 pub struct CreateTopic {
     /// New random ID.
     pub topic_id: TopicId,
-    /// Name. Starts with `__` if and only if the topic is internal.
+    /// Name. Starts with `__` if the topic is internal. Another topic with this prefix requires
+    /// [`ClusterVersion::THIRD`].
     pub name: TopicName,
     /// Whether the topic is for the brokers' own use.
     pub internal: bool,

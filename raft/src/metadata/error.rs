@@ -123,8 +123,8 @@ pub enum MetadataError {
         /// Topic ID.
         topic_id: TopicId,
     },
-    /// The name breaks the rule that internal topics, and only those, start with `__`.
-    #[error("invalid name {name}: internal topics, and only those, start with __")]
+    /// The name is reserved for an internal topic, or an internal topic's name does not start with `__`.
+    #[error("invalid name {name}: it is reserved for internal topics")]
     ReservedName {
         /// Name.
         name: TopicName,

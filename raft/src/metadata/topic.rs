@@ -4,12 +4,23 @@ use std::collections::BTreeSet;
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicId, TopicName};
+use tidelog_proto::security::RESERVED_TOPICS;
 
-use crate::metadata::TopicConfigs;
+use crate::metadata::{ClusterVersion, TopicConfigs};
 use crate::replica_id::ReplicaId;
 
-/// Prefix of the names of internal topics. Other topics must not use it.
+/// Prefix of the names of internal topics. Other topics may use it from [`ClusterVersion::THIRD`] on, except for the
+/// [`RESERVED_TOPICS`].
 pub const INTERNAL_PREFIX: &str = "__";
+
+/// Returns the cluster version that a topic's name needs; `None` if such a topic must not have it.
+pub(super) fn name_version(name: &TopicName, internal: bool) -> Option<ClusterVersion> {
+    let has_prefix = name.as_str().starts_with(INTERNAL_PREFIX);
+    if has_prefix == internal {
+        return Some(ClusterVersion::FIRST);
+    }
+    (has_prefix && !RESERVED_TOPICS.contains(&name.as_str())).then_some(ClusterVersion::THIRD)
+}
 
 /// The topic ID reserved for the metadata group's log. No real topic may use it.
 pub const METADATA_TOPIC_ID: TopicId = TopicId::new([0; 16]);

@@ -30,6 +30,7 @@ pub use settings::{FlushMode, TopicSettings};
 pub use spelling::canonical_config;
 pub use value::{ConfigKind, ConfigValue};
 
+use super::ClusterVersion;
 use super::command::ConfigChange;
 
 /// The configs that are explicitly set for a topic. The same type holds the topic defaults from a broker's config file.
@@ -97,6 +98,12 @@ impl TopicConfigs {
             altered.set(&change.key, change.value.as_deref())?;
         }
         Ok(altered)
+    }
+
+    /// Returns the cluster version that the changes need. Older brokers also refuse to reset a config that they lack.
+    pub(super) fn cluster_version(changes: &[ConfigChange]) -> ClusterVersion {
+        let keys = changes.iter().filter_map(|change| TopicConfigKey::from_key(&change.key));
+        keys.map(TopicConfigKey::cluster_version).max().unwrap_or(ClusterVersion::FIRST)
     }
 
     /// Returns the value set for this topic, if any.

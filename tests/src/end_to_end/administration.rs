@@ -79,7 +79,7 @@ async fn errors_of_invalid_topics_name_the_value_and_the_limit() {
         (NewTopic::new("t").partitions(1_000_000), "4096"),
         (NewTopic::new("t").config("retention_m", "1"), "retention_ms"),
         (NewTopic::new("t").config("segment_bytes", "1"), "segment_bytes"),
-        (NewTopic::new("__internal"), "__"),
+        (NewTopic::new("__audit"), "reserved"),
     ];
     for (topic, named) in refused {
         let error = admin.create_topic(topic).await.expect_err(named).to_string();

@@ -53,7 +53,7 @@ fn new_topics() -> Vec<Row> {
 
 fn new_names() -> Vec<Row> {
     let long = "x".repeat(250);
-    let names = ["", ".", "..", "../up", "a b", "a\0b", "ä", "a/b", &long, "__internal"];
+    let names = ["", ".", "..", "../up", "a b", "a\0b", "ä", "a/b", &long, "__presence"];
     let row = |name: &str| {
         let what = format!("named {:?}", if name.len() > 20 { "250 letters" } else { name });
         create(&what, body(ErrorCode::InvalidTopic), vec![v1::NewTopic { name: name.to_owned(), ..Default::default() }])

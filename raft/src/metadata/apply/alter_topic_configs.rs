@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use tidelog_proto::ids::TopicId;
 
-use super::{Applied, MetadataError, MetadataOutcome, MetadataState, check_configs_bytes, version_needed};
-use crate::metadata::Topic;
+use super::{Applied, MetadataError, MetadataOutcome, MetadataState, check_configs_bytes};
 use crate::metadata::command::ConfigChange;
 use crate::metadata::state::Cluster;
+use crate::metadata::{Topic, TopicConfigs};
 
 impl MetadataState {
     pub(super) fn alter_topic_configs(
@@ -22,7 +22,7 @@ impl MetadataState {
         }
         check_configs_bytes(changes)?;
         let configs = topic.configs.altered(changes)?;
-        cluster.require(version_needed(changes))?;
+        cluster.require(TopicConfigs::cluster_version(changes))?;
         if configs == topic.configs {
             return Ok(MetadataOutcome::Unchanged);
         }

@@ -7,7 +7,8 @@ use tidelog_proto::ids::{PartitionId, TopicId};
 use super::{Applied, MetadataError, MetadataLimit, MetadataOutcome, MetadataState, check_configs_bytes};
 use crate::metadata::command::{Assignment, CreateTopic};
 use crate::metadata::state::Cluster;
-use crate::metadata::{ClusterVersion, INTERNAL_PREFIX, METADATA_TOPIC_ID, Topic, TopicConfigs};
+use crate::metadata::topic::name_version;
+use crate::metadata::{ClusterVersion, METADATA_TOPIC_ID, Topic, TopicConfigs};
 
 impl MetadataState {
     pub(super) fn create_topic(&mut self, cluster: Cluster, command: &CreateTopic) -> Applied {
@@ -15,13 +16,13 @@ impl MetadataState {
             cluster.require(ClusterVersion::SECOND)?;
             MetadataLimit::ReplicasPerPartition.check(wanted as usize)?;
         }
-        self.check_new_name(command)?;
+        self.check_new_name(cluster, command)?;
         MetadataLimit::Topics.check(self.topics.len() + 1)?;
         MetadataLimit::PartitionsPerTopic.check(command.assignments.len())?;
         MetadataLimit::Partitions.check(self.partition_count + command.assignments.len())?;
         check_configs_bytes(&command.configs)?;
         let configs = TopicConfigs::default().altered(&command.configs)?;
-        cluster.require(super::version_needed(&command.configs))?;
+        cluster.require(TopicConfigs::cluster_version(&command.configs))?;
         let first = command.assignments.first().ok_or(MetadataError::NoPartitions)?;
         MetadataLimit::ReplicasPerPartition.check(first.brokers.len())?;
         let first_partition = PartitionId::new(0);
@@ -43,13 +44,12 @@ impl MetadataState {
         Ok(MetadataOutcome::TopicCreated(topic))
     }
 
-    fn check_new_name(&self, command: &CreateTopic) -> Result<(), MetadataError> {
+    fn check_new_name(&self, cluster: Cluster, command: &CreateTopic) -> Result<(), MetadataError> {
         if let Some(topic_id) = self.names.get(&command.name).copied() {
             return Err(MetadataError::TopicExists { name: command.name.clone(), topic_id });
         }
-        if command.name.as_str().starts_with(INTERNAL_PREFIX) != command.internal {
-            return Err(MetadataError::ReservedName { name: command.name.clone() });
-        }
+        let reserved = || MetadataError::ReservedName { name: command.name.clone() };
+        cluster.require(name_version(&command.name, command.internal).ok_or_else(reserved)?)?;
         let topic_id = command.topic_id;
         let is_taken = self.topics.contains_key(&topic_id) || self.deleted.contains_key(&topic_id);
         if is_taken || topic_id == METADATA_TOPIC_ID {

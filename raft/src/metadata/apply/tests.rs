@@ -122,9 +122,32 @@ fn topic_names_and_ids_are_unique() {
 }
 
 #[test]
+fn names_and_configs_that_older_brokers_refuse_need_the_third_version() {
+    let mut cluster = Cluster::of(1);
+    cluster.apply(&create(1, "t", &[&[1]])).unwrap();
+    let (mut named, mut configured) = (topic(2, "__mine", &[&[1]]), topic(3, "u", &[&[1]]));
+    (named.internal, configured.configs) = (false, vec![set("max_compaction_lag_ms", "5")]);
+    let commands = [
+        MetadataCommand::CreateTopic(named),
+        MetadataCommand::CreateTopic(configured),
+        alter(1, &[set("max_compaction_lag_ms", "5")]),
+        alter(1, &[set("retention_ms", "5"), super::test_commands::unset("max_compaction_lag_ms")]),
+    ];
+    let (current, needs) = (ClusterVersion::SECOND, ClusterVersion::THIRD);
+    cluster.apply(&MetadataCommand::SetClusterVersion { cluster_version: current }).unwrap();
+    for command in &commands {
+        assert_eq!(cluster.apply(command), Err(MetadataError::NeedsClusterVersion { current, needs }));
+    }
+    cluster.apply(&MetadataCommand::SetClusterVersion { cluster_version: needs }).unwrap();
+    for command in &commands {
+        cluster.apply(command).unwrap();
+    }
+}
+
+#[test]
 fn only_internal_topics_have_internal_names() {
     let mut cluster = Cluster::of(1);
-    for (topic_name, internal) in [("__mine", false), ("ours", true)] {
+    for (topic_name, internal) in [("__audit", false), ("ours", true)] {
         let mut command = topic(1, topic_name, &[&[1]]);
         command.internal = internal;
         let refused = MetadataError::ReservedName { name: name(topic_name) };

@@ -6,9 +6,9 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, RaftIndex, TopicId, TopicName};
 
 use crate::metadata::apply::PRODUCER_IDS_END;
+use crate::metadata::topic::name_version;
 use crate::metadata::{
-    ClusterVersion, FIRST_INCARNATION, INTERNAL_PREFIX, LimitPassed, METADATA_TOPIC_ID, MetadataLimit, MetadataState,
-    Topic,
+    ClusterVersion, FIRST_INCARNATION, LimitPassed, METADATA_TOPIC_ID, MetadataLimit, MetadataState, Topic,
 };
 use crate::replica_id::ReplicaId;
 
@@ -39,11 +39,17 @@ pub enum Contradiction {
         /// Name.
         name: TopicName,
     },
-    /// The topic is internal but its name does not start with `__`, or vice versa.
-    #[error("invalid name {name}: internal topics, and only those, start with __")]
+    /// The topic must not have its name, at least in this cluster version.
+    #[error("invalid name {name}: it is reserved for internal topics")]
     ReservedName {
         /// Name.
         name: TopicName,
+    },
+    /// A topic has a config that the cluster version does not allow.
+    #[error("topic {topic_id} has a config of a later cluster version")]
+    ConfigVersion {
+        /// Topic ID.
+        topic_id: TopicId,
     },
     /// A topic has the ID of the metadata group or of a deleted topic.
     #[error("topic ID {topic_id} is already used")]
@@ -169,8 +175,11 @@ impl MetadataState {
         if self.names.get(&topic.name) != Some(&topic_id) {
             return Err(Contradiction::NameTwice { name: topic.name.clone() });
         }
-        if topic.name.as_str().starts_with(INTERNAL_PREFIX) != topic.internal {
+        if name_version(&topic.name, topic.internal).is_none_or(|needs| Some(needs) > self.cluster_version()) {
             return Err(Contradiction::ReservedName { name: topic.name.clone() });
+        }
+        if topic.configs.iter().any(|(key, _)| Some(key.cluster_version()) > self.cluster_version()) {
+            return Err(Contradiction::ConfigVersion { topic_id });
         }
         MetadataLimit::PartitionsPerTopic.check(topic.partitions.len())?;
         MetadataLimit::ReplicasPerPartition.check(topic.replication_factor as usize)?;

@@ -241,6 +241,7 @@ fn duplicate_or_unordered_lists_are_rejected() {
 #[test]
 fn snapshot_of_a_cluster_at_its_limits_fits() {
     let mut cluster = Cluster::of(u32::try_from(MetadataLimit::Brokers.allowed()).unwrap());
+    cluster.apply_unchecked(&MetadataCommand::SetClusterVersion { cluster_version: ClusterVersion::NEWEST });
     let widest = |key: TopicConfigKey| {
         let texts = [key.default_value().to_string(), "9223372036854775807".to_owned(), "0.123456".to_owned()];
         let allowed = texts.into_iter().chain(["compact,delete".to_owned(), "log_append_time".to_owned()]);
@@ -259,8 +260,6 @@ fn snapshot_of_a_cluster_at_its_limits_fits() {
     for number in 0..u32::try_from(MetadataLimit::DeletedTopics.allowed()).unwrap() {
         deleted.insert(topic_id(1_000_000 + number), DeletedTopic { pending: pending.clone() });
     }
-    let cluster_version = ClusterVersion::SECOND;
-    cluster.apply_unchecked(&MetadataCommand::SetClusterVersion { cluster_version });
     let queues = Arc::make_mut(&mut cluster.state.queues);
     let (count, starts) = (MetadataLimit::Queues.allowed(), MetadataLimit::QueuePartitions.allowed());
     for number in 1..=u32::try_from(count).unwrap() {

@@ -8,6 +8,7 @@ use tidelog_proto::batch::{BATCH_BYTES_MAX, BATCH_HEADER_BYTES};
 use super::nearest::nearest;
 use super::spelling::aliases;
 use super::value::{ConfigKind, ConfigValue};
+use crate::metadata::ClusterVersion;
 
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
@@ -110,6 +111,10 @@ topic_config_keys! {
     IndexIntervalBytes = "index_interval_bytes", Some("bytes"),
         ConfigKind::Number { min: 512, max: 64 * MIB }, ConfigValue::Number(4 * KIB),
         "Number of log bytes between two index entries.";
+    MaxCompactionLagMs = "max_compaction_lag_ms", Some("milliseconds"),
+        ConfigKind::NumberOrNone { min: 1, max: NUMBER_MAX }, ConfigValue::Unlimited,
+        "Age at which a record's segment is sealed and compacted, whatever its size. This bounds how long overwritten \
+         and deleted values stay on disk. min_compaction_lag_ms still applies.";
     MinCleanableDirtyRatio = "min_cleanable_dirty_ratio", None,
         ConfigKind::Share, ConfigValue::Millionths(500_000),
         "Compaction starts when at least this share of the bytes in sealed segments is not compacted yet.";
@@ -146,6 +151,15 @@ impl TopicConfigKey {
     #[must_use]
     pub fn from_key(key: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|known| known.as_str() == key)
+    }
+
+    /// Returns the cluster version from which a topic can set the config.
+    #[must_use]
+    pub const fn cluster_version(self) -> ClusterVersion {
+        match self {
+            Self::MaxCompactionLagMs | Self::QueueHoldMaxMs => ClusterVersion::THIRD,
+            _ => ClusterVersion::FIRST,
+        }
     }
 
     /// Returns the config whose name is most similar to `key`. Kafka's names for the configs are compared too.

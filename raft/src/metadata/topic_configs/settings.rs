@@ -22,6 +22,8 @@ pub struct TopicSettings {
     pub headers_max: u32,
     /// Number of log bytes between two index entries.
     pub index_interval_bytes: u32,
+    /// Age at which a record's segment is sealed and compacted; `None` for no limit.
+    pub max_compaction_lag_ms: Option<u64>,
     /// Compaction starts when at least this share of the sealed bytes, from 0 to 1, is uncompacted.
     pub min_cleanable_dirty_ratio: f64,
     /// Minimum age of a segment's last record before the segment is compacted.
@@ -73,6 +75,7 @@ impl TopicConfigs {
             },
             headers_max: small(TopicConfigKey::HeadersMax),
             index_interval_bytes: small(TopicConfigKey::IndexIntervalBytes),
+            max_compaction_lag_ms: limit(value(TopicConfigKey::MaxCompactionLagMs)),
             min_cleanable_dirty_ratio: share(value(TopicConfigKey::MinCleanableDirtyRatio)),
             min_compaction_lag_ms: number(TopicConfigKey::MinCompactionLagMs),
             queue_hold_max_ms: limit(value(TopicConfigKey::QueueHoldMaxMs)),
@@ -119,6 +122,7 @@ impl TopicSettings {
             delete_retention_ms: self.delete_retention_ms,
             min_cleanable_dirty_ratio: self.min_cleanable_dirty_ratio,
             min_compaction_lag_ms: self.min_compaction_lag_ms,
+            max_compaction_lag_ms: self.max_compaction_lag_ms,
             compaction_buffer_bytes: engine.compaction_buffer_bytes,
         }
     }

@@ -16,25 +16,32 @@ const ALIASES: [(&str, TopicConfigKey); 3] = [
 
 /// Kafka configs that Tidelog lacks, each with an explanation for the user. Dots in the names are written as
 /// underscores.
-const WITHOUT_COUNTERPART: [(&str, &str); 18] = [
+const WITHOUT_COUNTERPART: [(&str, &str); 25] = [
     ("compression_type", "batches keep the compression of their producer; set it there"),
+    ("compression_gzip_level", "batches keep the compression of their producer; set it there"),
+    ("compression_lz4_level", "batches keep the compression of their producer; set it there"),
+    ("compression_zstd_level", "batches keep the compression of their producer; set it there"),
     ("min_insync_replicas", "every acknowledged record is on a majority of the replicas"),
     ("unclean_leader_election_enable", "a replica that lacks acknowledged records is never elected"),
     ("flush_messages", "acknowledged records are synced; flush_mode can weaken that"),
     ("flush_ms", "acknowledged records are synced; flush_mode can weaken that"),
     ("file_delete_delay_ms", "files of deleted segments are removed immediately"),
-    ("max_compaction_lag_ms", "min_cleanable_dirty_ratio determines when a topic is compacted"),
     ("message_downconversion_enable", "all records have the newest format"),
     ("message_format_version", "all records have the newest format"),
     ("message_timestamp_before_max_ms", "past timestamps are not limited"),
     ("message_timestamp_difference_max_ms", "only future timestamps are limited, by timestamp_ahead_max_ms"),
     ("preallocate", "disk space is always preallocated"),
     ("remote_storage_enable", "segments are always stored on the brokers"),
+    ("remote_log_copy_disable", "segments are always stored on the brokers"),
+    ("remote_log_delete_on_disable", "segments are always stored on the brokers"),
+    ("local_retention_bytes", "segments are always stored on the brokers, as retention_bytes allows"),
+    ("local_retention_ms", "segments are always stored on the brokers, as retention_ms allows"),
     ("segment_index_bytes", "indexes grow with their segment"),
     ("segment_jitter_ms", "partitions roll their segments independently"),
     ("retention_hours", "retention_ms accepts units, such as 48h"),
     ("retention_minutes", "retention_ms accepts units, such as 90m"),
     ("leader_replication_throttled_replicas", "the broker config reassignment_rate_bytes limits replication"),
+    ("follower_replication_throttled_replicas", "the broker config reassignment_rate_bytes limits replication"),
 ];
 
 /// Converts a config to its canonical form: `retention.ms` = `7d` becomes `retention_ms` = `604800000`. Unknown keys

@@ -68,6 +68,7 @@ fn bounds_and_defaults_match_the_documentation() {
         ("flush_mode", "commit", "one of commit | interval"),
         ("headers_max", "64", "a whole number from 0 to 4096"),
         ("index_interval_bytes", "4096", "a whole number from 512 to 67108864"),
+        ("max_compaction_lag_ms", "none", "a whole number from 1 to 9223372036854775807, or none"),
         ("min_cleanable_dirty_ratio", "0.5", "a number from 0 to 1 of at most 6 decimals"),
         ("min_compaction_lag_ms", "0", "a whole number from 0 to 9223372036854775807"),
         ("queue_hold_max_ms", "none", "a whole number from 0 to 9223372036854775807, or none"),
