@@ -1,9 +1,11 @@
 //! The last known lag of consumer groups.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::group::GroupId;
+use tokio::time::Instant;
 
 /// The lag of a group: the records that follow its committed offsets and are still in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,12 +31,21 @@ pub(super) struct LagResult {
 #[derive(Debug, Default)]
 pub(crate) struct GroupLags {
     pub(super) results: BTreeMap<GroupId, LagResult>,
-    /// The group at which the last measurement stopped, if it did not cover all groups. The next measurement continues
-    /// after this group.
-    pub(super) last: Option<GroupId>,
+    /// The append times that the last measurement has used. They save the next one from reading logs.
+    pub(super) appended_ms: AppendTimes,
+    /// When the last complete measurement began; `None` before the first.
+    pub(super) measured: Option<Instant>,
 }
 
+/// When the first record at or after an offset of a partition was appended; `None` if compaction has left no record.
+pub(super) type AppendTimes = BTreeMap<(LogIdentity, u64), Option<i64>>;
+
 impl GroupLags {
+    /// Returns how old the lags are.
+    pub(crate) fn age(&self) -> Duration {
+        self.measured.map_or(Duration::ZERO, |measured| measured.elapsed())
+    }
+
     /// Returns the lag of a group as of the latest measurement; `None` if it is unknown.
     pub(crate) fn of(&self, group_id: &GroupId) -> Option<GroupLag> {
         self.results.get(group_id).filter(|result| result.is_known).map(|result| result.lag)

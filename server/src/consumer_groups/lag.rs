@@ -1,4 +1,7 @@
-//! The lag of consumer groups, computed periodically from the log end offsets reported by partition leaders.
+//! The lag of consumer groups, computed periodically from the offsets that partition leaders report.
+//!
+//! Each measurement covers all groups. It asks once for the start and the end of each partition, and for an append time
+//! only where a group lags and has committed since the last measurement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,12 +12,12 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::group::GroupId;
-use tidelog_proto::ids::{BrokerId, Offset};
+use tidelog_proto::ids::BrokerId;
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::coordinator::ConsumerGroup;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use super::group_lags::{GroupLag, LagResult};
+use super::group_lags::{AppendTimes, GroupLag, GroupLags, LagResult};
 use crate::clock::now_ms;
 use crate::fetch::list_offsets::list_offsets;
 use crate::replicas::Node;
@@ -25,9 +28,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of a request to a leader.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum number of partitions queried per lag measurement. Groups that do not fit wait for the next measurement. A
-/// group that exceeds the limit by itself is measured alone.
-const PARTITIONS_MAX: usize = 2000;
+/// Maximum number of queries in one request.
+const QUERIES_MAX: usize = 2000;
 
 /// The lag of a group in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,15 +40,16 @@ enum PartitionLag {
     Unknown,
 }
 
-/// Maximum number of partitions queried in one request.
-const QUERIES_MAX: usize = 2000;
-
-/// The committed offset of a group in a partition.
-struct Place {
-    group_id: GroupId,
-    partition: LogIdentity,
-    committed: Offset,
+/// What the leaders have reported. What is missing is unknown.
+#[derive(Default)]
+struct Reported {
+    /// The log start offset and the log end offset of each partition.
+    ranges: BTreeMap<LogIdentity, (u64, u64)>,
+    appended_ms: AppendTimes,
 }
+
+/// The committed offsets of all groups, by partition.
+type Committed = BTreeMap<LogIdentity, BTreeSet<u64>>;
 
 /// Computes the lag periodically.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -58,61 +61,73 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-async fn compute_lags(node: &Node) {
-    let (groups, metadata) = (coordinated(node), node.metadata.state().borrow().clone());
-    let last = node.lags.lock().last.take();
-    let is_behind = |group: &&(GroupId, Arc<ConsumerGroup>)| last.as_ref().is_none_or(|last| group.0 > *last);
-    let (mut places, mut results) = (BTreeMap::<BrokerId, Vec<Place>>::new(), BTreeMap::new());
-    let mut left = PARTITIONS_MAX;
-    for (group_id, group) in groups.iter().filter(is_behind) {
-        if group.offsets().len() > left && left < PARTITIONS_MAX {
-            node.lags.lock().last = results.last_key_value().map(|(group_id, _)| GroupId::clone(group_id));
-            break;
-        }
-        left = left.saturating_sub(group.offsets().len());
-        results.insert(group_id.clone(), Some(GroupLag::default()));
-        for (partition, committed) in group.offsets() {
-            if metadata.topic(partition.topic_id).is_none() {
-                // The topic is deleted, and its committed offsets will be deleted soon.
-                continue;
-            }
-            if let Some(leader) = leader_of(node, partition) {
-                let place = Place { group_id: group_id.clone(), partition, committed: committed.offset };
-                places.entry(leader).or_default().push(place);
-            } else {
-                results.insert(group_id.clone(), None);
-            }
+/// Measures the lag of all groups that this broker coordinates.
+pub(crate) async fn compute_lags(node: &Node) {
+    let (started, groups, metadata) = (Instant::now(), coordinated(node), node.metadata.state().borrow().clone());
+    // The committed offsets of a deleted topic will be deleted soon.
+    let exists = |partition: &LogIdentity| metadata.topic(partition.topic_id).is_some();
+    let mut committed = Committed::new();
+    for (partition, offset) in groups.iter().flat_map(|(_, group)| group.offsets()) {
+        committed.entry(partition).or_default().insert(offset.offset.get());
+    }
+    let mut by_leader = BTreeMap::<BrokerId, Committed>::new();
+    for (partition, offsets) in committed {
+        if let Some(leader) = leader_of(node, partition).filter(|_| exists(&partition)) {
+            by_leader.entry(leader).or_default().insert(partition, offsets);
         }
     }
-    let mut beyond_end = BTreeMap::new();
-    let asked = places.into_iter().map(|(leader, places)| async move { (ask(node, leader, &places).await, places) });
-    for (answers, places) in join_all(asked).await {
-        for (place, answer) in places.iter().zip(answers.into_iter().chain(std::iter::repeat(PartitionLag::Unknown))) {
-            let Some(lag) = results.get_mut(&place.group_id) else { continue };
-            if answer == PartitionLag::BeyondEnd {
-                beyond_end.entry(place.group_id.clone()).or_insert(place.partition);
-            }
-            // If the lag of one partition is unknown, the total is unknown too.
-            *lag = match (*lag, answer) {
-                (Some(sum), PartitionLag::Lag(partition)) => Some(GroupLag {
-                    records: sum.records + partition.records,
-                    age_ms: sum.age_ms.max(partition.age_ms),
-                }),
-                _ => None,
-            };
-        }
+    let (earlier, mut reported) = (std::mem::take(&mut node.lags.lock().appended_ms), Reported::default());
+    let asked = Vec::from_iter(by_leader.iter().map(|(leader, committed)| ask(node, *leader, committed, &earlier)));
+    for mut answer in join_all(asked).await {
+        reported.ranges.append(&mut answer.ranges);
+        reported.appended_ms.append(&mut answer.appended_ms);
     }
-    let there: BTreeSet<&GroupId> = groups.iter().map(|(group_id, _)| group_id).collect();
+    let (now_ms, mut results) = (now_ms(), BTreeMap::new());
+    for (group_id, group) in groups {
+        let mut result = LagResult { is_known: true, ..LagResult::default() };
+        for (partition, offset) in group.offsets().filter(|(partition, _)| exists(partition)) {
+            match reported.lag(partition, offset.offset.get(), now_ms) {
+                PartitionLag::Lag(GroupLag { records, age_ms }) => {
+                    result.lag =
+                        GroupLag { records: result.lag.records + records, age_ms: result.lag.age_ms.max(age_ms) };
+                }
+                // If the lag of one partition is unknown, the total is unknown too.
+                PartitionLag::Unknown => result.is_known = false,
+                PartitionLag::BeyondEnd => {
+                    (result.is_known, result.beyond_end) = (false, result.beyond_end.or(Some(partition)))
+                }
+            }
+        }
+        results.insert(group_id, result);
+    }
     let mut lags = node.lags.lock();
-    lags.results.retain(|group_id, _| there.contains(group_id));
-    for (group_id, lag) in results {
-        let beyond_end = beyond_end.remove(&group_id);
-        let result = lags.results.entry(group_id).or_default();
-        *result = LagResult { lag: lag.unwrap_or(result.lag), is_known: lag.is_some(), beyond_end };
+    for (group_id, result) in results.iter_mut().filter(|(_, result)| !result.is_known) {
+        result.lag = lags.results.get(group_id).map(|last| last.lag).unwrap_or_default();
+    }
+    *lags = GroupLags { results, appended_ms: reported.appended_ms, measured: Some(started) };
+}
+
+impl Reported {
+    fn lag(&self, partition: LogIdentity, committed: u64, now_ms: i64) -> PartitionLag {
+        let Some(&(start, end)) = self.ranges.get(&partition) else { return PartitionLag::Unknown };
+        match (lag_between(committed, start, end), self.appended_ms.get(&(partition, committed.max(start)))) {
+            (None, _) => PartitionLag::BeyondEnd,
+            (Some(0), _) => PartitionLag::Lag(GroupLag::default()),
+            (Some(_), None) => PartitionLag::Unknown,
+            (Some(records), Some(since_ms)) => {
+                let age_ms = since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms).max(0).unsigned_abs());
+                PartitionLag::Lag(GroupLag { records, age_ms })
+            }
+        }
     }
 }
 
-/// Returns the groups that this broker coordinates, sorted by ID.
+/// Counts the groups that this broker coordinates.
+pub(crate) fn group_count(node: &Node) -> usize {
+    node.all_groups().iter().map(|groups| groups.coordinator.look(|state| state.groups().len())).sum()
+}
+
+/// Returns the groups that this broker coordinates.
 fn coordinated(node: &Node) -> Vec<(GroupId, Arc<ConsumerGroup>)> {
     let open: Vec<_> = node.partitions().values().cloned().collect();
     let led = open.iter().filter(|open| open.group.leadership().borrow().is_serving);
@@ -122,9 +137,7 @@ fn coordinated(node: &Node) -> Vec<(GroupId, Arc<ConsumerGroup>)> {
             shared.collect::<Vec<_>>()
         })
     });
-    let mut groups: Vec<_> = groups.collect();
-    groups.sort_by(|(one, _), (other, _)| one.cmp(other));
-    groups
+    groups.collect()
 }
 
 fn leader_of(node: &Node, partition: LogIdentity) -> Option<BrokerId> {
@@ -132,32 +145,38 @@ fn leader_of(node: &Node, partition: LogIdentity) -> Option<BrokerId> {
     here.or_else(|| node.peers().leader(partition)?.leader)
 }
 
-/// Asks the broker `leader` for the lag at each committed offset in `places`. If the result is shorter than `places`,
-/// the lag at the remaining places is unknown.
-async fn ask(node: &Node, leader: BrokerId, places: &[Place]) -> Vec<PartitionLag> {
-    let mut lags = Vec::with_capacity(places.len());
-    for places in places.chunks(QUERIES_MAX) {
-        let Ok(Ok(answer)) = timeout(ANSWER_TIMEOUT, list(node, leader, places)).await else { break };
-        let now_ms = now_ms();
-        // The response has two results for each partition: its log start offset and its log end offset.
-        let lag_at = |(place, results): (&Place, &[v1::ListOffsetsResult])| {
-            let (start, end) = (listed(results.first()?)?, listed(results.get(1)?)?);
-            let records = lag_between(place.committed.get(), start.offset?, end.offset?);
-            let age_ms = |since_ms: i64| now_ms.saturating_sub(since_ms).max(0).unsigned_abs();
-            let lag = |records| PartitionLag::Lag(GroupLag { records, age_ms: end.waiting_since_ms.map_or(0, age_ms) });
-            Some(records.map_or(PartitionLag::BeyondEnd, lag))
-        };
-        lags.extend(
-            places.iter().zip(answer.results.chunks(2)).map(|place| lag_at(place).unwrap_or(PartitionLag::Unknown)),
-        );
+/// Asks `leader` about its partitions. `earlier` has the append times of the last measurement.
+async fn ask(node: &Node, leader: BrokerId, committed: &Committed, earlier: &AppendTimes) -> Reported {
+    let mut reported = Reported::default();
+    let both = |partition| [v1::NamedOffset::Earliest, v1::NamedOffset::Latest].map(|end| query(partition, end, None));
+    let ends = list(node, leader, committed.keys().copied().flat_map(both).collect()).await;
+    let mut wanted = BTreeSet::new();
+    for ((partition, offsets), ends) in committed.iter().zip(ends.chunks_exact(2)) {
+        let offset = |listed: &Option<v1::ListedOffset>| listed.as_ref()?.offset;
+        let Some((start, end)) = offset(&ends[0]).zip(offset(&ends[1])) else { continue };
+        reported.ranges.insert(*partition, (start, end));
+        for place in offsets.iter().map(|offset| (*partition, start.max(*offset))).filter(|(_, next)| *next < end) {
+            if let Some(time_ms) = earlier.get(&place).copied().flatten() {
+                reported.appended_ms.insert(place, Some(time_ms));
+            } else {
+                wanted.insert(place);
+            }
+        }
     }
-    lags
+    let queries =
+        wanted.iter().map(|(partition, next)| query(*partition, v1::NamedOffset::Latest, Some(*next))).collect();
+    let times = list(node, leader, queries).await;
+    let found = wanted.into_iter().zip(times).filter_map(|(place, listed)| Some((place, listed?.waiting_since_ms)));
+    reported.appended_ms.extend(found);
+    reported
 }
 
-fn listed(result: &v1::ListOffsetsResult) -> Option<&v1::ListedOffset> {
-    match result.result.as_ref()? {
-        v1::list_offsets_result::Result::Listed(listed) => Some(listed),
-        v1::list_offsets_result::Result::Error(_) => None,
+fn query(partition: LogIdentity, named: v1::NamedOffset, reader_offset: Option<u64>) -> v1::ListOffsetsQuery {
+    v1::ListOffsetsQuery {
+        topic: Some((&TopicSelector::Id(partition.topic_id)).into()),
+        partition: partition.partition.get(),
+        place: Some(v1::list_offsets_query::Place::Named(named.into())),
+        reader_offset,
     }
 }
 
@@ -167,21 +186,26 @@ fn lag_between(committed: u64, start: u64, end: u64) -> Option<u64> {
     end.max(start).checked_sub(committed).map(|lag| lag.min(end.saturating_sub(start)))
 }
 
-/// Queries three values for each partition: its log start offset, its log end offset, and when the first record not yet
-/// committed by the group was appended.
-async fn list(node: &Node, leader: BrokerId, places: &[Place]) -> Result<v1::ListOffsetsResponse, tonic::Status> {
-    let query = |place: &Place, named: v1::NamedOffset, reader_offset: Option<u64>| v1::ListOffsetsQuery {
-        topic: Some((&TopicSelector::Id(place.partition.topic_id)).into()),
-        partition: place.partition.partition.get(),
-        place: Some(v1::list_offsets_query::Place::Named(named.into())),
-        reader_offset,
-    };
-    let both = |place: &Place| {
-        let committed = Some(place.committed.get());
-        [query(place, v1::NamedOffset::Earliest, None), query(place, v1::NamedOffset::Latest, committed)]
-    };
-    let isolation_level = v1::IsolationLevel::ReadUncommitted.into();
-    let request = v1::ListOffsetsRequest { queries: places.iter().flat_map(both).collect(), isolation_level };
+/// Returns the answers of `leader` in order, with `None` for an error. They end at the first request that fails.
+async fn list(node: &Node, leader: BrokerId, queries: Vec<v1::ListOffsetsQuery>) -> Vec<Option<v1::ListedOffset>> {
+    let mut answers = Vec::with_capacity(queries.len());
+    for queries in queries.chunks(QUERIES_MAX) {
+        let isolation_level = v1::IsolationLevel::ReadUncommitted.into();
+        let request = v1::ListOffsetsRequest { queries: queries.to_vec(), isolation_level };
+        let Ok(Ok(response)) = timeout(ANSWER_TIMEOUT, send(node, leader, request)).await else { break };
+        answers.extend(response.results.into_iter().map(|result| match result.result? {
+            v1::list_offsets_result::Result::Listed(listed) => Some(listed),
+            v1::list_offsets_result::Result::Error(_) => None,
+        }));
+    }
+    answers
+}
+
+async fn send(
+    node: &Node,
+    leader: BrokerId,
+    request: v1::ListOffsetsRequest,
+) -> Result<v1::ListOffsetsResponse, tonic::Status> {
     if leader == node.config.node_id {
         return list_offsets(&node.path, request).await;
     }

@@ -12,6 +12,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::ReplicatedLog as _;
 
+use crate::consumer_groups::lag::group_count;
 use crate::metrics::queues::QueueMetrics;
 use crate::metrics::{Label, Metrics, NAMES_MAX, OTHER_TOPICS};
 use crate::replicas::Node;
@@ -67,10 +68,10 @@ impl Collector for Gauges {
         gauge(&mut encoder, "alerts_left_out", more, left_out as u64)?;
 
         // The number of labels is limited, so only the groups with the largest lag are reported.
-        let (mut lags, unknown) = {
+        let (mut lags, unknown, age) = {
             let all = node.lags.lock();
             let known = all.known().map(|(group_id, lag)| (group_id.clone(), *lag));
-            (known.collect::<Vec<_>>(), all.unknown().count())
+            (known.collect::<Vec<_>>(), all.unknown().count(), all.age())
         };
         lags.sort_by_key(|(_, lag)| std::cmp::Reverse(lag.records));
         let (mut records, mut ages) = (Vec::new(), Vec::new());
@@ -80,7 +81,9 @@ impl Collector for Gauges {
             ages.push((label(), lag.age_ms / 1000));
         }
         let groups = "Consumer groups coordinated by this broker";
-        gauge(&mut encoder, "groups", groups, (lags.len() + unknown) as u64)?;
+        gauge(&mut encoder, "groups", groups, group_count(&node) as u64)?;
+        let measured = "Age of the measurement from which the lags of consumer groups come. It is repeated every 10 s";
+        gauge(&mut encoder, "groups_lag_age_seconds", measured, age.as_secs())?;
         let silent = "Consumer groups whose lag is unknown because a partition did not report its offsets";
         gauge(&mut encoder, "groups_lag_unknown", silent, unknown as u64)?;
         gauges(&mut encoder, "group_lag_records", "Records that a consumer group has not committed yet", records)?;

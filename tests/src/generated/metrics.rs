@@ -18,7 +18,7 @@ use super::{cell, check, dashboard};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Metrics that this test does not change reliably. They have their own tests.
-const BY_CHANCE: [&str; 15] = [
+const BY_CHANCE: [&str; 16] = [
     "tidelog_access_refused",
     "tidelog_alerts_delivered",
     "tidelog_alerts_left_out",
@@ -28,6 +28,7 @@ const BY_CHANCE: [&str; 15] = [
     "tidelog_cleanups_failed",
     "tidelog_connections_refused",
     "tidelog_damaged_segments",
+    "tidelog_groups_lag_age_seconds",
     "tidelog_groups_lag_unknown",
     "tidelog_produce_in_flight_bytes",
     "tidelog_spans_dropped",
