@@ -7,11 +7,12 @@
 //! - `codec`: the types of the wire format, and the generated messages
 //! - `frames`, `connection`: requests and responses on a connection, in order
 //! - [`apis`]: the table of all APIs, with their versions and permissions
-//! - `call`, `failure`: the context of a request, and Kafka's error codes
+//! - `call`, `items`, `quota`: the context of a request, its lists of items, and its quotas
+//! - `failure`, `error_codes`: Kafka's errors, and those that each API may return
 //! - `sasl`: logins
 //! - `metadata`, `produce`, `fetch`, `list_offsets`: records
 //! - `groups`, `offsets`, `group_admin`: consumer groups
-//! - `topics`, `configs`, `replicas`, `acls`: administration
+//! - `topics`, `configs`, `topic_configs`, `replicas`, `acls`: administration
 
 mod acls;
 pub mod apis;
@@ -19,19 +20,23 @@ mod call;
 pub(crate) mod codec;
 mod configs;
 mod connection;
+mod error_codes;
 mod failure;
 mod fetch;
 mod frames;
 mod group_admin;
 mod groups;
+mod items;
 mod list_offsets;
 mod metadata;
 mod offsets;
 mod produce;
+mod quota;
 mod replicas;
 mod sasl;
 #[cfg(test)]
 mod tests;
+mod topic_configs;
 mod topics;
 
 use std::sync::Arc;

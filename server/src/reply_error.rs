@@ -63,6 +63,9 @@ pub(crate) fn overloaded(message: &str) -> v1::Error {
     v1::Error { retry_after_ms: Some(OVERLOADED_RETRY_MS), ..v1::Error::new(ErrorCode::Overloaded, message) }
 }
 
+/// The name of the limit for the decompressed records of a batch.
+pub(crate) const DECOMPRESSED_LIMIT: &str = "decompressed_bytes_max";
+
 /// Converts the error of an invalid batch. The reply's `record_index` is relative to the start of the batch.
 pub(crate) fn refused_batch(error: &batch::ProduceError) -> v1::Error {
     let mut reply = v1::Error::new(error.error_code(), error.to_string());
@@ -78,7 +81,7 @@ pub(crate) fn refused_batch(error: &batch::ProduceError) -> v1::Error {
         | batch::ProduceError::Batch(batch::BatchError::Record { record, .. }) => reply.record_index = Some(record),
         batch::ProduceError::Batch(batch::BatchError::Decompress(batch::DecompressError::OutputLimit {
             output_bytes_max,
-        })) => reply.limit = Some(limit("decompressed_bytes_max", output_bytes_max, None, false)),
+        })) => reply.limit = Some(limit(DECOMPRESSED_LIMIT, output_bytes_max, None, false)),
         _ => {}
     }
     reply

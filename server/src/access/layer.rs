@@ -1,6 +1,7 @@
 //! Authenticates every gRPC call by its headers, before its body is read. A refused caller therefore costs no memory.
 //! The layer also applies quotas, and ends a stream when its credentials end.
 
+use std::num::NonZeroU64;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -166,13 +167,18 @@ pub(crate) fn take(gate: &Gate, user: &Name, rate: Rate, amount: usize) -> (usiz
     let Some(per_second) = rate.of(gate.security().borrow().quota(user)) else { return (amount, Duration::ZERO) };
     // Small pieces keep a slow stream moving, so that its client does not take the broker for dead.
     let amount = amount.min(usize::try_from(per_second.get().div_ceil(8)).unwrap_or(usize::MAX));
+    (amount, charge(gate, user, rate, per_second, amount))
+}
+
+/// Takes all of `amount` from a user's quota of `per_second`, and returns how long the user must wait.
+pub(crate) fn charge(gate: &Gate, user: &Name, rate: Rate, per_second: NonZeroU64, amount: usize) -> Duration {
     let wait = gate.buckets.take(user, rate, per_second, amount as u64);
     if !wait.is_zero() {
         let is_stored = gate.security().borrow().users.contains_key(user);
         let label = Label("user", if is_stored { user.to_string() } else { OTHER_TOPICS.to_owned() });
         gate.metrics.throttled_seconds.get_or_create(&label).inc_by(wait.as_secs_f64());
     }
-    (amount, wait)
+    wait
 }
 
 fn throttle(gate: &Arc<Gate>, user: &Name, rate: Rate, body: Body) -> Body {

@@ -18,7 +18,7 @@ use crate::replicas::Node;
 use crate::reply_error;
 
 /// Maximum number of topics, partitions or resources in one call.
-const ITEMS_MAX: usize = 1000;
+pub(crate) const ITEMS_MAX: usize = 1000;
 
 /// Rejects a call with too many items.
 pub(crate) fn check_count(field: &str, count: usize) -> Result<(), Status> {

@@ -151,7 +151,6 @@ async fn change(call: &Call, acls: Vec<&Acl>, adds: bool) -> Result<BTreeMap<Gra
     let permit = call.access_for(&acls).await.permit::<AlterSecurity>(())?;
     let mut rules = BTreeMap::<Grantee, BTreeSet<Rule>>::new();
     acls.into_iter().for_each(|acl| rules.entry(acl.grantee.clone()).or_default().extend([acl.rule.clone()]));
-    check_count("the list of affected users and roles", rules.len())?;
     let mut results = BTreeMap::new();
     for (grantee, rules) in rules {
         let (add, remove) = if adds { (rules, BTreeSet::new()) } else { (BTreeSet::new(), rules) };
@@ -163,12 +162,12 @@ async fn change(call: &Call, acls: Vec<&Acl>, adds: bool) -> Result<BTreeMap<Gra
 
 pub(super) async fn create(call: &Call, request: create_acls::Request) -> create_acls::Response {
     let created = async {
-        check_count("creations", request.creations.len())?;
         let acls = Vec::from_iter(request.creations.iter().map(Acl::parse));
         let changed = change(call, acls.iter().flatten().collect(), true).await?;
         Ok(acls.into_iter().map(|acl| acl.map_or_else(Failure::from, |acl| changed[&acl.grantee].clone())).collect())
     };
-    let failures: Vec<Failure> = created.await.unwrap_or_else(|failure| vec![failure; request.creations.len()]);
+    let failures: Vec<Failure> =
+        created.await.unwrap_or_else(|failure: Failure| vec![failure; request.creations.len()]);
     let result =
         |Failure { code, message }| create_acls::AclCreationResult { error_code: code, error_message: message };
     create_acls::Response { results: failures.into_iter().map(result).collect(), throttle_time_ms: 0 }

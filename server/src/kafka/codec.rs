@@ -76,6 +76,8 @@ pub(crate) struct Reader {
 pub(crate) struct Writer {
     pub(crate) version: i16,
     pub(crate) is_flexible: bool,
+    /// Converts the value of each field `error_code`.
+    pub(crate) error_code: fn(i16) -> i16,
     /// Whether the current field may be null in this version.
     is_nullable: bool,
     parts: VecDeque<Bytes>,
@@ -148,7 +150,8 @@ impl Reader {
 
 impl Writer {
     pub(crate) fn new(version: i16, is_flexible: bool) -> Self {
-        Self { version, is_flexible, is_nullable: true, parts: VecDeque::new(), rest: BytesMut::new() }
+        let (parts, rest) = (VecDeque::new(), BytesMut::new());
+        Self { version, is_flexible, error_code: std::convert::identity, is_nullable: true, parts, rest }
     }
 
     fn field(&mut self, versions: RangeInclusive<i16>, nullable_from: i16, field: &impl Wire) {
@@ -347,6 +350,16 @@ macro_rules! api {
     };
 }
 
+/// Returns the value that is written for a field.
+macro_rules! written {
+    ($to:ident, error_code, $value:expr) => {
+        &($to.error_code)($value)
+    };
+    ($to:ident, $field:ident, $value:expr) => {
+        &$value
+    };
+}
+
 /// Defines structs. Each field has its versions, and may have a default or the first version in which it can be null.
 /// The methods are inline, so that only the direction in use is compiled.
 macro_rules! messages {
@@ -375,7 +388,7 @@ macro_rules! messages {
 
             #[inline]
             fn write(&self, to: &mut Writer) {
-                $(to.field($versions, 0 $(+ $null)?, &self.$field);)*
+                $(to.field($versions, 0 $(+ $null)?, written!(to, $field, self.$field));)*
                 to.end_struct();
             }
         }

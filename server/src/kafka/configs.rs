@@ -6,12 +6,14 @@ use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_server::Admin as _;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::{Operation, Resource};
-use tidelog_raft::metadata::canonical_config;
+use tidelog_raft::metadata::ClusterVersion;
 
-use super::call::{Call, each, selector, shortened, topic_ref};
+use super::call::{Call, selector, topic_ref};
 use super::codec::describe_configs::{self, DescribeConfigsResourceResult, DescribeConfigsSynonym};
 use super::codec::{alter_configs, create_topics, incremental_alter_configs};
 use super::failure::Failure;
+use super::items::{distinct, serve_each};
+use super::topic_configs::{self, list};
 use crate::access::permission::AlterTopicConfigs;
 use crate::admin::describe;
 
@@ -27,44 +29,18 @@ const NAMES: [(&str, &str); 5] = [
     ("timestamp_type", "message.timestamp.type"),
 ];
 
-/// Topic configs of Kafka that have one value here. Tools set them by habit, so other values are ignored.
-const FIXED: [(&str, &str); 11] = [
-    ("compression.type", "producer"),
-    ("file.delete.delay.ms", "0"),
-    ("flush.messages", "1"),
-    ("flush.ms", "0"),
-    ("message.downconversion.enable", "false"),
-    ("message.timestamp.before.max.ms", "9223372036854775807"),
-    // A write needs a majority of the replicas, whatever this says.
-    ("min.insync.replicas", "1"),
-    ("preallocate", "true"),
-    ("segment.index.bytes", "10485760"),
-    ("segment.jitter.ms", "0"),
-    ("unclean.leader.election.enable", "false"),
-];
+/// The changes of one resource.
+type Changes = Result<Vec<v1::ConfigChange>, Failure>;
 
-/// Converts a change of a topic's config. Returns `None` for a config with a fixed value.
-pub(super) fn change(topic: &str, name: &str, value: Option<&str>) -> Option<v1::ConfigChange> {
-    if let Some((_, fixed)) = FIXED.iter().find(|(fixed, _)| *fixed == name) {
-        if value.is_some_and(|value| value != *fixed) {
-            tracing::debug!(
-                topic = shortened(topic),
-                config = name,
-                "a Kafka client has set a config that has no effect"
-            );
-        }
-        return None;
-    }
-    let value = value.map(|value| match value.trim() {
-        "-1" if name.starts_with("retention.") => "none".to_owned(),
-        _ if name == "cleanup.policy" => policies(value).into_iter().collect::<Vec<_>>().join(","),
-        value => value.to_owned(),
-    });
-    Some(v1::ConfigChange { key: name.to_owned(), value })
-}
-
-fn policies(list: &str) -> BTreeSet<&str> {
-    list.split(',').map(str::trim).filter(|policy| !policy.is_empty()).collect()
+/// Converts a change of a topic's config. Returns `None` if it changes nothing.
+pub(super) fn change(
+    call: &Call,
+    topic: &str,
+    name: &str,
+    value: Option<&str>,
+) -> Result<Option<v1::ConfigChange>, Failure> {
+    let version = call.node.metadata.state().borrow().cluster_version().unwrap_or(ClusterVersion::FIRST);
+    topic_configs::change(version, topic, name, value)
 }
 
 fn described(config: v1::Config) -> DescribeConfigsResourceResult {
@@ -77,7 +53,7 @@ fn described(config: v1::Config) -> DescribeConfigsResourceResult {
     };
     let value = config.value.map(|value| match value.as_str() {
         "none" if name.starts_with("retention.") => "-1".to_owned(),
-        "none" if name.starts_with("message.timestamp.") => i64::MAX.to_string(),
+        "none" if name.starts_with("message.timestamp.") || name == "max.compaction.lag.ms" => i64::MAX.to_string(),
         "create_time" => "CreateTime".to_owned(),
         "log_append_time" => "LogAppendTime".to_owned(),
         _ => value,
@@ -117,27 +93,33 @@ pub(super) fn of_new_topic(call: &Call, topic: &str) -> Vec<create_topics::Creat
     configs.map(shortened).collect()
 }
 
-pub(super) async fn describe(call: &Call, request: describe_configs::Request) -> describe_configs::Response {
+pub(super) async fn describe(call: &Call, mut request: describe_configs::Request) -> describe_configs::Response {
     use v1::config_resource::Resource;
-    let resources = request.resources.iter().map(|asked| match asked.resource_type {
-        TOPIC => Some(Resource::Topic(topic_ref(&asked.resource_name))),
-        BROKER if asked.resource_name.is_empty() => Some(Resource::BrokerId(call.node.config.node_id.get())),
-        BROKER => asked.resource_name.parse().ok().map(Resource::BrokerId),
-        _ => None,
-    });
-    let resources = resources.map(|resource| v1::ConfigResource { resource }).collect();
-    let found = call.admin().describe_configs(call.request(v1::DescribeConfigsRequest { resources })).await;
-    let found = each(request.resources.len(), found.map(|response| response.into_inner().results));
+    // A resource is answered once, and a broker has one name, so that a small request cannot cause a huge response.
+    let mut seen = BTreeSet::new();
+    request.resources.retain(|asked| seen.insert((asked.resource_type, asked.resource_name.clone())));
+    let resources = Vec::from_iter(request.resources.iter().map(|asked| {
+        let name = &asked.resource_name;
+        let resource = match asked.resource_type {
+            TOPIC => Some(Resource::Topic(topic_ref(name))),
+            BROKER if name.is_empty() => Some(Resource::BrokerId(call.node.config.node_id.get())),
+            BROKER => name.parse::<u32>().ok().filter(|id| id.to_string() == *name).map(Resource::BrokerId),
+            _ => None,
+        };
+        Ok(v1::ConfigResource { resource })
+    }));
+    let describe = |resources| async move {
+        let found = call.admin().describe_configs(call.request(v1::DescribeConfigsRequest { resources })).await;
+        found.map(|response| response.into_inner().results)
+    };
+    let found = serve_each(resources, describe).await;
     let results = request.resources.into_iter().zip(found).map(|(asked, found)| {
         let (mut configs, failure) = match found {
             Ok(found) => (found.configs, Failure::from(found.error)),
             Err(failure) => (Vec::new(), failure),
         };
         if asked.resource_type == TOPIC && failure.code == 0 {
-            let fixed = |(key, value): (&str, &str)| (key.to_owned(), Some(value.to_owned()));
-            let fixed =
-                FIXED.map(fixed).map(|(key, value)| v1::Config { key, value, read_only: true, ..Default::default() });
-            configs.extend(fixed);
+            configs.extend(topic_configs::without_effect());
         }
         // An empty name asks for the dynamic defaults of all brokers, and there are none.
         let configs = configs.into_iter().filter(|_| !asked.resource_name.is_empty()).map(described);
@@ -156,23 +138,32 @@ pub(super) async fn describe(call: &Call, request: describe_configs::Request) ->
 
 /// Replaces all configs of each topic.
 pub(super) async fn replace(call: &Call, request: alter_configs::Request) -> alter_configs::Response {
-    let mut responses = Vec::new();
-    for alter_configs::AlterConfigsResource { resource_type, resource_name, configs } in request.resources {
-        let changes = configs.iter().filter_map(|config| change(&resource_name, &config.name, config.value.as_deref()));
-        let mut changes: Vec<_> = changes.collect();
-        let named: BTreeSet<_> = changes.iter().map(|change| canonical_config(change.key.clone(), None).key).collect();
-        let others = current(call, &resource_name).into_iter().filter(|config| !named.contains(&config.key));
-        changes.extend(others.map(|config| v1::ConfigChange { key: config.key, value: None }));
-        let Failure { code: error_code, message: error_message } =
-            apply(call, (resource_type, &resource_name), Ok(changes), request.validate_only).await;
-        responses.push(alter_configs::AlterConfigsResourceResponse {
-            error_code,
-            error_message,
-            resource_type,
-            resource_name,
-        });
+    use alter_configs::{AlterConfigsResource, AlterConfigsResourceResponse};
+    let asked = Vec::from_iter(request.resources.iter().map(|asked| {
+        let (name, changes) = (&asked.resource_name, replacement(call, asked));
+        ((asked.resource_type, name), topic_changes(call, asked.resource_type, name, changes))
+    }));
+    let failures = apply(call, distinct(asked), request.validate_only).await;
+    let responses = request.resources.into_iter().zip(failures).map(|(asked, failure)| {
+        let AlterConfigsResource { resource_type, resource_name, .. } = asked;
+        let Failure { code: error_code, message: error_message } = failure;
+        AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
+    });
+    alter_configs::Response { responses: responses.collect(), throttle_time_ms: 0 }
+}
+
+/// Returns the changes that set the named configs of a topic, and reset all others.
+fn replacement(call: &Call, asked: &alter_configs::AlterConfigsResource) -> Changes {
+    let (topic, mut changes) = (&asked.resource_name, Vec::new());
+    for config in &asked.configs {
+        changes.extend(change(call, topic, &config.name, config.value.as_deref())?);
     }
-    alter_configs::Response { responses, throttle_time_ms: 0 }
+    for config in current(call, topic) {
+        if changes.iter().all(|change| change.key != config.key) {
+            changes.extend(change(call, topic, &config.key, None)?);
+        }
+    }
+    Ok(changes)
 }
 
 pub(super) async fn alter(
@@ -180,14 +171,18 @@ pub(super) async fn alter(
     request: incremental_alter_configs::Request,
 ) -> incremental_alter_configs::Response {
     use incremental_alter_configs::{AlterConfigsResource, AlterConfigsResourceResponse};
-    let mut responses = Vec::new();
-    for AlterConfigsResource { resource_type, resource_name, configs } in request.resources {
-        let changes = configs.iter().filter_map(|config| operation(call, &resource_name, config).transpose()).collect();
-        let Failure { code: error_code, message: error_message } =
-            apply(call, (resource_type, &resource_name), changes, request.validate_only).await;
-        responses.push(AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name });
-    }
-    incremental_alter_configs::Response { responses, throttle_time_ms: 0 }
+    let asked = Vec::from_iter(request.resources.iter().map(|asked| {
+        let name = &asked.resource_name;
+        let changes = asked.configs.iter().filter_map(|config| operation(call, name, config).transpose()).collect();
+        ((asked.resource_type, name), topic_changes(call, asked.resource_type, name, changes))
+    }));
+    let failures = apply(call, distinct(asked), request.validate_only).await;
+    let responses = request.resources.into_iter().zip(failures).map(|(asked, failure)| {
+        let AlterConfigsResource { resource_type, resource_name, .. } = asked;
+        let Failure { code: error_code, message: error_message } = failure;
+        AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
+    });
+    incremental_alter_configs::Response { responses: responses.collect(), throttle_time_ms: 0 }
 }
 
 /// Converts an operation: set (0), delete (1), append (2) or subtract (3).
@@ -199,36 +194,41 @@ fn operation(
     let value = match config.config_operation {
         0 => config.value.clone(),
         1 => None,
+        2 | 3 if topic_configs::lists_replicas(&config.name) => config.value.clone(),
         operation @ (2 | 3) if config.name == "cleanup.policy" => {
             let old = current(call, topic).into_iter().find(|config| config.key == "cleanup_policy");
             let old = old.and_then(|config| config.value).unwrap_or_default();
-            let (old, named) = (policies(&old), policies(config.value.as_deref().unwrap_or_default()));
+            let (old, named) = (list(&old), list(config.value.as_deref().unwrap_or_default()));
             Some(Vec::from_iter(if operation == 2 { &old | &named } else { &old - &named }).join(","))
         }
-        _ => return Err(Failure::new(ErrorCode::InvalidConfig, "only cleanup.policy is a list")),
+        _ => return Err(Failure::new(ErrorCode::InvalidConfig, "the config is not a list")),
     };
-    Ok(change(topic, &config.name, value.as_deref()))
+    change(call, topic, &config.name, value.as_deref())
 }
 
-async fn apply(
+/// Returns what to change in a resource, or else its result, which is a success if there is nothing to change.
+fn topic_changes(
     call: &Call,
-    (resource_type, name): (i8, &str),
-    changes: Result<Vec<v1::ConfigChange>, Failure>,
-    validate_only: bool,
-) -> Failure {
-    let topics = match changes {
-        // All configs of the request may have fixed values.
-        Ok(changes) if resource_type == TOPIC && changes.is_empty() => {
-            let state = call.node.metadata.state().borrow().clone();
-            let found = |selector| Ok(describe::topic::<AlterTopicConfigs>(&state, &call.access, &selector).map(drop)?);
-            return Failure::of(selector(name).and_then(found));
-        }
-        Ok(changes) if resource_type == TOPIC => vec![v1::TopicConfigChanges { topic: Some(topic_ref(name)), changes }],
-        Ok(_) => return Failure::new(ErrorCode::InvalidRequest, "only the configs of topics can change at run time"),
-        Err(failure) => return failure,
-    };
-    match call.admin().alter_topic_configs(call.request(v1::AlterTopicConfigsRequest { topics, validate_only })).await {
-        Ok(response) => response.into_inner().results.pop().and_then(|result| result.error).into(),
-        Err(status) => status.into(),
+    resource_type: i8,
+    name: &str,
+    changes: Changes,
+) -> Result<v1::TopicConfigChanges, Failure> {
+    if resource_type != TOPIC {
+        return Err(Failure::new(ErrorCode::InvalidRequest, "only the configs of topics can change at run time"));
     }
+    let changes = changes?;
+    if changes.is_empty() {
+        let state = call.node.metadata.state().borrow().clone();
+        return Err(Failure::of(describe::topic::<AlterTopicConfigs>(&state, &call.access, &selector(name)?)));
+    }
+    Ok(v1::TopicConfigChanges { topic: Some(topic_ref(name)), changes })
+}
+
+async fn apply(call: &Call, topics: Vec<Result<v1::TopicConfigChanges, Failure>>, validate_only: bool) -> Vec<Failure> {
+    let alter = |topics| async move {
+        let asked = call.request(v1::AlterTopicConfigsRequest { topics, validate_only });
+        call.admin().alter_topic_configs(asked).await.map(|response| response.into_inner().results)
+    };
+    let results = serve_each(topics, alter).await;
+    results.into_iter().map(|result| result.map_or_else(Failure::from, |result| result.error.into())).collect()
 }

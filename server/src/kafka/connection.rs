@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Fuse, FusedFuture as _};
 use tidelog_proto::security::AccessMode;
 use tokio::io::{AsyncWriteExt as _, BufReader, ReadHalf, WriteHalf};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 use tonic::transport::server::Connected as _;
 
 use super::apis::{self, APIS};
@@ -21,6 +21,7 @@ use super::codec::{Api as _, Writer, api_versions, fetch as fetch_messages};
 use super::fetch::{self, Places};
 use super::frames::{self, Closing, Frame, Header, LOGIN_BYTES_MAX, Limits, REQUEST_BYTES_MAX};
 use super::produce::Producing;
+use super::quota::Turn;
 use super::sasl::Sasl;
 use crate::access::Access;
 use crate::access::audit::Kind;
@@ -45,6 +46,8 @@ struct Client {
     sasl: Sasl,
     producing: Producing,
     places: Places,
+    produce_turn: Turn,
+    fetch_turn: Turn,
     large_requests: Arc<Semaphore>,
     /// The read of the next request, which owns the input until it has completed.
     reading: Fuse<BoxFuture<'static, Result<(Frame, Input), Closing>>>,
@@ -56,8 +59,19 @@ struct Client {
 pub(super) async fn serve(node: Arc<Node>, stream: Connection, large_requests: Arc<Semaphore>) {
     let (caller, _counted) = (stream.connect_info(), node.path.metrics.stream("Kafka"));
     let (input, output) = tokio::io::split(stream);
-    let (sasl, producing, places, reading) = (Sasl::default(), Producing::default(), Places::new(), Fuse::terminated());
-    let mut client = Client { node, caller, output, sasl, producing, places, large_requests, reading, next: None };
+    let mut client = Client {
+        node,
+        caller,
+        output,
+        sasl: Sasl::default(),
+        producing: Producing::default(),
+        places: Places::new(),
+        produce_turn: Turn::of(Rate::ProduceBytes),
+        fetch_turn: Turn::of(Rate::FetchBytes),
+        large_requests,
+        reading: Fuse::terminated(),
+        next: None,
+    };
     client.read(BufReader::new(input));
     let Err(reason) = client.run().await;
     if !matches!(reason, Closing::Ended) {
@@ -142,14 +156,9 @@ impl Client {
         self.read(input);
         match api.usage {
             Usage::Produce => {
-                let mut throttled = std::pin::pin!(throttle(&call, Rate::ProduceBytes, request_bytes));
-                if (&mut throttled).now_or_never().is_none() {
-                    // Earlier batches must not hold the broker's budget while this client waits.
-                    self.drain().await?;
-                    throttled.await;
-                }
-                let request = header.request(rest)?;
-                self.producing.push(&call, &self.caller, (header, request), (request_bytes, room));
+                self.wait_for_turn(&call).await?;
+                let (request, throttle_ms) = (header.request(rest)?, self.produce_turn.charge(&call, request_bytes));
+                self.producing.push(&call, &self.caller, (header, request), (request_bytes, room), throttle_ms);
                 Ok(())
             }
             usage => {
@@ -159,17 +168,33 @@ impl Client {
         }
     }
 
+    /// Waits until the caller's quota has paid for the earlier Produce requests.
+    async fn wait_for_turn(&mut self, call: &Call) -> Result<(), Closing> {
+        let Some(due) = self.produce_turn.due(call) else { return Ok(()) };
+        // Earlier batches must not hold the broker's budget while this client waits.
+        self.drain().await?;
+        let mut ending = call.node.path.ending();
+        tokio::select! {
+            () = sleep_until(due) => Ok(()),
+            () = ended(&mut ending) => Err(Closing::Ended),
+        }
+    }
+
     /// Serves a request that is not Produce. Gives up if the client disconnects, as the request may wait for minutes.
     async fn respond(&mut self, call: &Call, header: &Header, rest: Bytes, usage: Usage) -> Result<Writer, Closing> {
-        let (places, mut ending) = (&mut self.places, call.node.path.ending());
+        let (places, turn, mut ending) = (&mut self.places, &mut self.fetch_turn, call.node.path.ending());
         let mut response = std::pin::pin!(async {
             if usage == Usage::Fetch {
-                let response = fetch::fetch(call, places, header.request(rest)?).await;
-                let response = header.response::<fetch_messages::Request>(&response);
-                throttle(call, Rate::FetchBytes, response.remaining()).await;
-                return Ok(response);
+                let response = fetch::fetch(call, places, turn, header.request(rest)?).await;
+                return Ok(header.response::<fetch_messages::Request>(&response));
             }
-            throttle(call, Rate::Requests, (usage == Usage::Request).into()).await;
+            // The quota allows at least one request in a second, so this wait is short.
+            if let Some(user) = call.access.identity().user().filter(|_| usage == Usage::Request) {
+                let (_, wait) = take(&call.node.path.gate, user, Rate::Requests, 1);
+                if !wait.is_zero() {
+                    sleep(wait).await;
+                }
+            }
             Ok(apis::serve(call, header, rest)?.await)
         });
         loop {
@@ -215,16 +240,5 @@ impl Client {
             self.output.flush().await
         };
         Ok(timeout(IDLE, written).await.map_err(|_| Closing::Ended)??)
-    }
-}
-
-/// Waits until the caller's quota allows `amount`.
-async fn throttle(call: &Call, rate: Rate, mut amount: usize) {
-    while let Some(user) = call.access.identity().user().filter(|_| amount > 0) {
-        let (taken, wait) = take(&call.node.path.gate, user, rate, amount);
-        amount -= taken;
-        if !wait.is_zero() {
-            sleep(wait).await;
-        }
     }
 }

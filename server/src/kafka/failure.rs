@@ -8,7 +8,7 @@ use tonic::Status;
 use crate::access::permit::Denied;
 use crate::consumer_groups::classic::Refusal;
 
-pub(super) const NOT_COORDINATOR: i16 = 16;
+const NOT_COORDINATOR: i16 = 16;
 pub(super) const INVALID_REQUIRED_ACKS: i16 = 21;
 pub(super) const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
 pub(super) const ILLEGAL_SASL_STATE: i16 = 34;
@@ -31,14 +31,6 @@ impl Failure {
     pub(super) fn of<T>(result: Result<T, impl Into<Self>>) -> Self {
         result.err().map(Into::into).unwrap_or_default()
     }
-
-    /// Converts an error of a group's coordinator. Clients look for another one only after NOT_COORDINATOR.
-    pub(super) fn of_coordinator(error: impl Into<Self>) -> Self {
-        use ErrorCode::{CoordinatorNotAvailable, LeaderNotAvailable, NotLeader, RequestTimedOut, StorageError};
-        let failure = error.into();
-        let moved = [CoordinatorNotAvailable, LeaderNotAvailable, NotLeader, RequestTimedOut, StorageError];
-        if moved.map(code).contains(&failure.code) { Self { code: NOT_COORDINATOR, ..failure } } else { failure }
-    }
 }
 
 /// Returns Kafka's number of an error. Codes below 1000 are the same in both protocols.
@@ -47,7 +39,8 @@ pub(super) fn code(code: ErrorCode) -> i16 {
         ErrorCode::DiskFull | ErrorCode::CorruptLog => ErrorCode::StorageError,
         ErrorCode::Overloaded | ErrorCode::QueueStateFull => ErrorCode::RequestTimedOut,
         // After SESSION_ENDED, the next request closes the connection, and the client authenticates again.
-        ErrorCode::FetchFromLeader | ErrorCode::SessionEnded => ErrorCode::NotLeader,
+        // STORAGE_ERROR is also the error of a replica that shuts down or moves, which must not reach an application.
+        ErrorCode::FetchFromLeader | ErrorCode::SessionEnded | ErrorCode::StorageError => ErrorCode::NotLeader,
         other => other,
     };
     i16::try_from(v1::Error::new(known, "").code).unwrap_or(-1)

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep_until};
 use super::call::{Call, partition_id, selector, signed};
 use super::codec::{Records, fetch};
 use super::failure::{FETCH_SESSION_ID_NOT_FOUND, Failure};
+use super::quota::Turn;
 use crate::access::permission::ReadTopic;
 use crate::access::permit::Permit;
 use crate::fetch::locate;
@@ -25,6 +26,9 @@ use crate::partitions::hosted::HostedPartition;
 
 /// The maximum size of the batches in a response, unless its first batch is larger.
 const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The least time that a request above its quota waits, so that a client that ignores the throttle time does not spin.
+const THROTTLED_WAIT_MIN: Duration = Duration::from_millis(100);
 
 /// Where the previous request of a connection has stopped reading. It saves a lookup in the index.
 pub(super) type Places = BTreeMap<LogIdentity, ReadPlace>;
@@ -39,19 +43,31 @@ struct Reading {
     batches: Vec<Bytes>,
 }
 
-pub(super) async fn fetch(call: &Call, places: &mut Places, request: fetch::Request) -> fetch::Response {
+pub(super) async fn fetch(
+    call: &Call,
+    places: &mut Places,
+    turn: &mut Turn,
+    request: fetch::Request,
+) -> fetch::Response {
     if request.session_epoch > 0 {
         return fetch::Response { error_code: FETCH_SESSION_ID_NOT_FOUND, ..Default::default() };
     }
     let wait = Duration::from_millis(request.max_wait_ms.max(0).unsigned_abs().into());
     let deadline = Instant::now() + wait.min(call.node.config.request_timeout);
+    let mut is_throttled = false;
+    if let Some(due) = turn.due(call) {
+        let latest = deadline.max(Instant::now() + THROTTLED_WAIT_MIN);
+        sleep_until(due.min(latest)).await;
+        is_throttled = due > latest;
+    }
     let (mut earlier, mut readings) = (std::mem::take(places), Vec::new());
     for topic in &request.topics {
         for partition in &topic.partitions {
             readings.push(open(call, &mut earlier, &topic.topic, partition).await);
         }
     }
-    let (bytes_max, mut bytes) = (size(request.max_bytes).min(RESPONSE_BYTES_MAX), 0);
+    let allowed = if is_throttled { 0 } else { turn.bytes_per_second(call) };
+    let (bytes_max, mut bytes) = (size(request.max_bytes).min(RESPONSE_BYTES_MAX).min(allowed), 0);
     loop {
         let mut is_complete = false;
         for slot in &mut readings {
@@ -62,7 +78,7 @@ pub(super) async fn fetch(call: &Call, places: &mut Places, request: fetch::Requ
             // If the read stops before this offset, it has reached a limit. Later records are no reason to stop
             // waiting.
             let end = reading.high_watermark();
-            match reading.read(call, bytes_max.saturating_sub(bytes), bytes == 0).await {
+            match reading.read(call, bytes_max.saturating_sub(bytes), bytes == 0 && !is_throttled).await {
                 Ok(read) => (bytes, is_complete) = (bytes + read, is_complete || reading.place.offset() < end),
                 Err(failure) => (*slot, is_complete) = (Err(failure), true),
             }
@@ -76,7 +92,8 @@ pub(super) async fn fetch(call: &Call, places: &mut Places, request: fetch::Requ
             () = sleep_until(deadline) => {}
         }
     }
-    let mut readings = readings.into_iter();
+    let sent = readings.iter().flatten().flat_map(|reading| &reading.batches).map(Bytes::len).sum();
+    let (throttle_time_ms, mut readings) = (turn.charge(call, sent), readings.into_iter());
     let responses = request.topics.into_iter().map(|fetch::FetchTopic { topic, partitions }| {
         let partitions = partitions.iter().zip(readings.by_ref()).map(|(asked, reading)| {
             let found = reading.map_or_else(failed, |reading| reading.finish(places));
@@ -85,7 +102,7 @@ pub(super) async fn fetch(call: &Call, places: &mut Places, request: fetch::Requ
         });
         fetch::FetchableTopicResponse { topic, partitions: partitions.collect() }
     });
-    fetch::Response { responses: responses.collect(), ..Default::default() }
+    fetch::Response { responses: responses.collect(), throttle_time_ms, ..Default::default() }
 }
 
 fn size(bytes: i32) -> usize {

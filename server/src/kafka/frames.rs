@@ -15,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::codec::{Api, Malformed, Reader, Wire as _, Writer, api_versions};
+use super::error_codes::Answered;
 use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
 
 /// The largest request, as in Kafka.
@@ -123,9 +124,10 @@ impl Header {
         Ok(from.read()?)
     }
 
-    /// Encodes the response.
-    pub(super) fn response<R: Api>(&self, response: &R::Response) -> Writer {
+    /// Encodes the response, with the error codes of its API.
+    pub(super) fn response<R: Answered>(&self, response: &R::Response) -> Writer {
         let mut to = Writer::new(self.version, self.version >= R::FLEXIBLE);
+        to.error_code = |code| R::CODES.sent(code);
         self.correlation_id.write(&mut to);
         // A client must be able to read this header before it knows the broker's versions.
         if R::KEY != api_versions::Request::KEY {

@@ -34,7 +34,7 @@ where
     P: Permission<Target = GroupId>,
 {
     let permit = call.access.permit::<P>(group_id(name)?)?;
-    let groups = call.node.groups_of(&permit).map_err(Failure::of_coordinator)?;
+    let groups = call.node.groups_of(&permit)?;
     if groups.is_active().await { Ok((groups, permit.target().clone())) } else { Err(Refusal::NotCoordinator.into()) }
 }
 

@@ -36,7 +36,7 @@ fn partition<P: Permission<Target = NamedTopic>>(
 }
 
 pub(super) fn failure(error: &CoordinateError) -> Failure {
-    Failure::of_coordinator(Failure::new(error.code(), error.to_string()))
+    Failure::new(error.code(), error.to_string())
 }
 
 pub(super) async fn commit(call: &Call, mut request: offset_commit::Request) -> offset_commit::Response {
@@ -48,13 +48,10 @@ pub(super) async fn commit(call: &Call, mut request: offset_commit::Request) -> 
                 if metadata.len() > GroupLimit::OffsetMetadataBytes.max() {
                     return Err(Failure::new(ErrorCode::OffsetMetadataTooLarge, ""));
                 }
-                let offset =
-                    u64::try_from(asked.committed_offset).map_err(|_| Failure::new(ErrorCode::InvalidRequest, ""))?;
                 let leader_epoch = u32::try_from(asked.committed_leader_epoch).ok().map(LeaderEpoch::new);
-                Ok(offsets.insert(
-                    partition,
-                    CommittedOffset { offset: Offset::new(offset), leader_epoch, metadata, time_ms },
-                ))
+                let committed =
+                    |offset| CommittedOffset { offset: Offset::new(offset), leader_epoch, metadata, time_ms };
+                Ok(offsets.insert(partition, u64::try_from(asked.committed_offset).ok().map(committed)))
             });
             let (partition_index, error_code) = (asked.partition_index, Failure::of(valid).code);
             offset_commit::OffsetCommitResponsePartition { partition_index, error_code }
@@ -67,11 +64,16 @@ pub(super) async fn commit(call: &Call, mut request: offset_commit::Request) -> 
     offset_commit::Response { topics, throttle_time_ms: 0 }
 }
 
+/// Commits offsets. `None` stands for a negative one, by which a client asks to start at its default position again.
+/// It removes the partition's offset, once the commit of the others has shown that the client may commit.
 async fn store(
     call: &Call,
     request: &offset_commit::Request,
-    offsets: BTreeMap<LogIdentity, CommittedOffset>,
+    offsets: BTreeMap<LogIdentity, Option<CommittedOffset>>,
 ) -> Result<(), Failure> {
+    let removed =
+        Vec::from_iter(offsets.iter().filter(|(_, offset)| offset.is_none()).map(|(partition, _)| *partition));
+    let offsets = offsets.into_iter().filter_map(|(partition, offset)| Some((partition, offset?))).collect();
     let claim = claim(&request.member_id, request.group_instance_id.as_deref(), request.generation_id_or_member_epoch);
     let (groups, group_id, change) = if claim.generation < 0 && claim.member_id.is_none() {
         let (groups, group_id) = coordinator::<SeekGroup>(call, &request.group_id).await?;
@@ -84,13 +86,22 @@ async fn store(
             groups.with_classic(false, |classic| classic.existing(&group_id)?.commit(&claim, Instant::now()))?;
         (groups, group_id, GroupChange::CommitInGeneration { generation, offsets })
     };
-    groups.change(&group_id, change).await.map(drop).map_err(|error| match error {
+    groups.change(&group_id, change).await.map_err(|error| match error {
         CoordinateError::Refused(GroupError::HasMembers { .. } | GroupError::UnknownGroup { .. }) => {
             Refusal::UnknownMember.into()
         }
         CoordinateError::Refused(GroupError::OtherGeneration) => Refusal::Rebalancing.into(),
         error => failure(&error),
-    })
+    })?;
+    if removed.is_empty() {
+        return Ok(());
+    }
+    match groups.change(&group_id, GroupChange::DeleteOffsets { partitions: removed }).await {
+        // A member of gRPC reads the partition.
+        Ok(GroupOutcome::Committed { refused }) if !refused.is_empty() => Err(Refusal::UnknownMember.into()),
+        Ok(_) | Err(CoordinateError::Refused(GroupError::UnknownGroup { .. })) => Ok(()),
+        Err(error) => Err(failure(&error)),
+    }
 }
 
 /// Builds the topics of a response. Version 8 has its own types with the same fields.

@@ -18,6 +18,7 @@ use super::frames::{Closing, Header};
 use crate::broker_service::ClusterCalls as _;
 use crate::produce::admission::Encoder;
 use crate::produce::session::ProduceSession;
+use crate::reply_error::DECOMPRESSED_LIMIT;
 use crate::transport::listener::Caller;
 
 /// The maximum number of requests without a response. Clients send at most five, unless they need no order.
@@ -69,8 +70,9 @@ impl Producing {
         caller: &Caller,
         (header, request): (Header, produce::Request),
         size: (usize, Option<OwnedSemaphorePermit>),
+        throttle_time_ms: i32,
     ) {
-        let (first_id, mut response) = (self.next_id, produce::Response::default());
+        let (first_id, mut response) = (self.next_id, produce::Response { throttle_time_ms, responses: Vec::new() });
         let (mut batches, mut places) = (Vec::new(), Vec::new());
         for produce::TopicProduceData { name, partition_data } in request.topic_data {
             let valid = match request.acks {
@@ -157,7 +159,13 @@ impl Pending {
                 response.log_append_time_ms = appended.log_append_time_ms.unwrap_or(-1);
                 response.log_start_offset = signed(appended.log_start_offset);
             }
-            v1::produce_ack::Result::Error(error) => *response = refused(response.index, error.into()),
+            v1::produce_ack::Result::Error(error) => {
+                // Java's producer splits a batch after this error, and drops its records after any other final one.
+                let expands = error.limit.as_ref().is_some_and(|limit| limit.name == DECOMPRESSED_LIMIT);
+                let failure =
+                    if expands { Failure::new(ErrorCode::BatchTooLarge, error.message) } else { error.into() };
+                *response = refused(response.index, failure);
+            }
         }
     }
 

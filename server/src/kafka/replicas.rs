@@ -5,14 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_server::Admin as _;
 use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::ReplicaId;
 use tidelog_raft::metadata::Topic;
 
-use super::call::{Call, broker_id, partition_id, signed, topic_ref};
+use super::call::{Call, broker_id, partition_id, shortened, signed, topic_ref};
 use super::codec::{
     alter_partition_reassignments as alter, describe_log_dirs as log_dirs, list_partition_reassignments as list,
 };
 use super::failure::Failure;
+use super::items::{distinct, serve_each};
+use crate::access::permission::AlterCluster;
 
 /// The partitions that a request names, by topic; `None` stands for all.
 struct Selection(Option<BTreeMap<String, BTreeSet<i32>>>);
@@ -32,30 +35,35 @@ impl Selection {
 }
 
 pub(super) async fn reassign(call: &Call, request: alter::Request) -> alter::Response {
+    // Kafka refuses the request as a whole, also an empty one.
+    if !call.access.may(Operation::Alter, Resource::Cluster)
+        && let Err(denied) = call.access.permit::<AlterCluster>(())
+    {
+        let Failure { code, message } = denied.into();
+        return alter::Response { error_code: code, error_message: message, ..Default::default() };
+    }
     let mut assignments = Vec::new();
     for topic in &request.topics {
-        assignments.extend(topic.partitions.iter().filter_map(|asked| {
-            Some(v1::ReplicaAssignment {
-                broker_ids: asked.replicas.as_ref()?.iter().map(|id| broker_id(*id).get()).collect(),
+        assignments.extend(topic.partitions.iter().map(|asked| {
+            let partition = partition_id(asked.partition_index).get();
+            let assignment = asked.replicas.as_ref().map(|replicas| v1::ReplicaAssignment {
+                broker_ids: replicas.iter().map(|id| broker_id(*id).get()).collect(),
                 topic: Some(topic_ref(&topic.name)),
-                partition: partition_id(asked.partition_index).get(),
-            })
+                partition,
+            });
+            let cancelled = || Failure::new(ErrorCode::InvalidRequest, "to cancel a move, assign the previous brokers");
+            ((shortened(&topic.name), partition), assignment.ok_or_else(cancelled))
         }));
     }
-    let mut results = match call.admin().assign_replicas(call.request(v1::AssignReplicasRequest { assignments })).await
-    {
-        Ok(response) => response.into_inner().results.into_iter(),
-        Err(status) => {
-            let Failure { code, message } = status.into();
-            return alter::Response { error_code: code, error_message: message, ..Default::default() };
-        }
+    let assign = |assignments| async move {
+        let assigned = call.admin().assign_replicas(call.request(v1::AssignReplicasRequest { assignments })).await;
+        assigned.map(|response| response.into_inner().results)
     };
+    let mut results = serve_each(distinct(assignments), assign).await.into_iter();
     let responses = request.topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.iter().map(|asked| {
-            let cancelled = || Failure::new(ErrorCode::InvalidRequest, "to cancel a move, assign the previous brokers");
-            let result = asked.replicas.as_ref().and_then(|_| results.next());
+        let partitions = topic.partitions.iter().zip(results.by_ref()).map(|(asked, result)| {
             let Failure { code: error_code, message: error_message } =
-                result.map_or_else(cancelled, |it| it.error.into());
+                result.map_or_else(Failure::from, |it| it.error.into());
             alter::ReassignablePartitionResponse { partition_index: asked.partition_index, error_code, error_message }
         });
         alter::ReassignableTopicResponse { partitions: partitions.collect(), name: topic.name }

@@ -3,6 +3,8 @@
 mod access;
 mod admin;
 mod client;
+mod configs;
 mod groups;
 mod hostile;
+mod quotas;
 mod records;

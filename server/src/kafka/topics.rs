@@ -5,10 +5,11 @@ use tidelog_proto::api::v1::admin_server::Admin as _;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_raft::metadata::Assignment;
 
-use super::call::{Call, broker_id, each, partition_id, signed, topic_ref};
+use super::call::{Call, broker_id, partition_id, shortened, signed, topic_ref};
 use super::codec::{create_partitions, create_topics, delete_records, delete_topics};
 use super::configs;
 use super::failure::Failure;
+use super::items::{distinct, serve_each};
 use crate::admin::describe;
 use crate::admin::topics::create::create_assigned_topics;
 use crate::admin::topics::create_partitions::create_assigned_partitions;
@@ -33,22 +34,32 @@ fn count(number: i32) -> Option<u32> {
     (number != -1).then(|| u32::try_from(number).unwrap_or(0))
 }
 
-pub(super) async fn create(call: &Call, request: create_topics::Request) -> create_topics::Response {
-    let assigned = Vec::from_iter(request.topics.iter().map(assignments));
-    let new = request.topics.iter().zip(&assigned).map(|(topic, assigned)| v1::NewTopic {
+fn new_topic(call: &Call, topic: &create_topics::CreatableTopic) -> Result<(v1::NewTopic, Vec<Assignment>), Failure> {
+    let (assigned, mut configs) = (assignments(topic), Vec::new());
+    for config in &topic.configs {
+        let change = configs::change(call, &topic.name, &config.name, config.value.as_deref())?;
+        configs.extend(change.and_then(|change| Some(v1::NewConfig { key: change.key, value: change.value? })));
+    }
+    let new = v1::NewTopic {
         name: topic.name.clone(),
         partition_count: count(topic.num_partitions).or_else(|| assigned.first().and(assigned.len().try_into().ok())),
         replication_factor: count(topic.replication_factor.into())
             .or_else(|| assigned.iter().map(|partition| partition.brokers.len()).max()?.max(1).try_into().ok()),
-        configs: Vec::from_iter(topic.configs.iter().filter_map(|config| {
-            let change = configs::change(&topic.name, &config.name, config.value.as_deref())?;
-            Some(v1::NewConfig { key: change.key, value: change.value? })
-        })),
-    });
-    let asked = v1::CreateTopicsRequest { topics: new.collect(), validate_only: request.validate_only };
-    let access = call.access_for(&asked).await;
-    let created = create_assigned_topics(&call.node, &access, asked, &assigned).await;
-    let results = each(assigned.len(), created.map(|response| response.results));
+        configs,
+    };
+    Ok((new, assigned))
+}
+
+pub(super) async fn create(call: &Call, request: create_topics::Request) -> create_topics::Response {
+    let new = distinct(request.topics.iter().map(|topic| (&topic.name, new_topic(call, topic))).collect());
+    let validate_only = request.validate_only;
+    let create = |new: Vec<(v1::NewTopic, Vec<Assignment>)>| async move {
+        let (topics, assigned): (_, Vec<_>) = new.into_iter().unzip();
+        let asked = v1::CreateTopicsRequest { topics, validate_only };
+        let access = call.access_for(&asked).await;
+        create_assigned_topics(&call.node, &access, asked, &assigned).await.map(|response| response.results)
+    };
+    let results = serve_each(new, create).await;
     let topics = request.topics.into_iter().zip(results).map(|(topic, result)| {
         let failure = match result.map(|result| result.result) {
             Ok(Some(v1::create_topics_result::Result::Created(created))) => {
@@ -80,10 +91,13 @@ pub(super) async fn delete(call: &Call, request: delete_topics::Request) -> dele
         let known = selector.ok().and_then(|selector| describe::visible(&state, &call.access, &selector));
         let (name, topic_id) = known.map_or((name, id), |known| (Some(known.name.to_string()), known.id.get()));
         responses.push(delete_topics::DeletableTopicResult { name, topic_id, ..Default::default() });
-        topics.push(topic);
+        topics.push(Ok(topic));
     }
-    let deleted = call.admin().delete_topics(call.request(v1::DeleteTopicsRequest { topics })).await;
-    let results = each(responses.len(), deleted.map(|response| response.into_inner().results));
+    let delete = |topics| async move {
+        let deleted = call.admin().delete_topics(call.request(v1::DeleteTopicsRequest { topics })).await;
+        deleted.map(|response| response.into_inner().results)
+    };
+    let results = serve_each(topics, delete).await;
     for (response, result) in responses.iter_mut().zip(results) {
         let Failure { code, message } = result.map_or_else(Failure::from, |result| result.error.into());
         (response.error_code, response.error_message) = (code, message);
@@ -92,16 +106,19 @@ pub(super) async fn delete(call: &Call, request: delete_topics::Request) -> dele
 }
 
 pub(super) async fn create_partitions(call: &Call, request: create_partitions::Request) -> create_partitions::Response {
-    let assigned = request.topics.iter().map(|topic| topic.assignments.iter().flatten());
-    let assigned = Vec::from_iter(assigned.map(|sent| sent.map(|it| assignment(&it.broker_ids)).collect()));
-    let topics = request.topics.iter().map(|topic| v1::TopicPartitionCount {
-        topic: Some(topic_ref(&topic.name)),
-        partition_count: count(topic.count).unwrap_or(0),
-    });
-    let asked = v1::CreatePartitionsRequest { topics: topics.collect(), validate_only: request.validate_only };
-    let access = call.access_for(&asked).await;
-    let created = create_assigned_partitions(&call.node, &access, asked, &assigned).await;
-    let results = each(assigned.len(), created.map(|response| response.results));
+    let topics = distinct(Vec::from_iter(request.topics.iter().map(|topic| {
+        let partition_count = count(topic.count).unwrap_or(0);
+        let assigned = Vec::from_iter(topic.assignments.iter().flatten().map(|it| assignment(&it.broker_ids)));
+        (&topic.name, Ok((v1::TopicPartitionCount { topic: Some(topic_ref(&topic.name)), partition_count }, assigned)))
+    })));
+    let validate_only = request.validate_only;
+    let create = |topics: Vec<(v1::TopicPartitionCount, Vec<Assignment>)>| async move {
+        let (topics, assigned): (_, Vec<_>) = topics.into_iter().unzip();
+        let asked = v1::CreatePartitionsRequest { topics, validate_only };
+        let access = call.access_for(&asked).await;
+        create_assigned_partitions(&call.node, &access, asked, &assigned).await.map(|response| response.results)
+    };
+    let results = serve_each(topics, create).await;
     let results = request.topics.into_iter().zip(results).map(|(topic, result)| {
         let Failure { code, message } = result.map_or_else(Failure::from, |result| result.error.into());
         create_partitions::CreatePartitionsTopicResult { name: topic.name, error_code: code, error_message: message }
@@ -113,19 +130,22 @@ pub(super) async fn delete_records(call: &Call, request: delete_records::Request
     use v1::delete_records_partition::End;
     let mut partitions = Vec::new();
     for topic in &request.topics {
-        partitions.extend(topic.partitions.iter().map(|asked| v1::DeleteRecordsPartition {
-            topic: Some(topic_ref(&topic.name)),
-            partition: partition_id(asked.partition_index).get(),
-            end: Some(match asked.offset {
+        partitions.extend(topic.partitions.iter().map(|asked| {
+            let end = Some(match asked.offset {
                 -1 => End::All(true),
                 // Another negative offset becomes one that no log has.
                 offset => End::BeforeOffset(u64::try_from(offset).unwrap_or(i64::MAX.unsigned_abs())),
-            }),
+            });
+            let partition = partition_id(asked.partition_index).get();
+            let item = v1::DeleteRecordsPartition { topic: Some(topic_ref(&topic.name)), partition, end };
+            ((shortened(&topic.name), partition), Ok(item))
         }));
     }
-    let (count, asked) = (partitions.len(), v1::DeleteRecordsRequest { partitions });
-    let deleted = call.admin().delete_records(call.request(asked)).await;
-    let mut results = each(count, deleted.map(|response| response.into_inner().results)).into_iter();
+    let delete = |partitions| async move {
+        let deleted = call.admin().delete_records(call.request(v1::DeleteRecordsRequest { partitions })).await;
+        deleted.map(|response| response.into_inner().results)
+    };
+    let mut results = serve_each(distinct(partitions), delete).await.into_iter();
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().zip(results.by_ref()).map(|(asked, result)| {
             let (low_watermark, failure) = match result.map(|result| result.result) {

@@ -18,10 +18,10 @@ use crate::clock::now_ms;
 use crate::kafka::apis::APIS;
 use crate::kafka::codec::*;
 
-const PASSWORD: &str = "a password for this test";
+pub(super) const PASSWORD: &str = "a password for this test";
 
 /// Logs in by SCRAM, and returns the error code.
-async fn log_in(client: &mut Client, user: &str, password: &str) -> i16 {
+pub(super) async fn log_in(client: &mut Client, user: &str, password: &str) -> i16 {
     client.call(sasl_handshake::Request { mechanism: "SCRAM-SHA-512".to_owned() }).await;
     let (login, first) = ClientLogin::start(Mechanism::Sha512, &Name::new(user).unwrap());
     let challenge = client.call(sasl_authenticate::Request { auth_bytes: first.into() }).await.auth_bytes;
@@ -110,7 +110,7 @@ impl Matrix<'_> {
     }
 }
 
-async fn secured() -> (Broker, TempDir) {
+pub(super) async fn secured() -> (Broker, TempDir) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, PASSWORD).unwrap();
     assert_eq!(file.as_file().metadata().unwrap().permissions().mode() & 0o077, 0);

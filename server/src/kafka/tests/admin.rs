@@ -1,4 +1,4 @@
-//! ACLs, and the placement of replicas.
+//! ACLs, names of topics, large requests, and the placement of replicas.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use tidelog_raft::metadata::security::SecurityCommand;
 use tokio::time::{sleep, timeout};
 
 use super::client::{Client, PATIENCE, batch, create, errors, produce, start};
+use super::configs::{alter, describe};
 use crate::TestCluster;
 use crate::kafka::codec::*;
 
@@ -71,7 +72,7 @@ async fn acls_are_the_rules_of_users() {
     let creations = vec![edited(|it| it.principal = "User:absent".to_owned())];
     let unknown = client.call(create_acls::Request { creations }).await.results.remove(0);
     assert!(unknown.error_code > 0 && unknown.error_message.unwrap().contains("absent"), "{}", unknown.error_code);
-    assert_eq!(errors(&client.call(create_acls::Request { creations: vec![acl("x", 3); 1001] }).await).len(), 1001);
+    assert_eq!(errors(&client.call(create_acls::Request { creations: vec![acl("orders", 3); 1001] }).await), [0; 0]);
     assert_eq!(rules(), stored);
 
     for (name, pattern_type_filter, expected) in [
@@ -157,4 +158,65 @@ async fn clients_place_and_move_replicas() {
     timeout(PATIENCE * 2, moved).await.unwrap();
     assert_eq!(replicas(&mut client).await, [[3], [2], [2]]);
     cluster.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_names_of_internal_topics_are_reserved() {
+    let (broker, _dir) = start(&[]).await;
+    let (mut client, name) = (Client::of(&broker).await, "__debezium-heartbeat.db");
+    assert_eq!(errors(&client.call(create(name, 1)).await), [0; 0]);
+    assert_eq!(errors(&client.call(produce(name, 0, batch("a", 1))).await), [0; 0]);
+    let listed = client.call(metadata::Request::default()).await.topics.remove(0);
+    assert_eq!((listed.name.as_deref(), listed.is_internal), (Some(name), false));
+    for reserved in ["__coordinator", "__audit", "__amqp", "__amqp_inbox", "__presence"] {
+        assert_eq!(errors(&client.call(create(reserved, 1)).await), [17], "{reserved}");
+    }
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_of_more_than_a_thousand_items_gets_its_own_result() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    client.call(create("t", 1)).await;
+    // Only the last topic exists.
+    let names = Vec::from_iter((0..1100).map(|number| format!("absent-{number}")).chain(["t".to_owned()]));
+    let unknown = vec![3; 1100];
+
+    let topics = names.iter().map(|name| create(name, 1).topics.remove(0)).collect();
+    let request = create_topics::Request { topics, validate_only: true, timeout_ms: 0 };
+    assert_eq!(errors(&client.call(request).await), [36]);
+    let described = client.call(describe(&names)).await;
+    assert!(errors(&described) == unknown && !described.results[1100].configs.is_empty());
+    let resources = names.iter().map(|name| alter(name, &[("segment.ms", Some("5"))]).resources.remove(0)).collect();
+    let request = incremental_alter_configs::Request { resources, validate_only: false };
+    assert_eq!(errors(&client.call(request).await), unknown);
+    let topic =
+        |name: &String| create_partitions::CreatePartitionsTopic { name: name.clone(), count: 2, assignments: None };
+    let request = create_partitions::Request { topics: names.iter().map(topic).collect(), ..Default::default() };
+    assert_eq!(errors(&client.call(request).await), unknown);
+    let topic =
+        |name: &String| delete_records::DeleteRecordsTopic { name: name.clone(), partitions: vec![Default::default()] };
+    let request = delete_records::Request { topics: names.iter().map(topic).collect(), timeout_ms: 0 };
+    assert_eq!(errors(&client.call(request).await), unknown);
+    let partition =
+        alter_partition_reassignments::ReassignablePartition { partition_index: 0, replicas: Some(vec![1]) };
+    let topic = |name: &String| alter_partition_reassignments::ReassignableTopic {
+        name: name.clone(),
+        partitions: vec![partition.clone()],
+    };
+    let topics = names.iter().map(topic).collect();
+    assert_eq!(
+        errors(&client.call(alter_partition_reassignments::Request { topics, ..Default::default() }).await),
+        unknown
+    );
+    let topic = |name: &String| delete_topics::DeleteTopicState { name: Some(name.clone()), topic_id: [0; 16] };
+    let request = delete_topics::Request { topics: names.iter().map(topic).collect(), ..Default::default() };
+    assert_eq!(errors(&client.call(request).await), unknown);
+
+    let topics = ["twice", "once", "twice"].map(|name| create(name, 1).topics.remove(0)).into();
+    assert_eq!(errors(&client.call(create_topics::Request { topics, ..Default::default() }).await), [42, 42]);
+    let listed = client.call(metadata::Request::default()).await.topics;
+    assert_eq!(Vec::from_iter(listed.into_iter().filter_map(|topic| topic.name)), ["once"]);
+    broker.stop().await.unwrap();
 }

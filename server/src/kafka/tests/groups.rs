@@ -2,7 +2,8 @@
 
 use std::time::Instant;
 
-use super::client::{Client, PATIENCE, create, errors, start};
+use super::client::{Client, PATIENCE, batch, create, errors, produce, start};
+use crate::consumer_groups::lag::compute_lags;
 use crate::kafka::codec::{delete_groups, describe_groups, find_coordinator, heartbeat, join_group};
 use crate::kafka::codec::{leave_group, offset_commit, offset_fetch, sync_group};
 
@@ -82,5 +83,70 @@ async fn a_group_keeps_its_generation_and_offsets_through_a_restart() {
     client.call(leave_group::Request { group_id: group_id(), members, ..Default::default() }).await;
     assert_eq!(errors(&client.call(delete.clone()).await), [0; 0]);
     assert_eq!(errors(&client.call(delete).await), [69]);
+    broker.stop().await.unwrap();
+}
+
+async fn committed(client: &mut Client) -> Vec<i64> {
+    let groups = vec![offset_fetch::OffsetFetchRequestGroup { group_id: "g".to_owned(), topics: None }];
+    let topics = client.call(offset_fetch::Request { groups, ..Default::default() }).await.groups.remove(0).topics;
+    topics.into_iter().flat_map(|topic| topic.partitions).map(|partition| partition.committed_offset).collect()
+}
+
+/// After OFFSET_OUT_OF_RANGE, kafkajs commits -2 or -1, and then expects that the group has no offset.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_negative_commit_removes_the_offset() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    client.call(create("t", 1)).await;
+    find(&mut client).await;
+    let at = |member_id: &str, generation, offset| {
+        let mut request = commit(member_id, generation, "");
+        request.topics[0].partitions[0].committed_offset = offset;
+        request
+    };
+    for (offset, expected) in [(-2, &[][..]), (5, &[5]), (-1, &[]), (6, &[6])] {
+        assert_eq!(errors(&client.call(at("", -1, offset)).await), [0; 0]);
+        assert_eq!(committed(&mut client).await, expected);
+    }
+    let member_id = client.call(join("")).await.member_id;
+    let generation_id = client.call(join(&member_id)).await.generation_id;
+    let (group_id, id) = ("g".to_owned(), member_id.clone());
+    client.call(sync_group::Request { group_id, generation_id, member_id: id, ..Default::default() }).await;
+    assert_eq!(errors(&client.call(at(&member_id, generation_id + 1, -2)).await), [22]);
+    assert_eq!(committed(&mut client).await, [6]);
+    assert_eq!(errors(&client.call(at(&member_id, generation_id, -2)).await), [0; 0]);
+    assert_eq!(committed(&mut client).await, [0; 0]);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_measurement_finds_the_lag_of_thousands_of_offsets() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    client.call(create("t", 40)).await;
+    find(&mut client).await;
+    for partition in [0, 0, 0, 39] {
+        assert_eq!(errors(&client.call(produce("t", partition, batch("a", 1))).await), [0; 0]);
+    }
+    let deadline = Instant::now() + PATIENCE;
+    for number in 0..105 {
+        let mut request = offset_commit::Request { group_id: format!("g{number}"), ..commit("", -1, "") };
+        request.topics[0].partitions = Vec::from_iter((0..40).map(|partition_index| {
+            let committed_offset = if partition_index == 0 { number % 4 } else { 0 };
+            offset_commit::OffsetCommitRequestPartition { partition_index, committed_offset, ..Default::default() }
+        }));
+        while !errors(&client.call(request.clone()).await).is_empty() {
+            assert!(Instant::now() < deadline + PATIENCE, "the broker does not coordinate the group");
+        }
+    }
+    // The second measurement takes the append times from the first.
+    for _ in 0..2 {
+        compute_lags(broker.node()).await;
+        let lags = Vec::from_iter(broker.node().lags.lock().known().map(|(id, lag)| (id.to_string(), *lag)));
+        assert_eq!(lags.len(), 105);
+        for (id, lag) in lags {
+            assert!(lag.records == 4 - id[1..].parse::<u64>().unwrap() % 4 && lag.age_ms > 0, "{id}: {lag:?}");
+        }
+    }
     broker.stop().await.unwrap();
 }

@@ -121,7 +121,7 @@ impl Table<'_> {
         }
         for (code, topic, partition) in [(3, "t", 1), (3, "t", -1), (3, "absent", 0), (17, "", 0), (17, "a/b", 0)] {
             self.answers(&[code], produce(topic, partition, good.clone())).await;
-            self.answers(&[code], fetch(topic, partition, 0)).await;
+            self.answers(&[3], fetch(topic, partition, 0)).await;
         }
         // Copying this name for each partition would take 2 GB.
         let topic = delete_records::DeleteRecordsTopic {

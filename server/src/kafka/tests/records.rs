@@ -2,11 +2,16 @@
 
 use std::time::Duration;
 
-use tidelog_proto::batch::RecordBatch;
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::admin_client::AdminClient;
+use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, RecordBatch};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, sleep};
 
 use super::client::{Client, batch, create, encoded, errors, fetch, framed, produce, start};
+use super::configs::alter;
+use crate::TestCluster;
+use crate::kafka::call::topic_ref;
 use crate::kafka::codec::{fetch, list_offsets, metadata, produce};
 
 fn partition(mut response: fetch::Response) -> fetch::PartitionData {
@@ -90,5 +95,50 @@ async fn the_protocol_can_be_disabled() {
     let mut client = Client::of(&broker).await;
     client.send(&metadata::Request::default()).await;
     assert_eq!(client.frame().await, None);
+    broker.stop().await.unwrap();
+}
+
+/// Java's consumer throws at LEADER_NOT_AVAILABLE, which is what a replica knows while it hands over its leadership.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fetch_that_waits_during_a_transfer_gets_not_leader() {
+    let cluster = TestCluster::start(3).await.unwrap();
+    let mut client = Client::of(cluster.broker(1).unwrap()).await;
+    let mut request = create("t", 1);
+    request.topics[0].replication_factor = 3;
+    client.call(request).await;
+    let deadline = Instant::now() + super::client::PATIENCE;
+    let mut transfers = 0;
+    while transfers < 3 {
+        assert!(Instant::now() < deadline, "the partition has no leader");
+        let leader = client.call(metadata::Request::default()).await.topics[0].partitions[0].leader_id;
+        let Some(leader) = u32::try_from(leader).ok().and_then(|id| cluster.broker(id)) else { continue };
+        let mut consumer = Client::of(leader).await;
+        if !errors(&consumer.call(fetch("t", 0, 0)).await).is_empty() {
+            continue;
+        }
+        consumer.send(&fetch::Request { max_wait_ms: 600_000, min_bytes: 1, ..fetch("t", 0, 0) }).await;
+        let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", leader.address())).unwrap();
+        let transfer = v1::TransferLeadershipRequest { topic: Some(topic_ref("t")), ..Default::default() };
+        AdminClient::new(endpoint.connect().await.unwrap()).transfer_leadership(transfer).await.unwrap();
+        assert_eq!(errors(&consumer.receive::<fetch::Request>().await), [6]);
+        transfers += 1;
+    }
+    cluster.stop().await.unwrap();
+}
+
+/// Java's producer splits a batch after MESSAGE_TOO_LARGE, and drops its records after INVALID_RECORD.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_that_expands_too_far_is_too_large() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    client.call(create("t", 1)).await;
+    client.call(alter("t", &[("decompressed.batch.bytes.max", Some("5000"))])).await;
+    for (records, expected) in [(8, &[10][..]), (4, &[])] {
+        let mut builder = BatchBuilder::new(Compression::Gzip);
+        for _ in 0..records {
+            builder.push(&NewRecord { value: Some(&[b'x'; 1000]), ..NewRecord::default() }).unwrap();
+        }
+        assert_eq!(errors(&client.call(produce("t", 0, builder.finish().unwrap().into_bytes())).await), expected);
+    }
     broker.stop().await.unwrap();
 }

@@ -1,0 +1,74 @@
+//! Quotas of bytes, as in Kafka (KIP-219).
+//!
+//! A response is never delayed, because its client would give up and ask again, at the cost of more quota. It names in
+//! `throttle_time_ms` how long the quota needs to pay for it, and the connection's next request waits until then. So the
+//! connections of a user take turns.
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use tidelog_proto::security::Name;
+use tokio::time::Instant;
+
+use super::call::Call;
+use crate::access::layer::charge;
+use crate::access::quota::Rate;
+
+/// The first Produce request of a connection waits at most this long for what other connections have used.
+const FIRST_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// It also waits until the user's debt is below this, so that new connections are no way around the quota.
+const DEBT_MAX: Duration = Duration::from_secs(120);
+
+/// A connection's use of one rate.
+pub(super) struct Turn {
+    rate: Rate,
+    /// When the connection may transfer records again; `None` before its first request under a quota.
+    due: Option<Instant>,
+}
+
+impl Turn {
+    pub(super) const fn of(rate: Rate) -> Self {
+        Self { rate, due: None }
+    }
+
+    fn quota<'a>(&self, call: &'a Call) -> Option<(&'a Name, NonZeroU64)> {
+        let user = call.access.identity().user()?;
+        Some((user, self.rate.of(call.node.path.gate.security().borrow().quota(user))?))
+    }
+
+    /// Returns the bytes that the caller's quota allows in a second.
+    pub(super) fn bytes_per_second(&self, call: &Call) -> usize {
+        self.quota(call).and_then(|(_, per_second)| per_second.get().try_into().ok()).unwrap_or(usize::MAX)
+    }
+
+    /// Returns when the connection may transfer records again; `None` if it may now.
+    pub(super) fn due(&mut self, call: &Call) -> Option<Instant> {
+        let Some((user, per_second)) = self.quota(call) else {
+            self.due = None;
+            return None;
+        };
+        let (rate, now) = (self.rate, Instant::now());
+        let due = *self.due.get_or_insert_with(|| {
+            let debt = call.node.path.gate.buckets.take(user, rate, per_second, 0);
+            // A fetch that has to wait is answered without records, but a batch has no answer until it is stored.
+            now + if rate == Rate::FetchBytes {
+                debt
+            } else {
+                debt.min(FIRST_WAIT_MAX).max(debt.saturating_sub(DEBT_MAX))
+            }
+        });
+        (due > now).then_some(due)
+    }
+
+    /// Takes bytes from the quota, and returns the `throttle_time_ms` of their response.
+    pub(super) fn charge(&mut self, call: &Call, bytes: usize) -> i32 {
+        let Some((user, per_second)) = self.quota(call) else { return 0 };
+        if bytes > 0 {
+            let wait = charge(&call.node.path.gate, user, self.rate, per_second, bytes);
+            self.due = Some(Instant::now() + wait);
+        }
+        let wait = self.due.map_or(Duration::ZERO, |due| due.saturating_duration_since(Instant::now()));
+        wait.as_millis().try_into().unwrap_or(i32::MAX)
+    }
+}
