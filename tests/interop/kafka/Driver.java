@@ -25,8 +25,9 @@ public class Driver {
         for (int number = 0; ; number++) {
             String value = "" + number;
             producer.send(new ProducerRecord<>(topic, number % 3, null, value), (stored, error) ->
-                (error == null ? System.out : System.err).println(error == null ? value : error));
-            Thread.sleep(3);
+                (error == null ? System.out : System.err)
+                    .println(error == null ? value : "application error: " + error));
+            Thread.sleep(Long.parseLong(System.getenv().getOrDefault("DRIVER_PAUSE_MS", "3")));
         }
     }
 }

@@ -2,7 +2,8 @@
 
 Each client has a driver with two commands. `produce BOOTSTRAP TOPIC` sends the numbers from 0 until it is killed, each
 to the partition `number % 3`, and prints those that are acknowledged. `consume BOOTSTRAP TOPIC` prints what it reads as
-a member of the group TOPIC.
+a member of the group TOPIC. Errors that reach a driver go to its log, for rolling.py. DRIVER_PAUSE_MS is the time
+between two records.
 """
 
 import sys
@@ -41,6 +42,16 @@ CLIENTS = {
 }
 
 
+def check_stored(cluster, topic, acknowledged, is_idempotent):
+    repeated = 0
+    for partition in range(3):
+        stored = [int(line) for line in cluster.tidelog("consume", topic, "-p", partition, "-o", ":end").split()]
+        assert {number for number in acknowledged if number % 3 == partition} <= set(stored), "records are lost"
+        assert not is_idempotent or stored == sorted(set(stored)), "records are repeated or out of order"
+        repeated += len(stored) - len(set(stored))
+    return f"{len(acknowledged)} acknowledged, none lost, {repeated} stored twice"
+
+
 def check(topic, driver, is_idempotent):
     driver = driver()
     with Cluster(sys.argv[1]) as cluster:
@@ -75,16 +86,12 @@ def check(topic, driver, is_idempotent):
         wait_until_consumed("a", "b")
         until("the group has committed", lambda: has_no_lag())
 
-        acknowledged, repeated = set(numbers("acknowledged")), 0
-        for partition in range(3):
-            stored = [int(line) for line in cluster.tidelog("consume", topic, "-p", partition, "-o", ":end").split()]
-            assert {number for number in acknowledged if number % 3 == partition} <= set(stored), "records are lost"
-            assert not is_idempotent or stored == sorted(set(stored)), "records are repeated or out of order"
-            repeated += len(stored) - len(set(stored))
+        summary = check_stored(cluster, topic, set(numbers("acknowledged")), is_idempotent)
         # The client also reads what the other protocol has written.
         cluster.tidelog("produce", topic, "-z", "gzip", input="-1\n" * 100)
         until("a record of gRPC is consumed", lambda: -1 in numbers("b"))
-        return f"{len(acknowledged)} acknowledged, none lost, {repeated} stored twice"
+        return summary
 
 
-each({name: partial(check, name, *client) for name, client in CLIENTS.items()}, sys.argv[2:])
+if __name__ == "__main__":
+    each({name: partial(check, name, *client) for name, client in CLIENTS.items()}, sys.argv[2:])

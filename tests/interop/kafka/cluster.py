@@ -1,8 +1,9 @@
-"""What the scripts of this folder share: a cluster of `tidelog dev`, and the installation of Kafka's clients."""
+"""What the scripts of this folder share: clusters, and the installation of Kafka's clients."""
 
 import json
 import os
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -98,7 +99,7 @@ class Cluster:
 
     def start(self, name, *command):
         """Starts a program that runs until the cluster ends. Its output goes to the file `name`."""
-        with open(self.home / name, "w") as output, open(self.home / f"{name}.log", "w") as log:
+        with open(self.home / name, "w") as output, open(self.home / f"{name}.log", "a") as log:
             self.started.append(subprocess.Popen([str(word) for word in command], stdout=output, stderr=log))
         return self.started[-1]
 
@@ -107,7 +108,7 @@ class Cluster:
         return (self.home / name).read_text().split("\n")[:-1] if (self.home / name).exists() else []
 
     def end_programs(self):
-        for program in self.started:
+        for program in reversed(self.started):
             program.kill()
             program.wait()
 
@@ -118,8 +119,72 @@ class Cluster:
         self.end_programs()
         for log in self.home.glob("*.log") if failure else []:
             print(f"{log.name}: {log.read_text()[-1500:]}", file=sys.stderr)
-        self.tidelog("dev", "purge", "--yes")
+        self.stop()
         shutil.rmtree(self.home)
+
+    def stop(self):
+        self.tidelog("dev", "purge", "--yes")
+
+
+class Brokers(Cluster):
+    """Processes of `tidelog serve`, on the ports from KAFKA_INTEROP_PORT on."""
+
+    def __init__(self, program, brokers):
+        self.program, self.home, self.started, self.brokers = Path(program).resolve(), Path(tempfile.mkdtemp()), [], {}
+        first = int(os.environ.get("KAFKA_INTEROP_PORT", 17420))
+        self.ports = {broker: first + 2 * (broker - 1) for broker in range(1, brokers + 1)}
+        self.bootstrap = ",".join(f"127.0.0.1:{port}" for port in self.ports.values())
+        self.environment = {"HOME": str(self.home), "TIDELOG_BOOTSTRAP": self.bootstrap}
+
+    def __enter__(self):
+        try:
+            for broker in self.ports:
+                self.serve(broker)
+            self.wait_until_healthy()
+            until(
+                "all brokers have joined", lambda: len(self.objects("member", "cluster", "members")) == len(self.ports)
+            )
+        except BaseException as failure:
+            self.__exit__(failure)
+            raise
+        return self
+
+    def serve(self, broker):
+        port, join = self.ports[broker], ["--join", f"127.0.0.1:{self.ports[1]}"] if broker > 1 else []
+        flags = ["--node-id", broker, "--listen", f"127.0.0.1:{port}", "--http", f"127.0.0.1:{port + 1}", *join]
+        program = "env", f"HOME={self.home}", "TIDELOG_DISK_RESERVE_BYTES=0", self.program
+        self.brokers[broker] = self.start(
+            f"broker-{broker}", *program, "serve", "--data-dir", self.home / f"{broker}", *flags
+        )
+
+    def wait_until_healthy(self):
+        self.tidelog("cluster", "health", "--exit-when-healthy", "--timeout", 120)
+
+    def restart(self, broker):
+        """One step of a rolling restart."""
+        self.brokers[broker].terminate()
+        assert self.brokers[broker].wait(120) == 0, f"broker {broker} has not shut down cleanly"
+        self.serve(broker)
+        self.wait_until_healthy()
+
+    def stop(self):
+        """Does nothing, as the brokers end with the other programs."""
+
+
+def start_kafka(cluster):
+    """Starts a broker of Apache Kafka that ends with the cluster, and returns its address."""
+    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as two:
+        address, controller = (f"127.0.0.1:{it.getsockname()[1]}" for it in (one, two))
+    (file := cluster.home / "kafka.properties").write_text(
+        f"process.roles=broker,controller\nnode.id=1\ncontroller.quorum.bootstrap.servers={controller}\n"
+        f"listeners=PLAINTEXT://{address},CONTROLLER://{controller}\ncontroller.listener.names=CONTROLLER\n"
+        f"log.dirs={cluster.home}/kafka\noffsets.topic.replication.factor=1\ngroup.initial.rebalance.delay.ms=0\n"
+        "log.segment.delete.delay.ms=0\n"
+    )
+    run(*java("kafka.tools.StorageTool"), "format", "--standalone", "-t", "A" * 21 + "Q", "-c", file)
+    cluster.start("kafka-output", *java("kafka.Kafka"), file)
+    until("Kafka listens", lambda: socket.socket().connect_ex(("127.0.0.1", int(address.split(":")[1]))) == 0)
+    return address
 
 
 def each(checks, names):

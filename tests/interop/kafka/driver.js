@@ -6,9 +6,12 @@ const logCreator = () => ({ log }) => console.error(log.timestamp, log.message, 
 const brokers = bootstrap.split(",");
 const kafka = new Kafka({ brokers, logLevel: logLevel.WARN, logCreator, retry: { maxRetryTime: 2000 } });
 
+const fail = (error) => console.error(`application error: ${error}`) ?? [];
+
 async function consume() {
   const timeouts = { sessionTimeout: 6000, heartbeatInterval: 1000, maxWaitTimeInMs: 500 };
   const consumer = kafka.consumer({ groupId: topic, ...timeouts });
+  consumer.on(consumer.events.CRASH, ({ payload }) => payload.restart || fail(payload.error));
   await consumer.subscribe({ topics: [topic], fromBeginning: true });
   await consumer.run({ eachMessage: async ({ message }) => console.log(message.value.toString()) });
 }
@@ -21,10 +24,10 @@ async function produce() {
     const sent = producer.send({ topic, messages, compression: CompressionTypes.GZIP });
     // A retry of kafkajs skips the brokers that have answered, even if one of them has become the leader of a failed
     // partition. So only the partitions in the result are acknowledged.
-    for (const { partition } of await sent.catch(() => [])) {
+    for (const { partition } of await sent.catch(fail)) {
       messages.filter((message) => message.partition === partition).forEach(({ value }) => console.log(value));
     }
-    await new Promise((done) => setTimeout(done, 15));
+    await new Promise((done) => setTimeout(done, 5 * (process.env.DRIVER_PAUSE_MS ?? 3)));
   }
 }
 

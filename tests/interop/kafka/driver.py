@@ -14,9 +14,13 @@ def show(value):
     os.write(1, b"%d\n" % int(value))
 
 
+def fail(error):
+    print(f"application error: {error!r}", file=sys.stderr, flush=True)
+
+
 def numbers():
     for number in itertools.count():
-        time.sleep(0.003)
+        time.sleep(int(os.environ.get("DRIVER_PAUSE_MS", 3)) / 1000)
         yield number
 
 
@@ -28,11 +32,15 @@ def kafka_python():
             show(record.value)
     producer = KafkaProducer(bootstrap_servers=bootstrap.split(","), compression_type="lz4", enable_idempotence=True)
     for number in numbers():
-        producer.send(topic, b"%d" % number, partition=number % 3).add_callback(lambda _, number=number: show(number))
+        sent = producer.send(topic, b"%d" % number, partition=number % 3)
+        sent.add_callback(lambda _, number=number: show(number)).add_errback(fail)
 
 
 def confluent_kafka():
     from confluent_kafka import Consumer, Producer
+
+    def report(error, record):
+        fail(error) if error else show(record.value())
 
     if command == "consume":
         settings = {key.replace("_", "."): value for key, value in GROUP.items()}
@@ -41,13 +49,11 @@ def confluent_kafka():
         )
         consumer.subscribe([topic])
         while True:
-            if (record := consumer.poll(1)) is not None and not record.error():
-                show(record.value())
+            if (record := consumer.poll(1)) is not None:
+                report(record.error(), record)
     producer = Producer({"bootstrap.servers": bootstrap, "compression.type": "zstd", "enable.idempotence": True})
     for number in numbers():
-        producer.produce(
-            topic, b"%d" % number, partition=number % 3, on_delivery=lambda error, it: error or show(it.value())
-        )
+        producer.produce(topic, b"%d" % number, partition=number % 3, on_delivery=report)
         producer.poll(0)
 
 
@@ -63,7 +69,7 @@ async def aiokafka():
     ) as producer:
         for number in numbers():
             sent = await producer.send(topic, b"%d" % number, partition=number % 3)
-            sent.add_done_callback(lambda sent, number=number: sent.exception() or show(number))
+            sent.add_done_callback(lambda it, number=number: fail(it.exception()) if it.exception() else show(number))
             await asyncio.sleep(0)
 
 

@@ -5,11 +5,10 @@ uncounted turn lets Kafka's broker compile its code.
 """
 
 import re
-import socket
 import statistics
 import sys
 
-from cluster import Cluster, java, run, until
+from cluster import Cluster, java, run, start_kafka
 
 # The configs of a topic with which each system syncs before it acknowledges, and with which it does not.
 DURABILITY = {
@@ -17,21 +16,6 @@ DURABILITY = {
     "not synced": {"Tidelog": ["--config", "flush_mode=interval"], "Kafka": []},
 }
 RECORDS = {1024: 400_000, 100: 2_000_000}
-
-
-def start_kafka(cluster):
-    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as two:
-        address, controller = (f"127.0.0.1:{it.getsockname()[1]}" for it in (one, two))
-    (file := cluster.home / "kafka.properties").write_text(
-        f"process.roles=broker,controller\nnode.id=1\ncontroller.quorum.bootstrap.servers={controller}\n"
-        f"listeners=PLAINTEXT://{address},CONTROLLER://{controller}\ncontroller.listener.names=CONTROLLER\n"
-        f"log.dirs={cluster.home}/kafka\noffsets.topic.replication.factor=1\ngroup.initial.rebalance.delay.ms=0\n"
-        "log.segment.delete.delay.ms=0\n"
-    )
-    run(*java("kafka.tools.StorageTool"), "format", "--standalone", "-t", "A" * 21 + "Q", "-c", file)
-    cluster.start("kafka-output", *java("kafka.Kafka"), file)
-    until("Kafka listens", lambda: socket.socket().connect_ex(("127.0.0.1", int(address.split(":")[1]))) == 0)
-    return address
 
 
 def turn(address, topic, configs, size):

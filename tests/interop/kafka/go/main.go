@@ -2,6 +2,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log"
@@ -23,10 +24,17 @@ func must[T any](value T, err error) T {
 	return value
 }
 
+func fail(err error) {
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "application error:", err)
+	}
+}
+
 func produce(send func(value string, partition int32)) {
+	pause := must(time.ParseDuration(cmp.Or(os.Getenv("DRIVER_PAUSE_MS"), "3") + "ms"))
 	for number := int32(0); ; number++ {
 		send(strconv.Itoa(int(number)), number%3)
-		time.Sleep(3 * time.Millisecond)
+		time.Sleep(pause)
 	}
 }
 
@@ -35,14 +43,16 @@ func franz() {
 		client := must(kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.ConsumerGroup(topic), kgo.ConsumeTopics(topic),
 			kgo.SessionTimeout(6*time.Second), kgo.HeartbeatInterval(time.Second)))
 		for {
-			client.PollFetches(context.Background()).EachRecord(func(it *kgo.Record) { fmt.Println(string(it.Value)) })
+			fetches := client.PollFetches(context.Background())
+			fail(fetches.Err())
+			fetches.EachRecord(func(it *kgo.Record) { fmt.Println(string(it.Value)) })
 		}
 	}
 	client := must(kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.RecordPartitioner(kgo.ManualPartitioner())))
 	produce(func(value string, partition int32) {
 		record := &kgo.Record{Topic: topic, Partition: partition, Value: []byte(value)}
 		client.Produce(context.Background(), record, func(_ *kgo.Record, err error) {
-			if err == nil {
+			if fail(err); err == nil {
 				fmt.Println(value)
 			}
 		})
@@ -64,19 +74,24 @@ func (printer) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama.Co
 func withSarama() {
 	config := sarama.NewConfig()
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
-	config.Producer.Return.Successes, config.Producer.Return.Errors = true, false
+	config.Producer.Return.Successes, config.Producer.Return.Errors = true, true
 	config.Producer.Compression, config.Producer.Partitioner = sarama.CompressionZSTD, sarama.NewManualPartitioner
 	config.Producer.RequiredAcks, config.Producer.Retry.Max = sarama.WaitForAll, 50
 	if consumes {
 		group := must(sarama.NewConsumerGroup(brokers, topic, config))
 		for {
-			log.Print(group.Consume(context.Background(), []string{topic}, printer{}))
+			fail(group.Consume(context.Background(), []string{topic}, printer{}))
 		}
 	}
 	producer := must(sarama.NewAsyncProducer(brokers, config))
 	go func() {
 		for record := range producer.Successes() {
 			fmt.Println(record.Value)
+		}
+	}()
+	go func() {
+		for err := range producer.Errors() {
+			fail(err)
 		}
 	}()
 	produce(func(value string, partition int32) {

@@ -1,0 +1,130 @@
+"""Moves topics and groups from Apache Kafka into Tidelog with MirrorMaker 2: mirror.py TIDELOG [TOPICS]
+
+The topics have mixed configs, and every tenth has a group. Checks the records, the configs, the translated offsets, and
+that a later change of a config arrives.
+"""
+
+import subprocess
+import sys
+import time
+
+from cluster import KAFKA, Brokers, java, python, start_kafka, until
+
+try:
+    from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaException, Producer, TopicPartition
+    from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
+except ImportError:
+    sys.exit(subprocess.call([python("confluent-kafka==2.16.2"), *sys.argv]))
+
+RECORDS, COMMITTED = 5, 3
+# The configs of a topic in Kafka, and what Tidelog describes where that differs. `None`: the config has no effect.
+CONFIGS = [
+    ({}, {}),
+    ({"cleanup.policy": "compact", "max.compaction.lag.ms": "86400000", "min.compaction.lag.ms": "1000"}, {}),
+    (
+        {"cleanup.policy": "compact,delete", "min.cleanable.dirty.ratio": "1.0E-4"},
+        {"min.cleanable.dirty.ratio": "0.0001"},
+    ),
+    ({"max.message.bytes": "10485760", "retention.ms": "-1"}, {"max.message.bytes": "8323072"}),
+    ({"retention.bytes": "-2", "index.interval.bytes": "1"}, {"retention.bytes": "-1", "index.interval.bytes": "512"}),
+    (
+        {"compression.type": "gzip", "compression.gzip.level": "9"},
+        {"compression.type": None, "compression.gzip.level": None},
+    ),
+    ({"remote.storage.enable": "false", "local.retention.ms": "1000000"}, {"local.retention.ms": None}),
+    (
+        {"segment.bytes": "1048576", "segment.ms": "600000", "delete.retention.ms": "5000", "flush.ms": "9"},
+        {"flush.ms": None},
+    ),
+]
+SETTINGS = """
+clusters=kafka,tidelog
+kafka->tidelog.enabled=true
+kafka->tidelog.topics=t-.*
+replication.policy.class=org.apache.kafka.connect.mirror.IdentityReplicationPolicy
+sync.group.offsets.enabled=true
+sync.topic.acls.enabled=false
+emit.heartbeats.enabled=false
+offset.lag.max=0
+"""
+REPLICATED = "", "checkpoints.topic.", "offset-syncs.topic.", "config.storage.", "offset.storage.", "status.storage."
+REPEATED = "refresh.topics", "refresh.groups", "sync.topic.configs", "sync.group.offsets", "emit.checkpoints"
+
+
+def results(futures):
+    return {key: future.result() for key, future in futures.items()}
+
+
+def fill(address, admin):
+    for first in range(0, len(topics), 100):
+        new = [NewTopic(topic, 1, 1, config=topics[topic][0]) for topic in list(topics)[first : first + 100]]
+        results(admin.create_topics(new, operation_timeout=120, request_timeout=120))
+    producer = Producer({"bootstrap.servers": address, "enable.idempotence": True})
+    for topic, number in ((topic, number) for topic in topics for number in range(RECORDS)):
+        producer.produce(topic, f"{topic} {number}", key=str(number))
+    assert producer.flush(300) == 0
+    for topic in groups:
+        offsets = ConsumerGroupTopicPartitions(f"g-{topic}", [TopicPartition(topic, 0, COMMITTED)])
+        results(admin.alter_consumer_group_offsets([offsets]))
+
+
+def check_records(address):
+    consumer, found = Consumer({"bootstrap.servers": address, "group.id": "check", "enable.auto.commit": False}), set()
+    consumer.assign([TopicPartition(topic, 0, 0) for topic in topics])
+    wanted = {f"{topic} {number}".encode() for topic in topics for number in range(RECORDS)}
+    wait(
+        "records",
+        lambda: found.update(it.value() for it in consumer.consume(10_000, 1) if not it.error()) or found == wanted,
+    )
+    consumer.close()
+
+
+def has_configs(admin, wanted):
+    """Describes all topics in one request."""
+    resources = [ConfigResource("topic", topic) for topic in topics]
+    found = results(admin.describe_configs(resources, request_timeout=120))
+    return all(
+        configs[name].value == value
+        for it, configs in found.items()
+        for name, value in wanted(it.name).items()
+        if value
+    )
+
+
+def has_offsets(admin, topic):
+    try:
+        found = results(admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(f"g-{topic}")]))
+    except KafkaException:
+        return False
+    # MirrorMaker keeps few translations, so it may choose an earlier offset.
+    return [0 < it.offset <= COMMITTED for it in found[f"g-{topic}"].topic_partitions] == [True]
+
+
+def wait(what, holds):
+    until(f"the {what} have arrived", lambda: holds() or time.sleep(2), seconds=900)
+    print(f"{what}: arrived after {time.monotonic() - started:.0f} s", flush=True)
+
+
+count = int(sys.argv[2]) if sys.argv[2:] else 1200
+topics = {f"t-{number}": CONFIGS[number % len(CONFIGS)] for number in range(count)}
+groups = list(topics)[::10]
+with Brokers(sys.argv[1], 1) as cluster:
+    addresses = {"kafka": start_kafka(cluster), "tidelog": cluster.bootstrap}
+    source, target = (AdminClient({"bootstrap.servers": address}) for address in addresses.values())
+    fill(addresses["kafka"], source)
+    lines = [f"{name}.bootstrap.servers={address}" for name, address in addresses.items()]
+    lines += [f"{it}replication.factor=1" for it in REPLICATED] + [f"{it}.interval.seconds=20" for it in REPEATED]
+    (file := cluster.home / "mirror.properties").write_text(SETTINGS + "\n".join(lines))
+    mirror = java("connect.mirror.MirrorMaker", f"org.apache.kafka:connect-mirror:{KAFKA}")
+    started = time.monotonic()
+    cluster.start("mirror", *mirror, file, "--clusters", "tidelog")
+
+    wait(f"{count} topics", lambda: set(topics) <= set(target.list_topics(timeout=120).topics))
+    check_records(cluster.bootstrap)
+    wait("configs", lambda: has_configs(target, lambda topic: {**topics[topic][0], **topics[topic][1]}))
+    wait(f"offsets of {len(groups)} groups", lambda: all(has_offsets(target, topic) for topic in groups))
+    change = [ConfigEntry("retention.ms", "2592000000", incremental_operation=AlterConfigOpType.SET)]
+    results(
+        source.incremental_alter_configs([ConfigResource("topic", it, incremental_configs=change) for it in topics])
+    )
+    wait("changed configs", lambda: has_configs(target, lambda _: {"retention.ms": "2592000000"}))

@@ -1,0 +1,102 @@
+"""Runs Kafka clients through planned changes of a cluster: rolling.py TIDELOG [ROUNDS [CLIENT...]]
+
+In each round, every broker is restarted (SIGTERM), every leadership is transferred, and one partition of each client
+moves away from its leader. All clients run at once, with the drivers of clients.py. The run fails if an error reaches a
+driver, if a client stalls, or if an acknowledged record is not consumed.
+"""
+
+import os
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from clients import CLIENTS, check_stored
+from cluster import Brokers, Skipped, until
+
+BROKERS = [1, 2, 3, 4]
+# A driver begins a line of its log with this if a call or a callback of its client reports an error.
+ERROR = "application error: "
+
+
+class Client:
+    """A producer and a group of two members, with a topic of their own."""
+
+    def __init__(self, cluster, name, driver):
+        self.cluster, self.name = cluster, name
+        cluster.tidelog("topic", "create", name, "-p", 3, "-r", 3)
+        roles = {f"{name}-a": "consume", f"{name}-b": "consume", f"{name}-acknowledged": "produce"}
+        self.programs = {file: cluster.start(file, *driver, it, cluster.bootstrap, name) for file, it in roles.items()}
+
+    def numbers(self, *files):
+        return {int(line) for file in files for line in self.cluster.lines(f"{self.name}-{file}")}
+
+    def check_errors(self):
+        for file, program in self.programs.items():
+            errors = [line for line in self.cluster.lines(f"{file}.log") if line.startswith(ERROR)]
+            assert not errors, f"{file}: {len(errors)} errors, such as {errors[0]}"
+            assert program.poll() is None, f"{file} has exited"
+
+    def wait(self, what, holds):
+        until(f"{self.name} {what}", lambda: self.check_errors() or holds())
+
+    def progress(self):
+        """Waits until a new record of each partition is acknowledged and consumed."""
+        last = max(self.numbers("acknowledged"), default=0)
+
+        def partitions():
+            return {number % 3 for number in self.numbers("acknowledged") & self.numbers("a", "b") if number > last}
+
+        self.wait("makes progress", lambda: len(partitions()) == 3)
+
+    def finish(self):
+        self.check_errors()
+        self.programs.pop(f"{self.name}-acknowledged").kill()
+        self.wait("has consumed all records", lambda: self.numbers("acknowledged") <= self.numbers("a", "b"))
+        return check_stored(self.cluster, self.name, self.numbers("acknowledged"), CLIENTS[self.name][1])
+
+
+def partitions(cluster, topic):
+    return cluster.objects("partition", "topic", "describe", topic)
+
+
+def one_round(cluster, clients, number):
+    def transfer(topic):
+        for partition in partitions(cluster, topic):
+            cluster.tidelog("cluster", "transfer-leader", f"{topic}/{partition['partition']}")
+
+    def move(topic):
+        partition = partitions(cluster, topic)[number % 3]
+        leaving = partition["leader"] or partition["replicas"][0]
+        others = ",".join(str(broker) for broker in BROKERS if broker != leaving)
+        cluster.tidelog("cluster", "reassign", f"{topic}/{number % 3}", others)
+
+    for broker in BROKERS:
+        cluster.restart(broker)
+    topics = [client.name for client in clients]
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(transfer, ["__coordinator", *topics]))
+        list(pool.map(move, topics))
+    for client in clients:
+        client.progress()
+
+
+def main(program, rounds="20", *names):
+    os.environ.setdefault("DRIVER_PAUSE_MS", "30")
+    drivers = {}
+    for name in names or CLIENTS:
+        try:
+            drivers[name] = CLIENTS[name][0]()
+        except Skipped as reason:
+            print(f"SKIPPED: {name} ({reason})", flush=True)
+    with Brokers(program, len(BROKERS)) as cluster:
+        clients = [Client(cluster, name, driver) for name, driver in drivers.items()]
+        for client in clients:
+            client.wait("reads with both members", lambda: client.numbers("a") and client.numbers("b"))
+        for number in range(int(rounds)):
+            one_round(cluster, clients, number)
+            print(f"round {number + 1} of {rounds}: no error until {time.strftime('%X')}", flush=True)
+        for client in clients:
+            print(f"{client.name}: {client.finish()}", flush=True)
+
+
+main(*sys.argv[1:])
