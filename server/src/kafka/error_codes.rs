@@ -94,8 +94,8 @@ mod tests {
     use super::*;
     use crate::kafka::failure::code;
 
-    /// The codes after which Java's client 4.1 retries by itself, in the APIs of producers and consumers. They are taken
-    /// from its response handlers, without those that it retries but other clients do not.
+    /// The codes after which Java's client 4.1 retries by itself, in the APIs of producers and consumers. They are
+    /// taken from its response handlers, without those that it retries but other clients do not.
     const RETRIED: [(&str, &[i16]); 13] = [
         ("Metadata", &[3, 5, 100]),
         ("Produce", &[2, 3, 6, 7, 19, 56]),

@@ -1,8 +1,8 @@
 //! Quotas of bytes, as in Kafka (KIP-219).
 //!
 //! A response is never delayed, because its client would give up and ask again, at the cost of more quota. It names in
-//! `throttle_time_ms` how long the quota needs to pay for it, and the connection's next request waits until then. So the
-//! connections of a user take turns.
+//! `throttle_time_ms` how long the quota needs to pay for it, and the connection's next request waits until then. So
+//! the connections of a user take turns.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
