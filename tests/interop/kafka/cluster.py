@@ -93,6 +93,9 @@ class Cluster:
     def tidelog(self, *arguments, **options):
         return run(self.program, *arguments, env=self.environment, **options)
 
+    def succeeds(self, *arguments):
+        return subprocess.run([self.program, *arguments], env=self.environment, capture_output=True).returncode == 0
+
     def objects(self, kind, *arguments):
         found = map(json.loads, self.tidelog(*arguments, "--output", "json").splitlines())
         return [it for it in found if it["type"] == kind]

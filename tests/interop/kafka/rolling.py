@@ -23,7 +23,6 @@ class Client:
 
     def __init__(self, cluster, name, driver):
         self.cluster, self.name = cluster, name
-        cluster.tidelog("topic", "create", name, "-p", 3, "-r", 3)
         roles = {f"{name}-a": "consume", f"{name}-b": "consume", f"{name}-acknowledged": "produce"}
         self.programs = {file: cluster.start(file, *driver, it, cluster.bootstrap, name) for file, it in roles.items()}
 
@@ -62,7 +61,9 @@ def partitions(cluster, topic):
 def one_round(cluster, clients, number):
     def transfer(topic):
         for partition in partitions(cluster, topic):
-            cluster.tidelog("cluster", "transfer-leader", f"{topic}/{partition['partition']}")
+            name = f"{topic}/{partition['partition']}"
+            # The command fails if the leadership changes at the same time.
+            until(f"{name} is transferred", lambda: cluster.succeeds("cluster", "transfer-leader", name))
 
     def move(topic):
         partition = partitions(cluster, topic)[number % 3]
@@ -89,6 +90,8 @@ def main(program, rounds="20", *names):
         except Skipped as reason:
             print(f"SKIPPED: {name} ({reason})", flush=True)
     with Brokers(program, len(BROKERS)) as cluster:
+        for name in drivers:
+            cluster.tidelog("topic", "create", name, "-p", 3, "-r", 3)
         clients = [Client(cluster, name, driver) for name, driver in drivers.items()]
         for client in clients:
             client.wait("reads with both members", lambda: client.numbers("a") and client.numbers("b"))
