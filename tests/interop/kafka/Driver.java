@@ -13,7 +13,8 @@ public class Driver {
         String bootstrap = arguments[1], topic = arguments[2];
         if (arguments[0].equals("consume")) {
             Map<String, Object> settings = Map.of("bootstrap.servers", bootstrap, "group.id", topic,
-                "auto.offset.reset", "earliest", "session.timeout.ms", 6000, "isolation.level", "read_committed");
+                "auto.offset.reset", "earliest", "isolation.level", "read_committed",
+                "session.timeout.ms", System.getenv().getOrDefault("DRIVER_SESSION_MS", "6000"));
             var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer());
             consumer.subscribe(List.of(topic));
             while (true) {

@@ -9,7 +9,8 @@ const kafka = new Kafka({ brokers, logLevel: logLevel.WARN, logCreator, retry: {
 const fail = (error) => console.error(`application error: ${error}`) ?? [];
 
 async function consume() {
-  const timeouts = { sessionTimeout: 6000, heartbeatInterval: 1000, maxWaitTimeInMs: 500 };
+  const sessionTimeout = Number(process.env.DRIVER_SESSION_MS ?? 6000);
+  const timeouts = { sessionTimeout, heartbeatInterval: 1000, maxWaitTimeInMs: 500 };
   const consumer = kafka.consumer({ groupId: topic, ...timeouts });
   consumer.on(consumer.events.CRASH, ({ payload }) => payload.restart || fail(payload.error));
   await consumer.subscribe({ topics: [topic], fromBeginning: true });

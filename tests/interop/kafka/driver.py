@@ -7,7 +7,8 @@ import sys
 import time
 
 client, command, bootstrap, topic = sys.argv[1:]
-GROUP = {"group_id": topic, "auto_offset_reset": "earliest", "session_timeout_ms": 6000, "heartbeat_interval_ms": 1000}
+SESSION = {"session_timeout_ms": int(os.environ.get("DRIVER_SESSION_MS", 6000)), "heartbeat_interval_ms": 1000}
+GROUP = {"group_id": topic, "auto_offset_reset": "earliest", **SESSION}
 
 
 def show(value):

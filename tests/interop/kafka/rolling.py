@@ -83,6 +83,8 @@ def one_round(cluster, clients, number):
 
 def main(program, rounds="20", *names):
     os.environ.setdefault("DRIVER_PAUSE_MS", "30")
+    # No member is killed here, so sessions need not be short. franz-go retries a heartbeat only for this time.
+    os.environ.setdefault("DRIVER_SESSION_MS", "30000")
     drivers = {}
     for name in names or CLIENTS:
         try:
@@ -92,6 +94,12 @@ def main(program, rounds="20", *names):
     with Brokers(program, len(BROKERS)) as cluster:
         for name in drivers:
             cluster.tidelog("topic", "create", name, "-p", 3, "-r", 3)
+        # The first group creates `__coordinator`. Some clients report that it is missing until then, as in Kafka.
+        until(
+            "groups have coordinators",
+            lambda: cluster.succeeds("group", "seek", "first", "--to", "end", "--topics", name),
+        )
+        cluster.wait_until_healthy()
         clients = [Client(cluster, name, driver) for name, driver in drivers.items()]
         for client in clients:
             client.wait("reads with both members", lambda: client.numbers("a") and client.numbers("b"))

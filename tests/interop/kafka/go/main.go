@@ -24,6 +24,10 @@ func must[T any](value T, err error) T {
 	return value
 }
 
+func duration(variable, defaultMs string) time.Duration {
+	return must(time.ParseDuration(cmp.Or(os.Getenv(variable), defaultMs) + "ms"))
+}
+
 func fail(err error) {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "application error:", err)
@@ -31,7 +35,7 @@ func fail(err error) {
 }
 
 func produce(send func(value string, partition int32)) {
-	pause := must(time.ParseDuration(cmp.Or(os.Getenv("DRIVER_PAUSE_MS"), "3") + "ms"))
+	pause := duration("DRIVER_PAUSE_MS", "3")
 	for number := int32(0); ; number++ {
 		send(strconv.Itoa(int(number)), number%3)
 		time.Sleep(pause)
@@ -41,7 +45,7 @@ func produce(send func(value string, partition int32)) {
 func franz() {
 	if consumes {
 		client := must(kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.ConsumerGroup(topic), kgo.ConsumeTopics(topic),
-			kgo.SessionTimeout(6*time.Second), kgo.HeartbeatInterval(time.Second)))
+			kgo.SessionTimeout(duration("DRIVER_SESSION_MS", "6000")), kgo.HeartbeatInterval(time.Second)))
 		for {
 			fetches := client.PollFetches(context.Background())
 			fail(fetches.Err())
