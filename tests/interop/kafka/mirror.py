@@ -47,7 +47,15 @@ sync.topic.acls.enabled=false
 emit.heartbeats.enabled=false
 offset.lag.max=0
 """
-REPLICATED = "", "checkpoints.topic.", "offset-syncs.topic.", "config.storage.", "offset.storage.", "status.storage."
+REPLICATED = (
+    "",
+    "heartbeats.topic.",
+    "checkpoints.topic.",
+    "offset-syncs.topic.",
+    "config.storage.",
+    "offset.storage.",
+    "status.storage.",
+)
 REPEATED = "refresh.topics", "refresh.groups", "sync.topic.configs", "sync.group.offsets", "emit.checkpoints"
 
 
@@ -64,8 +72,17 @@ def fill(address, admin):
         producer.produce(topic, f"{topic} {number}", key=str(number))
     assert producer.flush(300) == 0
     for topic in groups:
-        offsets = ConsumerGroupTopicPartitions(f"g-{topic}", [TopicPartition(topic, 0, COMMITTED)])
+        # The first commits fail, until Kafka has loaded its coordinators.
+        until(f"the group of {topic} exists", lambda: commit(admin, topic))
+
+
+def commit(admin, topic):
+    offsets = ConsumerGroupTopicPartitions(f"g-{topic}", [TopicPartition(topic, 0, COMMITTED)])
+    try:
         results(admin.alter_consumer_group_offsets([offsets]))
+    except KafkaException:
+        return False
+    return has_offsets(admin, topic)
 
 
 def check_records(address):
