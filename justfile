@@ -53,6 +53,11 @@ faults ROUNDS='50,20,20,20,20':
 groups SECONDS='300':
     TIDELOG_GROUP_SECONDS={{ SECONDS }} cargo test --release -p tidelog --test commands -- --nocapture group_reads_every_record members_resume_at
 
+# Fail system calls of three brokers for ROUNDS rounds, and check their recovery and `cluster health`
+heal ROUNDS='200':
+    cargo build --release -p tidelog -p tidelog-prove
+    target/release/prove --heal {{ ROUNDS }} --keep-going
+
 # Move a partition of MIB mebibytes to another broker under load, and print the effect on the load
 moves MIB='2048':
     TIDELOG_MOVED_MIB={{ MIB }} cargo test --release -p tidelog --test commands a_large_partition -- --nocapture

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -21,10 +22,34 @@ pub(crate) const SYNCS: &str = "fdatasync,fsync,syncfs";
 /// The markers that `strace` prints after injecting a failure or a delay into a system call.
 const ACTED: [&str; 2] = ["(INJECTED)", "(DELAYED)"];
 
+/// The line in the status of a thread that no process traces.
+const UNTRACED: &str = "TracerPid:\t0\n";
+
+/// What `strace` does to some system calls.
+#[derive(Clone, Debug)]
+pub(crate) struct Rule {
+    /// The comma-separated names of the calls.
+    pub(crate) calls: &'static str,
+    /// The failure or delay, in the syntax of `strace`.
+    pub(crate) how: String,
+}
+
+/// The threads of a broker that an injection affects.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Threads {
+    All,
+    /// Not the threads that start during the injection.
+    Existing,
+}
+
 /// A running `strace` process. Dropping this value detaches `strace` from the broker.
 #[derive(Debug)]
 pub(crate) struct Injection {
     tracer: Child,
+    /// The output of `strace`.
+    traced: NamedTempFile,
+    /// The calls of the first rule.
+    counted: &'static str,
 }
 
 impl Injection {
@@ -42,11 +67,12 @@ impl Injection {
         let sleeper_id = sleeper.id().ok_or(io::ErrorKind::NotFound)?.to_string();
         let mut command = Command::new("strace");
         command.args(["-qq", "-e", "trace=none", "-p", &sleeper_id]);
-        let mut injection = Self { tracer: command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()? };
+        let (traced, tracer) = (NamedTempFile::new()?, command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
+        let mut injection = Self { tracer, traced, counted: "" };
         // Wait until `strace` has attached to the `sleep` process, or has exited for lack of permission.
         let mut attached = false;
         while !attached && injection.tracer.try_wait()?.is_none() {
-            attached = !fs::read_to_string(format!("/proc/{sleeper_id}/status"))?.contains("TracerPid:\t0\n");
+            attached = !fs::read_to_string(format!("/proc/{sleeper_id}/status"))?.contains(UNTRACED);
             sleep(Duration::from_millis(5)).await;
         }
         drop(injection);
@@ -54,22 +80,59 @@ impl Injection {
         Ok(attached)
     }
 
-    /// Attaches `strace` to a broker, and waits for the first injected failure or delay. `call` names the system calls,
-    /// and `how` is the effect in the syntax of `strace`.
-    pub(crate) async fn begin(broker: &Broker, call: &str, how: &str) -> io::Result<Self> {
-        let traced = NamedTempFile::new()?;
-        let mut command = Command::new("strace");
-        command.args(["-f", "-qq", "-p", &broker.pid()?.as_raw_nonzero().to_string()]);
-        command.args(["-e", &format!("trace={call}"), "-e", &format!("inject={call}:{how}")]);
-        let tracer = command.arg("-o").arg(traced.path()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        let (injection, begun) = (Self { tracer }, Instant::now());
-        while !ACTED.iter().any(|mark| fs::read_to_string(traced.path()).is_ok_and(|said| said.contains(mark))) {
+    /// Attaches `strace` to a broker, and waits for the first injected failure or delay. `calls` and `how` are those of
+    /// a [`Rule`].
+    pub(crate) async fn begin(broker: &Broker, calls: &'static str, how: &str) -> io::Result<Self> {
+        let injection = Self::attach(broker, &[Rule { calls, how: how.to_owned() }], Threads::All).await?;
+        let begun = Instant::now();
+        while injection.count() == 0 {
             if begun.elapsed() > PATIENCE {
-                return Err(io::Error::other(format!("{call} was never called")));
+                return Err(io::Error::other(format!("{calls} was never called")));
             }
             sleep(Duration::from_millis(20)).await;
         }
         Ok(injection)
+    }
+
+    /// Attaches `strace` to a broker, and waits until it traces the broker's threads.
+    pub(crate) async fn attach(broker: &Broker, rules: &[Rule], threads: Threads) -> io::Result<Self> {
+        let (pid, traced) = (broker.pid()?.as_raw_nonzero().to_string(), NamedTempFile::new()?);
+        let tasks = fs::read_dir(format!("/proc/{pid}/task"))?;
+        let tasks: Vec<PathBuf> = tasks.map(|task| Ok(task?.path())).collect::<io::Result<_>>()?;
+        let mut command = Command::new("strace");
+        match threads {
+            Threads::All => command.args(["-f", "-p", &pid]),
+            Threads::Existing => {
+                command.args(tasks.iter().filter_map(|task| task.file_name()).flat_map(|id| ["-p".as_ref(), id]))
+            }
+        };
+        let calls: Vec<&str> = rules.iter().map(|rule| rule.calls).collect();
+        command.args(["-qq", "-s", "0", "-e", &format!("trace={}", calls.join(","))]);
+        command.args(rules.iter().map(|rule| format!("--inject={}:{}", rule.calls, rule.how)));
+        let tracer = command.arg("-o").arg(traced.path()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        let mut injection = Self { tracer, traced, counted: calls.first().copied().unwrap_or_default() };
+        // A thread that has ended has no status.
+        let is_free = |task: &PathBuf| fs::read_to_string(task.join("status")).is_ok_and(|it| it.contains(UNTRACED));
+        let begun = Instant::now();
+        while tasks.iter().any(is_free) {
+            if injection.tracer.try_wait()?.is_some() || begun.elapsed() > PATIENCE {
+                return Err(io::Error::other(format!("strace did not attach to broker {}", broker.id)));
+            }
+            sleep(Duration::from_millis(5)).await;
+        }
+        Ok(injection)
+    }
+
+    /// Returns how many calls of the first rule have failed or were delayed.
+    pub(crate) fn count(&self) -> usize {
+        let is_counted = |line: &str| {
+            // A line names its call as `name(`, or as `<... name resumed>` if another thread interrupted it.
+            let mut words =
+                line.split([' ', '(']).filter(|word| word.starts_with(|first: char| first.is_ascii_lowercase()));
+            words.next().is_some_and(|call| self.counted.split(',').any(|name| name.trim_start_matches('?') == call))
+        };
+        let traced = fs::read_to_string(self.traced.path()).unwrap_or_default();
+        traced.lines().filter(|line| ACTED.iter().any(|mark| line.contains(mark)) && is_counted(line)).count()
     }
 }
 

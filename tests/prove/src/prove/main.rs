@@ -7,6 +7,7 @@
 //! | `disk` | file systems that can lose power |
 //! | `injection` | failures and delays of system calls |
 //! | `audit` | checks that answers wait for their syncs |
+//! | `healing` | checks that the cluster recovers from failed system calls by itself, and that its health is true |
 //! | `queue_run` | a run with members of queues |
 //! | `clients`, `member`, `queues`, `recorder` | the library: clients, and the history that they record |
 
@@ -14,6 +15,7 @@
 
 mod audit;
 mod disk;
+mod healing;
 mod injection;
 mod nemesis;
 mod process;
@@ -37,9 +39,10 @@ use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::disk::Disk;
+use crate::healing::Healing;
 use crate::injection::Injection;
 use crate::nemesis::{Cluster, Fault};
-use crate::process::Broker;
+use crate::process::Launch;
 use crate::queue_run::QueueRun;
 
 /// Injects faults into a cluster under load, and checks what its clients observed.
@@ -72,10 +75,16 @@ struct Arguments {
     audit: bool,
     #[command(flatten)]
     queue_run: QueueRun,
+    #[command(flatten)]
+    healing: Healing,
+    /// The first of the ports on which brokers listen; each takes two [default: random ports from 20000 to 31999].
+    #[arg(long, value_name = "PORT")]
+    first_port: Option<u16>,
     /// The broker program [default: `tidelog` in the directory of this program].
     #[arg(long)]
     tidelog: Option<PathBuf>,
-    /// Directory for the history and the broker logs. These files are kept even if all guarantees hold.
+    /// Directory for the history and the broker logs. These files are kept even if all guarantees hold; with --heal,
+    /// only those of failed clusters.
     #[arg(long)]
     keep: Option<PathBuf>,
 }
@@ -123,6 +132,13 @@ async fn prove(arguments: &Arguments) -> Result<Option<Status>, Box<dyn Error>> 
     let seed = arguments.seed.unwrap_or_else(|| fastrand::u64(..));
     fastrand::seed(seed);
     println!("seed {seed}");
+    if arguments.healing.heal.is_some() {
+        let verdict = arguments.healing.run(&launch(arguments)?, dir, seed).await?;
+        if verdict == Some(Status::Invalid) && arguments.keep.is_none() {
+            println!("failed clusters: {}", temporary.keep().display());
+        }
+        return Ok(verdict);
+    }
     let needs_disks = arguments.kinds.is_empty() || arguments.kinds.iter().any(|kind| kind.needs_disk());
     let (disks, no_disks) = if needs_disks { disks(dir, arguments.brokers) } else { (Vec::new(), None) };
     let kinds = possible_kinds(arguments, no_disks).await;
@@ -146,34 +162,22 @@ async fn audit(arguments: &Arguments, dir: &Path) -> Result<Option<Status>, Box<
         return Ok(None);
     }
     let audited = async {
-        let (brokers, client) = start(arguments, dir, &[]).await?;
+        let (brokers, client) = launch(arguments)?.start(arguments.brokers, dir, &[]).await?;
         audit::run(&brokers, &client).await
     };
     let is_kept = timeout(PATIENCE, audited).await??;
     Ok(Some(if is_kept { Status::Valid } else { Status::Invalid }))
 }
 
-/// Starts the brokers. The Nth broker keeps its data on the Nth of `disks`, if there is such a disk.
-async fn start(arguments: &Arguments, dir: &Path, disks: &[Disk]) -> Result<(Vec<Broker>, Client), Box<dyn Error>> {
+/// Returns how to start brokers.
+fn launch(arguments: &Arguments) -> std::io::Result<Launch> {
     let beside = std::env::current_exe()?.with_file_name("tidelog");
-    let program = arguments.tidelog.as_ref().unwrap_or(&beside);
-    let mut brokers: Vec<Broker> = Vec::new();
-    for (place, id) in (1..=arguments.brokers).enumerate() {
-        let data_dir = disks.get(place).map_or_else(|| dir.join(id.to_string()), |disk| disk.path.join("data"));
-        let mut broker = Broker::new(program, dir, data_dir, id)?;
-        broker.join = brokers.first().map(|first| first.address().to_owned());
-        broker.start()?;
-        brokers.push(broker);
-    }
-    // Include each broker's spare address, which it uses only after an address change.
-    let addresses: Vec<&str> = brokers.iter().flat_map(|broker| &broker.addresses).map(String::as_str).collect();
-    let client = Client::connect(addresses.join(",")).await?;
-    Ok((brokers, client))
+    Ok(Launch { program: arguments.tidelog.clone().unwrap_or(beside), first_port: arguments.first_port })
 }
 
 /// Starts brokers and clients, injects faults, and checks the history.
 async fn run(arguments: &Arguments, dir: &Path, disks: Vec<Disk>, kinds: &[Fault]) -> Result<Status, Box<dyn Error>> {
-    let (brokers, client) = start(arguments, dir, &disks).await?;
+    let (brokers, client) = launch(arguments)?.start(arguments.brokers, dir, &disks).await?;
     let speedup = if arguments.hurry { 5 } else { 1 };
     let next_id = arguments.brokers + 1;
     let mut cluster =

@@ -1,12 +1,49 @@
 //! Broker processes.
 
+use std::error::Error;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
+use tidelog_client::Client;
 use tidelog_prove::rack;
+
+use crate::disk::Disk;
+
+/// How to start the brokers of a new cluster.
+pub(crate) struct Launch {
+    pub(crate) program: PathBuf,
+    /// The first port of the first broker. With `None`, each broker gets random ports.
+    pub(crate) first_port: Option<u16>,
+}
+
+impl Launch {
+    /// Starts `count` brokers. The Nth broker keeps its data on the Nth of `disks`, if there is such a disk.
+    pub(crate) async fn start(
+        &self,
+        count: u32,
+        dir: &Path,
+        disks: &[Disk],
+    ) -> Result<(Vec<Broker>, Client), Box<dyn Error>> {
+        let mut brokers: Vec<Broker> = Vec::new();
+        for (place, id) in (1..=count).enumerate() {
+            let data_dir = disks.get(place).map_or_else(|| dir.join(id.to_string()), |disk| disk.path.join("data"));
+            let mut broker = Broker::new(&self.program, dir, data_dir, id)?;
+            if let Some(first) = self.first_port {
+                broker.addresses = addresses(u16::try_from(usize::from(first) + 2 * place)?);
+            }
+            broker.join = brokers.first().map(|first| first.address().to_owned());
+            broker.start()?;
+            brokers.push(broker);
+        }
+        // Include each broker's spare address, which it uses only after an address change.
+        let addresses: Vec<&str> = brokers.iter().flat_map(|broker| &broker.addresses).map(String::as_str).collect();
+        let client = Client::connect(addresses.join(",")).await?;
+        Ok((brokers, client))
+    }
+}
 
 /// A broker whose process can be restarted. Dropping this value kills the process.
 #[derive(Debug)]
@@ -30,8 +67,7 @@ impl Broker {
     /// Prepares a broker, which writes its log output to `{id}.log` in `dir`.
     pub(crate) fn new(program: &Path, dir: &Path, data_dir: PathBuf, id: u32) -> io::Result<Self> {
         // Choose a port below the ephemeral range, so that no outgoing connection takes it during a restart.
-        let port = 20_000 + 2 * fastrand::u16(..6_000);
-        let addresses = [port, port + 1].map(|port| format!("127.0.0.1:{port}"));
+        let addresses = addresses(20_000 + 2 * fastrand::u16(..6_000));
         let (dir, log) = (dir.to_owned(), File::create(dir.join(format!("{id}.log")))?);
         Ok(Self {
             id,
@@ -141,6 +177,11 @@ impl Broker {
     fn signal(&self, signal: Signal) -> io::Result<()> {
         Ok(kill_process(self.pid()?, signal)?)
     }
+}
+
+/// Returns the addresses with this port and the next one.
+fn addresses(port: u16) -> [String; 2] {
+    [0, 1].map(|next| format!("127.0.0.1:{}", u32::from(port) + next))
 }
 
 /// Runs a command and checks that it succeeds.
