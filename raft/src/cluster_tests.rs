@@ -6,6 +6,7 @@ mod changing_members;
 mod clocks;
 mod late_replicas;
 pub(crate) mod machines;
+mod metadata_voters;
 mod quiet_partitions;
 
 use std::collections::{BTreeMap, BTreeSet};

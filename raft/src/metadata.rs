@@ -14,7 +14,7 @@
 //! | `topic_configs` and its folder | topic configs: keys, values, defaults, suggestions for misspelled names |
 //! | `queue` and its folder | queues and their configs |
 //! | [`security`] and its folder | users, roles, tokens and access settings |
-//! | `placement` and its folder | replica placement and rebalancing |
+//! | `placement` and its folder | replica placement, rebalancing, and the choice of metadata voters |
 //! | `stored` and its folder | encoding, by the messages of `raft/proto` |
 //! | `group`, `state_machine` | replication by the metadata group |
 //! | `reply` | errors and configs in API replies |
@@ -69,7 +69,7 @@ pub(crate) mod group;
 mod identity;
 mod limits;
 mod outcome;
-mod placement;
+pub(crate) mod placement;
 mod queue;
 mod reply;
 pub mod security;

@@ -42,7 +42,7 @@ pub(crate) enum ClusterCommand {
     OkToStop(OkToStop),
     /// List the brokers of the cluster and their state.
     Members(Connection),
-    /// Move a share of the replicas to a broker that has joined the cluster.
+    /// Move a share of each topic to a broker that has joined the cluster.
     #[command(after_help = "Example:
   tidelog serve --node-id 4 --data-dir DIR --join BROKER1:7420
   tidelog cluster add 4")]
@@ -67,7 +67,8 @@ pub(crate) enum ClusterCommand {
     #[command(after_help = "Example:
   tidelog cluster reassign orders/0 4,2,3")]
     Reassign(Reassign),
-    /// Balance the replicas across all brokers, then transfer leadership of each partition to its preferred replica.
+    /// Balance racks, topics and bytes across all brokers, then transfer leadership of each partition to its preferred
+    /// replica.
     Rebalance(Connection),
     /// Recover after a majority of the replicas is permanently lost (data loss possible).
     #[command(after_help = "Examples:

@@ -129,3 +129,23 @@ async fn partitions_move_and_a_lost_disk_is_replaced_under_load() {
     cluster.refuses("cluster remove 2", "the cluster has 2 brokers");
     assert!(load.finish().await > 0);
 }
+
+/// Regression test: a rebalance counted only replicas, so a broker with empty partitions got no data.
+#[test]
+fn rebalance_evens_out_the_bytes_of_brokers_with_equally_many_replicas() {
+    let cluster = DevCluster::up(3);
+    cluster.done("topic create t -p 6 --replication-factor 1");
+    let leaders = || -> Vec<u64> {
+        let partitions = cluster.json("topic describe t", "partition");
+        partitions.iter().map(|partition| partition["leader"].as_u64().unwrap()).collect()
+    };
+    let large: Vec<usize> = (0..).zip(leaders()).filter(|(_, leader)| *leader != 1).map(|(number, _)| number).collect();
+    for partition in &large {
+        cluster.produce(&format!("t --partition {partition}"), format!("{}\n", "x".repeat(100_000)).repeat(20));
+    }
+    cluster.done("cluster rebalance");
+    cluster.wait_until_healthy();
+    let leaders = leaders();
+    let on_first: Vec<bool> = (0..6).filter(|number| leaders[*number] == 1).map(|it| large.contains(&it)).collect();
+    assert!(on_first == [true, false] || on_first == [false, true], "{leaders:?}, large: {large:?}");
+}

@@ -213,7 +213,7 @@ impl Admin {
     /// # Errors
     /// If the broker does not exist or does not answer.
     pub async fn describe_broker(&self, broker: BrokerId) -> Result<BrokerStatus, AdminError> {
-        let request = v1::DescribeBrokerRequest {};
+        let request = v1::DescribeBrokerRequest::default();
         self.about(Subject::Broker(broker), Target::Broker(broker), AdminClient::describe_broker, request, |answer| {
             let broker = answer.broker.ok_or(FieldError::Missing { field: "broker" })?;
             let elections = answer.elections.into_iter().map(election);
@@ -307,8 +307,8 @@ impl Admin {
         .await
     }
 
-    /// Moves replicas so that they are spread about evenly over the brokers. Returns the number of moves, which run in
-    /// the background as with [`Admin::assign_replicas`].
+    /// Moves replicas so that each topic and the bytes are spread about evenly over the brokers. Returns the number of
+    /// moves, which run in the background as with [`Admin::assign_replicas`].
     ///
     /// # Errors
     /// If no broker answers, or some of the moves could not be committed.

@@ -1017,7 +1017,11 @@ pub struct UpgradeClusterResponse {
 }
 /// Describes the broker that receives the call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DescribeBrokerRequest {}
+pub struct DescribeBrokerRequest {
+    /// Whether to fill in `replica_sizes`.
+    #[prost(bool, tag = "1")]
+    pub include_replica_sizes: bool,
+}
 /// The state of the broker that receives the call.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DescribeBrokerResponse {
@@ -1060,6 +1064,22 @@ pub struct DescribeBrokerResponse {
     /// The broker's file descriptor limit. Set only if the limit prevents some partitions from opening.
     #[prost(uint64, optional, tag = "13")]
     pub exhausted_descriptors_max: ::core::option::Option<u64>,
+    /// The size of each open replica, if the request asks for it. Brokers before 0.3.0 leave it empty.
+    #[prost(message, repeated, tag = "14")]
+    pub replica_sizes: ::prost::alloc::vec::Vec<ReplicaSize>,
+}
+/// The size of a replica.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaSize {
+    /// The topic ID, 16 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    /// The partition number.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// Size of the log files on disk, in bytes.
+    #[prost(uint64, tag = "3")]
+    pub log_bytes: u64,
 }
 /// Client traffic of a broker since it started.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1256,7 +1276,7 @@ pub struct RemoveBrokerResponse {
     #[prost(message, optional, tag = "3")]
     pub error: ::core::option::Option<Error>,
 }
-/// Balances the number of replicas across brokers.
+/// Balances the replicas across brokers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SpreadReplicasRequest {}
 /// The result of a `SpreadReplicasRequest`.
@@ -1739,7 +1759,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("tidelog.v1.Admin", "RemoveBroker"));
             self.inner.unary(req, path, codec).await
         }
-        /// Balances the number of replicas across brokers, in the background.
+        /// Balances racks, the replicas and preferred leaders of each topic, and the bytes across brokers, in the background.
         pub async fn spread_replicas(
             &mut self,
             request: impl tonic::IntoRequest<super::SpreadReplicasRequest>,
@@ -1977,7 +1997,7 @@ pub mod admin_server {
             tonic::Response<super::RemoveBrokerResponse>,
             tonic::Status,
         >;
-        /// Balances the number of replicas across brokers, in the background.
+        /// Balances racks, the replicas and preferred leaders of each topic, and the bytes across brokers, in the background.
         async fn spread_replicas(
             &self,
             request: tonic::Request<super::SpreadReplicasRequest>,

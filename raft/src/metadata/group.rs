@@ -3,7 +3,7 @@
 //! This group allocates the replica IDs of all other groups. Its own replicas need IDs before it can run, so each
 //! derives its ID from the ID of its data directory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -25,6 +25,7 @@ use crate::consensus::apply_result::{Applied, Outcome};
 use crate::consensus::entry::Proposal;
 use crate::consensus::replica_log::ReplicaLog;
 use crate::consensus::state_machine::kind::Machine;
+use crate::metadata::placement::voters::{ABSENCE_MAX, Candidate, Presence, choose_voters};
 use crate::metadata::security::Security;
 use crate::metadata::state_machine::{MetadataMachine, MetadataView};
 use crate::metadata::{
@@ -33,7 +34,7 @@ use crate::metadata::{
 use crate::peers::{AddressBook, MetadataReplica, Peers};
 use crate::replica::health::GroupHealth;
 use crate::replica::leadership_transfer::TransferError;
-use crate::replica::reconfiguration::{MembershipChangeError, Reconfiguration};
+use crate::replica::reconfiguration::{Members, MembershipChangeError, Reconfiguration};
 use crate::replica::{OpenGroupError, Release, Replica, ReplicaParts};
 use crate::replica_id::ReplicaId;
 use crate::replicated_log::{Leadership, ProduceError};
@@ -52,6 +53,8 @@ const PROPOSE_RETRY: Duration = Duration::from_millis(100);
 pub struct MetadataGroup {
     local: LocalMetadata,
     peers: Peers,
+    /// While this replica leads: since when each member has been offline or behind.
+    absences: Mutex<BTreeMap<ReplicaId, Instant>>,
 }
 
 /// The part of the metadata replica that serves requests from other brokers. Clones share the same replica.
@@ -80,7 +83,7 @@ impl MetadataGroup {
         let local = LocalMetadata { replica, view: view.ok_or(OpenGroupError::OtherKind)?, leadership };
         peers.set_metadata(Some(Arc::new(local.clone())));
         tokio::spawn(follow_addresses(peers.clone(), local.state()));
-        Ok(Self { local, peers })
+        Ok(Self { local, peers, absences: Mutex::default() })
     }
 
     /// Waits until the replica has stopped after an error.
@@ -253,23 +256,54 @@ impl MetadataGroup {
         self.local.replica().raft.voter_ids().map(ReplicaId::broker).collect()
     }
 
-    /// Makes one membership change, so that the metadata group gradually matches the registered brokers. Only the
-    /// leader needs to call this.
+    /// Makes one membership change, so that the metadata group gradually matches the registered brokers. The voters are
+    /// spread over the racks, and one that has been offline or behind for 30 s is replaced. Only the leader needs to
+    /// call this, every few seconds.
     ///
     /// # Errors
     /// Fails if the change was not made. It can be retried.
     pub fn follow_brokers(&self) -> BoxFuture<'_, Result<Reconfiguration, MembershipChangeError>> {
-        async move {
-            let state = self.local.view.state.borrow().clone();
-            let wanted: Vec<ReplicaId> =
-                state.brokers().map(|(id, broker)| metadata_replica(id, broker.directory_id)).collect();
-            if wanted.is_empty() {
-                // The first broker has not registered itself yet.
-                return Ok(Reconfiguration::Done);
-            }
-            self.local.replica().follow(&wanted, voter_count(wanted.len())).await
+        self.follow_brokers_after(ABSENCE_MAX).boxed()
+    }
+
+    /// Like [`MetadataGroup::follow_brokers`], but replaces voters after `absence_max`.
+    pub(crate) async fn follow_brokers_after(
+        &self,
+        absence_max: Duration,
+    ) -> Result<Reconfiguration, MembershipChangeError> {
+        let state = self.local.view.state.borrow().clone();
+        let wanted: Vec<ReplicaId> =
+            state.brokers().map(|(id, broker)| metadata_replica(id, broker.directory_id)).collect();
+        if wanted.is_empty() {
+            // The first broker has not registered itself yet.
+            return Ok(Reconfiguration::Done);
         }
-        .boxed()
+        let replica = self.local.replica();
+        let me = replica.id;
+        let choose = |members: &Members| {
+            let (mut absences, now) = (self.absences.lock(), Instant::now());
+            absences.retain(|id, _| wanted.contains(id));
+            let mut candidates = Vec::with_capacity(wanted.len());
+            for (&id, (_, broker)) in wanted.iter().zip(state.brokers()) {
+                let is_present = id == me || (self.peers.is_up(id.broker()) && members.caught_up.contains(&id));
+                let presence = if is_present {
+                    absences.remove(&id);
+                    Presence::Present
+                } else if now - *absences.entry(id).or_insert(now) < absence_max {
+                    Presence::Absent
+                } else {
+                    Presence::Lost
+                };
+                let is_voter = members.voters.contains(&id);
+                candidates.push(Candidate { id, rack: broker.rack.as_ref(), is_voter, presence });
+            }
+            choose_voters(&candidates, me)
+        };
+        let progress = replica.follow(&wanted, choose).await;
+        if progress == Ok(Reconfiguration::NotLeader) {
+            self.absences.lock().clear();
+        }
+        progress
     }
 
     /// Transfers leadership to another broker, if this one is the leader.
@@ -382,16 +416,6 @@ impl MetadataReplica for LocalMetadata {
 pub(crate) fn metadata_replica(broker_id: BrokerId, directory_id: DirectoryId) -> ReplicaId {
     let [a, b, c, d, ..] = directory_id.get();
     ReplicaId::new(broker_id, u32::from_le_bytes([a, b, c, d]))
-}
-
-/// Returns how many voters the metadata group should have in a cluster of this size. The count is odd, because one more
-/// voter would enlarge the quorum without tolerating more failures.
-const fn voter_count(brokers: usize) -> usize {
-    match brokers {
-        0..=2 => 1,
-        3..=4 => 3,
-        _ => 5,
-    }
 }
 
 /// Updates the address book from the metadata, until the group is closed.

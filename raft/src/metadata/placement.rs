@@ -1,15 +1,28 @@
 //! Placement of the replicas of new partitions.
+//!
+//! | File | Responsibility |
+//! |---|---|
+//! | `balance` | reassignments that even out racks, topics, replicas and bytes, or that empty a broker |
+//! | `leaders` | changes of preferred leaders that even out the leaderships |
+//! | `layout` | the working copy on which both are planned |
+//! | `growth` | replicas for topics that were created before enough brokers had joined |
+//! | `voters` | the voters of the metadata group |
 
 pub(crate) mod balance;
 pub(crate) mod growth;
+mod layout;
+mod leaders;
+pub(crate) mod voters;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::text::Counted;
 
-use super::{Assignment, MetadataState, Rack};
+use super::{Assignment, MetadataState, Rack, Topic};
 
 /// The current load of a broker on which replicas may be placed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,8 +42,15 @@ impl MetadataState {
     /// replicas.
     #[must_use]
     pub fn broker_loads(&self) -> Vec<BrokerLoad> {
+        self.broker_loads_of(self.topics.values())
+    }
+
+    /// Like [`MetadataState::broker_loads`], but counts only these topics. Further partitions of a topic are placed by
+    /// the loads of that topic.
+    #[must_use]
+    pub fn broker_loads_of<'a>(&self, topics: impl IntoIterator<Item = &'a Arc<Topic>>) -> Vec<BrokerLoad> {
         let mut counts: BTreeMap<BrokerId, (usize, usize)> = BTreeMap::new();
-        for partition in self.topics.values().flat_map(|topic| &topic.partitions) {
+        for partition in topics.into_iter().flat_map(|topic| &topic.partitions) {
             for (position, replica) in partition.replicas.iter().enumerate() {
                 let (replicas, leaders) = counts.entry(replica.broker()).or_default();
                 *replicas += 1;
@@ -45,14 +65,13 @@ impl MetadataState {
     }
 }
 
-/// Assigns brokers to new partitions, with the preferred leader first. The result depends only on the arguments.
+/// Assigns brokers to the new partitions of one topic, with the preferred leader first. The result depends only on the
+/// arguments.
 ///
-/// The replicas of a partition go to different brokers, on as many racks as possible. The leader goes to the broker
-/// that leads the fewest partitions; on a tie, to the one with the fewest replicas. Each follower goes to a rack with
-/// the fewest replicas of this partition, and there to the broker with the fewest replicas overall.
-///
-/// Remaining ties are resolved round-robin. The search for a leader starts after the previous partition's leader, and
-/// the search for a follower starts after this partition's leader.
+/// In the order of importance:
+/// 1. The replicas of a partition go to different brokers, on as many racks as possible.
+/// 2. Each broker gets an equal share of the new leaderships and replicas. The rest goes to the least loaded brokers.
+/// 3. Each broker shares partitions with as many others as possible, so that all of them take over if it fails.
 ///
 /// # Errors
 /// Fails if there are fewer brokers than replicas, or if the replication factor is 0.
@@ -61,38 +80,80 @@ pub fn place(
     partition_count: u32,
     replication_factor: u32,
 ) -> Result<Vec<Assignment>, PlacementError> {
-    let replicas = replication_factor as usize;
-    if replicas == 0 || replicas > brokers.len() {
-        return Err(PlacementError { replication_factor, brokers: brokers.len() });
+    let (replicas, count) = (replication_factor as usize, brokers.len());
+    if replicas == 0 || replicas > count {
+        return Err(PlacementError { replication_factor, brokers: count });
     }
-    let mut loads = brokers.to_vec();
-    // Round-robin position: the broker that wins a tie.
-    let mut turn = 0;
-    let mut assignments = Vec::new();
-    for _ in 0..partition_count {
-        let mut chosen: Vec<usize> = Vec::with_capacity(replicas);
-        let round = loads.len();
-        let distance = |turn: usize, position: usize| (position + round - turn) % round;
+    let mut turns: Vec<usize> = (0..count).collect();
+    turns.sort_by_key(|&at| (brokers[at].leaders, brokers[at].replicas));
+    let leaders: Vec<usize> = turns.into_iter().cycle().take(partition_count as usize).collect();
+    // The seed differs from topic to topic, so that small topics do not all get the same sets of brokers.
+    let seed = brokers.iter().map(|load| load.replicas).sum();
+    let mut shares = Share::of_all(brokers, &leaders, replicas, seed);
+    // For each pair of brokers, the number of new partitions that both hold.
+    let mut shared = vec![0_usize; count * count];
+    let mut assignments = Vec::with_capacity(leaders.len());
+    for (partition, leader) in leaders.into_iter().enumerate() {
+        shares[leader].leaders -= 1;
+        let mut chosen = vec![leader];
         while chosen.len() < replicas {
-            let free = (0..round).filter(|position| !chosen.contains(position));
-            let best = if chosen.is_empty() {
-                free.min_by_key(|&at| (loads[at].leaders, loads[at].replicas, distance(turn, at)))
-            } else {
-                free.min_by_key(|&at| (rack_mates(&loads, &chosen, at), loads[at].replicas, distance(turn, at)))
-            };
+            let best = (0..count).filter(|at| !chosen.contains(at)).min_by_key(|&at| {
+                let together: usize = chosen.iter().map(|other| shared[other * count + at]).sum();
+                let chance = scatter([seed, partition, at]);
+                (rack_mates(brokers, &chosen, at), shares[at].urgency(), together, brokers[at].replicas, chance)
+            });
             let Some(best) = best else { break };
-            loads[best].leaders += usize::from(chosen.is_empty());
-            loads[best].replicas += 1;
-            turn = (best + 1) % round;
+            shares[best].followers -= 1;
+            for other in &chosen {
+                shared[other * count + best] += 1;
+                shared[best * count + other] += 1;
+            }
             chosen.push(best);
         }
-        // The next partition's round-robin starts after this partition's leader, wherever the followers were placed.
-        turn = chosen.first().map_or(turn, |leader| (leader + 1) % round);
-        let brokers: Vec<_> = chosen.iter().map(|&at| loads[at].broker_id).collect();
-        debug_assert_eq!(brokers.iter().collect::<BTreeSet<_>>().len(), replicas, "each broker is used once");
-        assignments.push(Assignment { brokers });
+        chosen.sort_by_key(|at| (at + count - leader) % count);
+        assignments.push(Assignment { brokers: chosen.into_iter().map(|at| brokers[at].broker_id).collect() });
     }
     Ok(assignments)
+}
+
+/// What a broker has yet to get of the new partitions.
+#[derive(Clone, Copy, Debug, Default)]
+struct Share {
+    leaders: isize,
+    /// Negative if the racks have forced more than its share on the broker.
+    followers: isize,
+}
+
+impl Share {
+    /// Divides the replicas among the brokers. `leaders` has the position of each new partition's leader.
+    fn of_all(brokers: &[BrokerLoad], leaders: &[usize], replicas: usize, seed: usize) -> Vec<Self> {
+        let total = leaders.len() * replicas;
+        let (each, rest) = ((total / brokers.len()).cast_signed(), total % brokers.len());
+        let mut shares = vec![Self { leaders: 0, followers: each }; brokers.len()];
+        for leader in leaders {
+            shares[*leader].leaders += 1;
+            shares[*leader].followers -= 1;
+        }
+        let mut order: Vec<usize> = (0..brokers.len()).collect();
+        order.sort_by_key(|&at| (shares[at].followers >= 0, brokers[at].replicas, scatter([seed, at])));
+        order.into_iter().take(rest).for_each(|at| shares[at].followers += 1);
+        shares
+    }
+
+    /// Returns a key that is lowest for the broker that needs the next follower most. A broker that has yet to lead
+    /// many partitions has fewer chances to follow.
+    const fn urgency(self) -> Reverse<isize> {
+        Reverse(if self.followers > 0 { self.followers + self.leaders } else { self.followers })
+    }
+}
+
+/// Returns a number that looks random, but depends only on `numbers`. It breaks ties without favouring neighbours.
+fn scatter<const N: usize>(numbers: [usize; N]) -> u64 {
+    numbers.into_iter().fold(0, |mixed: u64, number| {
+        // The multiplier is 2^64 divided by the golden ratio.
+        let mixed = (mixed ^ number as u64).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        (mixed ^ mixed >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_right(29)
+    })
 }
 
 /// Counts how many brokers in `chosen` share a rack with the broker at position `at` in `loads`.
@@ -124,6 +185,8 @@ impl PlacementError {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -165,9 +228,32 @@ mod tests {
     }
 
     #[test]
-    fn new_broker_gets_replicas_until_loads_are_equal() {
+    fn empty_broker_gets_its_share_of_a_new_topic_and_the_rest() {
         let brokers = [BrokerLoad { replicas: 6, leaders: 6, ..empty(1, None) }, empty(2, None)];
-        assert_eq!(numbers(&place(&brokers, 3, 1).unwrap()), [[2], [2], [2]]);
+        assert_eq!(numbers(&place(&brokers, 5, 1).unwrap()), [[2], [1], [2], [1], [2]]);
+    }
+
+    /// Regression: followers were the leader's neighbours, so four brokers took over all the load of a failed one.
+    #[test]
+    fn every_broker_shares_partitions_with_all_others() {
+        for (topics, partitions) in [(1, 210), (35, 12), (600, 1)] {
+            let (mut loads, mut shared) = ((0..15).map(|id| empty(id, None)).collect::<Vec<_>>(), [[0; 15]; 15]);
+            for _ in 0..topics {
+                let assignments = place(&loads, partitions, 3).unwrap();
+                loads = loads_after(&loads, &assignments);
+                for brokers in numbers(&assignments) {
+                    for (one, other) in brokers.iter().flat_map(|one| brokers.iter().map(move |other| (one, other))) {
+                        shared[*one as usize][*other as usize] += u32::from(one != other);
+                    }
+                }
+            }
+            let mean = topics * partitions * 6 / (15 * 14);
+            for (broker, counts) in shared.iter().enumerate() {
+                let is_fair = |(other, count): (usize, &u32)| other == broker || (1..=2 * mean).contains(count);
+                assert!(counts.iter().enumerate().all(is_fair), "{topics} topics, broker {broker}: {counts:?}");
+            }
+            assert!(spread(loads.iter().map(|load| load.replicas)) <= 3, "{topics} topics: {loads:?}");
+        }
     }
 
     #[test]
@@ -186,8 +272,8 @@ mod tests {
             let brokers: Vec<_> = (0..brokers).map(|id| empty(id, None)).collect();
             let loads = loads_after(&brokers, &place(&brokers, partitions, replicas).unwrap());
             prop_assert!(spread(loads.iter().map(|load| load.leaders)) <= 1);
-            // Replica counts may differ by two, not just one. Placement balances leaders first, so a leader may go to a
-            // broker that already has more replicas than the others.
+            // Replica counts may differ by two, not just one. The broker that lacks a replica of its share may be
+            // the leader of the last partition.
             prop_assert!(spread(loads.iter().map(|load| load.replicas)) <= 2);
         }
 

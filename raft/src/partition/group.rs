@@ -232,7 +232,7 @@ impl Group {
         joining: &'a [ReplicaId],
     ) -> BoxFuture<'a, Result<Reconfiguration, MembershipChangeError>> {
         async move {
-            let members = self.replica.follow(replicas, replicas.len()).await?;
+            let members = self.replica.follow(replicas, |_| Some(replicas.iter().copied().collect())).await?;
             let is_complete = members != Reconfiguration::Done || self.replica.confirm_caught_up(joining).await;
             Ok(if is_complete { members } else { Reconfiguration::InProgress })
         }

@@ -30,13 +30,14 @@ const PROOF_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The current members of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Members {
-    voters: BTreeSet<ReplicaId>,
+pub(crate) struct Members {
+    /// In joint consensus, both the old and the new voters.
+    pub(crate) voters: BTreeSet<ReplicaId>,
     learners: BTreeSet<ReplicaId>,
     /// Whether the group is in joint consensus, where decisions need a majority of both the old and the new voters.
     is_joint: bool,
     /// The replicas that have caught up closely enough to become voters.
-    caught_up: BTreeSet<ReplicaId>,
+    pub(crate) caught_up: BTreeSet<ReplicaId>,
 }
 
 /// The next step of a membership change.
@@ -57,19 +58,16 @@ enum Step {
 }
 
 impl Members {
-    /// Returns the next step towards the target: `wanted` as the members, `voter_count` of them voters. The voters are
-    /// chosen in this order: the leader `me`, current voters, replicas that have caught up.
-    fn next_step(&self, wanted: &[ReplicaId], voter_count: usize, me: ReplicaId) -> Step {
+    /// Returns the next step of the leader `me` towards the target: `wanted` as the members, and `target` as those of
+    /// them that vote. With `None`, the voters must not change now.
+    fn next_step(&self, wanted: &[ReplicaId], target: Option<BTreeSet<ReplicaId>>, me: ReplicaId) -> Step {
         let all: BTreeSet<ReplicaId> = wanted.iter().copied().collect();
         let missing: BTreeSet<_> =
             all.iter().filter(|id| !self.voters.contains(id) && !self.learners.contains(id)).copied().collect();
         if !missing.is_empty() {
             return Step::AddLearners(missing);
         }
-        let mut candidates: Vec<ReplicaId> = wanted.to_vec();
-        candidates.sort_by_key(|id| (*id != me, !self.voters.contains(id), !self.caught_up.contains(id)));
-        candidates.truncate(voter_count);
-        let mut target: BTreeSet<ReplicaId> = candidates.into_iter().collect();
+        let Some(mut target) = target else { return Step::Wait };
         if !target.contains(&me) {
             if !self.is_joint && target.is_subset(&self.voters) {
                 return Step::HandOver(target);
@@ -141,12 +139,14 @@ impl Replica {
 
     /// Takes the next step towards the members in `wanted`, if this replica leads. Returns the progress.
     ///
+    /// `choose` returns those of `wanted` that are to vote, or `None` if the voters must not change now.
+    ///
     /// # Errors
     /// The step failed, or its outcome is unknown. The leader can repeat the call.
     pub(crate) async fn follow(
         &self,
         wanted: &[ReplicaId],
-        voter_count: usize,
+        choose: impl FnOnce(&Members) -> Option<BTreeSet<ReplicaId>>,
     ) -> Result<Reconfiguration, MembershipChangeError> {
         if self.serving().is_err() {
             return Ok(Reconfiguration::NotLeader);
@@ -167,7 +167,10 @@ impl Replica {
                 caught_up: replication.filter(|(_, matched)| is_near(matched)).map(|(id, _)| *id).collect(),
             }
         };
-        let step = members.next_step(wanted, voter_count, self.id);
+        let step = members.next_step(wanted, choose(&members), self.id);
+        // A voter that is to become a learner stays a member, so that it misses no entries.
+        let is_demoted = |ids: &BTreeSet<ReplicaId>| members.voters.difference(ids).any(|id| wanted.contains(id));
+        let retain = matches!(&step, Step::SetVoters(ids) if is_demoted(ids));
         let partition = self.log.identity;
         match &step {
             Step::Done | Step::Wait | Step::HandOver(_) => {}
@@ -189,7 +192,7 @@ impl Replica {
         };
         Lease::new(self.raft.clone()).renew().await;
         self.raft
-            .change_membership(change, false)
+            .change_membership(change, retain)
             .await
             .map(|_| Reconfiguration::InProgress)
             .map_err(MembershipChangeError::from)
@@ -280,29 +283,29 @@ mod tests {
     #[test]
     fn replacing_a_replica_never_reduces_the_number_of_voters() {
         let mut members = Members { voters: ids(&[1, 2, 3]), ..Members::default() };
-        let wanted = [id(1), id(2), id(4)];
-        assert_eq!(members.next_step(&wanted, 3, id(1)), Step::AddLearners(ids(&[4])));
+        let (wanted, all) = ([id(1), id(2), id(4)], || Some(ids(&[1, 2, 4])));
+        assert_eq!(members.next_step(&wanted, all(), id(1)), Step::AddLearners(ids(&[4])));
         members.learners = ids(&[4]);
-        assert_eq!(members.next_step(&wanted, 3, id(1)), Step::Wait);
+        assert_eq!(members.next_step(&wanted, all(), id(1)), Step::Wait);
         members.caught_up = ids(&[4]);
-        assert_eq!(members.next_step(&wanted, 3, id(1)), Step::SetVoters(ids(&[1, 2, 4])));
+        assert_eq!(members.next_step(&wanted, all(), id(1)), Step::SetVoters(ids(&[1, 2, 4])));
         members.is_joint = true;
         assert_eq!(
-            members.next_step(&wanted, 3, id(2)),
+            members.next_step(&wanted, all(), id(2)),
             Step::SetVoters(ids(&[1, 2, 4])),
             "the next leader resumes the change"
         );
     }
 
     #[test]
-    fn current_voters_are_preferred_and_surplus_replicas_stay_learners() {
+    fn members_that_are_not_chosen_stay_learners() {
         let mut members = Members { voters: ids(&[1]), ..Members::default() };
         let wanted: Vec<_> = (1..=4).map(id).collect();
         take(&mut members, &Step::AddLearners(ids(&[2, 3, 4])));
-        members.caught_up = ids(&[1, 3, 4]);
-        assert_eq!(members.next_step(&wanted, 3, id(1)), Step::SetVoters(ids(&[1, 3, 4])));
+        assert_eq!(members.next_step(&wanted, None, id(1)), Step::Wait);
+        assert_eq!(members.next_step(&wanted, Some(ids(&[1, 3, 4])), id(1)), Step::SetVoters(ids(&[1, 3, 4])));
         take(&mut members, &Step::SetVoters(ids(&[1, 3, 4])));
-        assert_eq!(members.next_step(&wanted, 3, id(1)), Step::Done);
+        assert_eq!(members.next_step(&wanted, Some(ids(&[1, 3, 4])), id(1)), Step::Done);
     }
 
     proptest! {
@@ -320,7 +323,7 @@ mod tests {
             let voter_count = voter_count.min(wanted.len());
             let mut leader = *members.voters.first().expect("the group has a voter");
             for _ in 0..10 {
-                let step = members.next_step(&wanted, voter_count, leader);
+                let step = members.next_step(&wanted, Some(wanted[..voter_count].iter().copied().collect()), leader);
                 match &step {
                     Step::SetVoters(voters) => prop_assert!(voters.contains(&leader), "the leader stays a voter"),
                     Step::HandOver(successors) => leader = *successors.first().expect("there is a successor"),

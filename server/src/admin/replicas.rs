@@ -2,4 +2,5 @@
 
 pub(crate) mod assign;
 pub(crate) mod recover_partition;
+pub(crate) mod sizes;
 pub(crate) mod transfer_leadership;

@@ -90,7 +90,7 @@ pub(super) async fn list_reassignments(call: &Call, request: list::Request) -> l
 }
 
 pub(super) async fn describe_log_dirs(call: &Call, request: log_dirs::Request) -> log_dirs::Response {
-    let data_dir = match call.admin().describe_broker(call.request(v1::DescribeBrokerRequest {})).await {
+    let data_dir = match call.admin().describe_broker(call.request(v1::DescribeBrokerRequest::default())).await {
         Ok(broker) => broker.into_inner().data_dir.unwrap_or_default(),
         Err(status) => return log_dirs::Response { error_code: Failure::from(status).code, ..Default::default() },
     };

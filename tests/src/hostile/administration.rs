@@ -143,7 +143,7 @@ fn descriptions() -> Vec<Row> {
         Row::new("DescribeCluster and DescribeBroker a hundred times at once", Seen::Answered, async |host: &Host| {
             let calls = (0..100).map(async |_| {
                 host.admin().describe_cluster(v1::DescribeClusterRequest {}).await?;
-                host.admin().describe_broker(v1::DescribeBrokerRequest {}).await
+                host.admin().describe_broker(v1::DescribeBrokerRequest::default()).await
             });
             futures_util::future::try_join_all(calls).await?;
             Ok(Seen::Answered)

@@ -17,8 +17,9 @@ impl MetadataState {
     }
 
     /// Plans reassignments that add replicas until each partition has the number that `wanted` gives for its topic, or
-    /// no broker is available. Each new replica goes to the broker with the fewest replicas, preferably on a rack
-    /// without a replica of the partition. Skips partitions that are being reassigned.
+    /// no broker is available. Each new replica goes to a rack with the fewest replicas of its partition, and there to
+    /// the broker with the fewest replicas of its topic, then of all topics. Skips partitions that are being
+    /// reassigned.
     #[must_use]
     pub fn missing_replicas(
         &self,
@@ -32,6 +33,7 @@ impl MetadataState {
         let mut moves = Vec::new();
         let growing = wanted.iter().filter_map(|(topic_id, wanted)| Some((self.topic(*topic_id)?, *wanted)));
         for (topic, wanted) in growing {
+            let mut of_topic = self.broker_loads_of([topic]);
             for (log, partition) in topic.partitions().filter(|(_, partition)| !partition.is_moving) {
                 let held = partition.replicas.iter().map(|replica| replica.broker());
                 let mut brokers: Vec<usize> =
@@ -40,9 +42,12 @@ impl MetadataState {
                 while brokers.len() < usize::try_from(wanted).unwrap_or(usize::MAX) {
                     let free =
                         (0..loads.len()).filter(|at| !brokers.contains(at) && is_available(loads[*at].broker_id));
-                    let best = free.min_by_key(|&at| (rack_mates(&loads, &brokers, at), loads[at].replicas));
+                    let best = free.min_by_key(|&at| {
+                        (rack_mates(&loads, &brokers, at), of_topic[at].replicas, loads[at].replicas)
+                    });
                     let Some(best) = best else { break };
                     loads[best].replicas += 1;
+                    of_topic[best].replicas += 1;
                     brokers.push(best);
                 }
                 if brokers.len() > held {

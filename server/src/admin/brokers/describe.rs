@@ -16,6 +16,7 @@ use crate::access::Access;
 use crate::access::permission::DescribeCluster;
 use crate::access::permit::Permit;
 use crate::admin::describe;
+use crate::admin::replicas::sizes;
 use crate::alerts::Alert;
 use crate::broker::open_files;
 use crate::replicas::Node;
@@ -45,7 +46,7 @@ pub(crate) async fn describe_cluster(
 pub(crate) async fn describe_broker(
     node: &Node,
     _: &Permit<DescribeCluster>,
-    _: v1::DescribeBrokerRequest,
+    request: v1::DescribeBrokerRequest,
 ) -> Result<v1::DescribeBrokerResponse, Status> {
     let open: Vec<_> = node.partitions().values().cloned().collect();
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
@@ -88,6 +89,7 @@ pub(crate) async fn describe_broker(
         troubled_partitions_left_out,
         traffic: Some(node.path.metrics.traffic()),
         exhausted_descriptors_max: open_files::limit().filter(|_| node.lacks_descriptors.load(Ordering::Relaxed)),
+        replica_sizes: if request.include_replica_sizes { sizes::own(node) } else { Vec::new() },
     })
 }
 

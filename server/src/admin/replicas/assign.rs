@@ -9,6 +9,7 @@ use crate::access::permission::{AlterCluster, DescribeTopic};
 use crate::access::permit::Permit;
 use crate::admin::change;
 use crate::admin::checks::{check_count, check_distinct, find_topic, for_placement, known_id};
+use crate::admin::replicas::sizes::Sizes;
 use crate::replicas::Node;
 
 /// Assigns the replicas of each listed partition. A failure for one partition does not affect the others.
@@ -55,7 +56,11 @@ pub(crate) async fn spread_replicas(
     permit: &Permit<AlterCluster>,
     _: v1::SpreadReplicasRequest,
 ) -> Result<v1::SpreadReplicasResponse, Status> {
-    let moves = node.metadata.state().borrow().spread();
+    let sizes = Sizes::collect(node).await;
+    let state = node.metadata.state().borrow().clone();
+    // In a large cluster, planning takes long enough to delay heartbeats.
+    let moves = tidelog_raft::blocking(move || state.spread_by_size(|log| sizes.bytes(log))).await;
+    let moves = moves.map_err(|error| Status::internal(format!("failed to plan the moves: {error}")))?;
     let (moves, error) = match assign_all(node, permit, moves).await {
         Ok(moves) => (moves, None),
         Err((moves, error)) => (moves, Some(error)),

@@ -8,7 +8,7 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_proto::text::Counted;
 use tidelog_raft::metadata::{
-    Assignment, ClusterVersion, CreateTopic, MetadataCommand, MetadataLimit, MetadataState, canonical_config, place,
+    Assignment, BrokerLoad, ClusterVersion, CreateTopic, MetadataCommand, MetadataLimit, canonical_config, place,
 };
 use tonic::Status;
 
@@ -131,7 +131,7 @@ pub(crate) async fn create_planned(node: &Node, plan: TopicPlan<'_>) -> Result<v
     // Check the limit first, so that a huge partition count cannot cause a huge allocation.
     let count = usize::try_from(partition_count).unwrap_or(usize::MAX);
     MetadataLimit::PartitionsPerTopic.check(count).map_err(|passed| v1::Error::from(&passed))?;
-    let assignments = assignments(&state, plan.assigned, partition_count, replication_factor)?;
+    let assignments = assignments(&state.broker_loads(), plan.assigned, partition_count, replication_factor)?;
     let configs = configs.iter().map(|config| canonical_config(config.key.clone(), Some(config.value.clone())));
     let topic_id = random_topic_id(node);
     let configs = configs.collect();
@@ -142,15 +142,15 @@ pub(crate) async fn create_planned(node: &Node, plan: TopicPlan<'_>) -> Result<v
     Ok(v1::CreatedTopic { topic_id, partition_count, replication_factor, replicas_wanted })
 }
 
-/// Returns the brokers of `count` new partitions: those that the client has assigned, or else the least loaded.
+/// Returns the brokers of `count` new partitions: those that the client has assigned, or else those that `loads` suggests.
 pub(super) fn assignments(
-    state: &MetadataState,
+    loads: &[BrokerLoad],
     assigned: &[Assignment],
     count: u32,
     replication_factor: u32,
 ) -> Result<Vec<Assignment>, v1::Error> {
     if assigned.is_empty() {
-        return place(&state.broker_loads(), count, replication_factor).map_err(|error| v1::Error::from(&error));
+        return place(loads, count, replication_factor).map_err(|error| v1::Error::from(&error));
     }
     let message = || {
         let each = Counted(replication_factor.into(), "broker", "brokers");
