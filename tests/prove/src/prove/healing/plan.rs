@@ -89,6 +89,8 @@ pub(super) struct Plan {
     /// The indexes of the affected brokers.
     pub(super) victims: Vec<usize>,
     pub(super) lasts: Duration,
+    /// Whether the fault lasts long enough to judge `cluster health` during it.
+    pub(super) is_long: bool,
 }
 
 /// An endless series of rounds. It uses every pair of a call and an effect before it repeats one.
@@ -208,7 +210,7 @@ impl Plans {
         victims.sort_unstable();
         let every = if effect != Effect::Slow && random.u8(..3) == 0 { random.u32(2..=5) } else { 1 };
         let lasts = Duration::from_millis(random.u64(if is_long { LONG_MS } else { SHORT_MS }));
-        Plan { call, effect, delay_ms: random.u32(DELAY_MS), every, victims, lasts }
+        Plan { call, effect, delay_ms: random.u32(DELAY_MS), every, victims, lasts, is_long }
     }
 }
 

@@ -1,5 +1,6 @@
 //! One cluster under load, and the rounds that run on it.
 
+use std::cell::Cell;
 use std::error::Error;
 use std::fs::File;
 use std::io::BufReader;
@@ -140,18 +141,28 @@ impl Trial {
         for victim in &plan.victims {
             injections.push(Injection::attach(&self.cluster.brokers[*victim], &plan.rules(), threads).await?);
         }
+        let has_acted = Cell::new(false);
         let fault = async {
             let count = || injections.iter().map(Injection::count).sum::<usize>();
             if wait(Instant::now() + FIRST_CALL_TIMEOUT, || count() > 0).await {
                 self.load.clients.recorder.fault("system-call", "acted");
+                has_acted.set(true);
                 sleep(plan.lasts).await;
             }
             let calls = count();
             injections.clear();
             (calls, Instant::now())
         };
+        let changes = async {
+            // A topic that cannot be opened makes the cluster unhealthy, and would hide that health misses the other
+            // effects of the fault. So a long fault meets the steady load alone, if that makes the call.
+            if plan.is_long && wait(Instant::now() + FIRST_CALL_TIMEOUT / 2, || has_acted.get()).await {
+                sleep(plan.lasts).await;
+            }
+            self.change_topics().await;
+        };
         let deadline = Instant::now() + FIRST_CALL_TIMEOUT + plan.lasts + RECOVERY_MAX;
-        let ((calls, lifted), changed) = join(fault, timeout_at(deadline, self.change_topics())).await;
+        let ((calls, lifted), changed) = join(fault, timeout_at(deadline, changes)).await;
         changed.map_err(|_| "topics cannot be created and deleted after the fault")?;
         let (working, healthy) = self.recovery(lifted, lifted + RECOVERY_MAX).await?;
         Ok((calls > 0).then(|| Recovery { calls, working, healthy, wrong: self.health.take_wrong() }))
