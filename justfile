@@ -58,6 +58,10 @@ heal ROUNDS='200':
     cargo build --release -p tidelog -p tidelog-prove
     target/release/prove --heal {{ ROUNDS }} --keep-going
 
+# Simulate the metadata, placement and heartbeats of 100 brokers with 100,000 partitions
+scale:
+    TIDELOG_FULL_SCALE=1 cargo test --release -p tidelog-raft --lib peers::scale_tests -- --nocapture --test-threads 1
+
 # Move a partition of MIB mebibytes to another broker under load, and print the effect on the load
 moves MIB='2048':
     TIDELOG_MOVED_MIB={{ MIB }} cargo test --release -p tidelog --test commands a_large_partition -- --nocapture

@@ -16,4 +16,4 @@ pub(crate) mod leadership;
 pub(crate) mod pre_vote;
 pub(crate) mod progress;
 mod schedule;
-mod situation;
+pub(crate) mod situation;

@@ -61,7 +61,7 @@
 //! ```
 
 mod address;
-mod apply;
+pub(crate) mod apply;
 mod broker;
 mod command;
 mod error;

@@ -29,6 +29,8 @@ mod led_groups;
 mod link_faults;
 mod network;
 mod rpc_stream;
+#[cfg(test)]
+mod scale_tests;
 pub(crate) mod segment_transfer;
 mod service;
 mod throttle;

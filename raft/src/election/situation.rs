@@ -85,7 +85,7 @@ impl Situation {
 
 /// Returns the rank of `me` among the candidates. The order differs by topic and partition, to spread a failed broker's
 /// leaderships.
-fn rank(group: LogIdentity, candidates: &BTreeSet<ReplicaId>, me: ReplicaId) -> u32 {
+pub(crate) fn rank(group: LogIdentity, candidates: &BTreeSet<ReplicaId>, me: ReplicaId) -> u32 {
     let place = candidates.iter().position(|candidate| *candidate == me).unwrap_or(0);
     let number = usize::try_from(group.partition.get()).unwrap_or(0) + usize::from(group.topic_id.as_bytes()[15]);
     u32::try_from((place + number) % candidates.len()).unwrap_or(0)

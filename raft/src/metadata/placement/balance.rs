@@ -325,7 +325,8 @@ mod tests {
                 add_topic(&mut cluster, number, partitions, replicas.min(brokers));
             }
             (brokers + 1..=brokers + more).for_each(|number| join(&mut cluster, number, has_racks));
-            let bytes = |log: LogIdentity| sizes[(usize::from(log.topic_id.as_bytes()[15]) + log.partition.get() as usize) % 7];
+            let number = |log: LogIdentity| usize::from(log.topic_id.as_bytes()[15]) + log.partition.get() as usize;
+            let bytes = |log| sizes[number(log) % sizes.len()];
             let moves = cluster.state.spread_by_size(bytes);
             cluster.reassign(&moves);
             if !has_racks {

@@ -142,7 +142,7 @@ pub(crate) async fn create_planned(node: &Node, plan: TopicPlan<'_>) -> Result<v
     Ok(v1::CreatedTopic { topic_id, partition_count, replication_factor, replicas_wanted })
 }
 
-/// Returns the brokers of `count` new partitions: those that the client has assigned, or else those that `loads` suggests.
+/// Returns the brokers of `count` new partitions: those that the client has assigned, or else chosen by `loads`.
 pub(super) fn assignments(
     loads: &[BrokerLoad],
     assigned: &[Assignment],
