@@ -15,10 +15,14 @@ use bytes::Bytes;
 
 #[cfg(test)]
 mod contract_tests;
+pub(crate) mod mapping_cache;
 mod real;
+pub(crate) mod shortage;
 pub mod simulated;
 
+pub use mapping_cache::MappingCache;
 pub use real::{RealEnvironment, release_with_silent_syncfs};
+pub use shortage::Shortage;
 
 /// How many bytes are written at a time when a range is zeroed.
 const ZEROS_BYTES: usize = 256 * 1024;
@@ -92,7 +96,19 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// I/O errors. A failed sync must not be retried: the state of the directory is unknown.
-    fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.open_dir(dir)?.sync()
+    }
+
+    /// Opens a directory for later syncs. An operation that opens it before its first change cannot be interrupted by a
+    /// lack of file descriptors between that change and the sync.
+    ///
+    /// # Errors
+    /// I/O errors.
+    fn open_dir(&self, dir: &Path) -> io::Result<Box<dyn Directory>>;
+
+    /// Returns the cache that bounds the mappings of all logs in this environment.
+    fn mapping_cache(&self) -> &MappingCache;
 
     /// Locks the file at `path`, and creates it if necessary. The lock is held until the returned value is dropped or
     /// the process ends.
@@ -220,8 +236,8 @@ pub trait StorageFile: fmt::Debug + Send + Sync {
     /// Makes all writes and the length durable (`fdatasync`).
     ///
     /// # Errors
-    /// I/O errors, but never `StorageFull`. A failed sync must not be retried: everything written since the last
-    /// successful sync may be lost.
+    /// I/O errors, but never `StorageFull` or a [`Shortage`]. A failed sync must not be retried: everything written
+    /// since the last successful sync may be lost.
     fn sync_data(&self) -> io::Result<()>;
 
     /// Waits until the writes to a range are on the disk, so that the next [`StorageFile::sync_data`] has less to
@@ -263,6 +279,15 @@ pub trait Mapping: fmt::Debug + Send + Sync {
 
     /// Returns whether a range is known to be in memory, so that reading it does not wait for the disk.
     fn is_in_memory(&self, range: Range<u64>) -> bool;
+}
+
+/// An open directory.
+pub trait Directory: fmt::Debug + Send + Sync {
+    /// Syncs the directory, like [`Environment::sync_dir`].
+    ///
+    /// # Errors
+    /// I/O errors, but never a [`Shortage`]. A failed sync must not be retried.
+    fn sync(&self) -> io::Result<()>;
 }
 
 /// A whole file system that can be synced in one call.

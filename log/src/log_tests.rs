@@ -3,8 +3,10 @@
 
 mod damaged_indexes;
 mod failed_syncs;
+mod mappings;
 mod old_views;
 mod reading_on;
+mod shortages;
 
 use std::path::Path;
 

@@ -2,16 +2,20 @@
 //!
 //! The mapping is a raw pointer, not a slice, because the writer may still change much of the file. Slices are created
 //! only over published ranges, whose bytes are written and no longer change.
-#![allow(unsafe_code, reason = "memory maps, `mincore` and file leases need it; all of it is in this file")]
+//!
+//! If another program truncates a mapped file, or the disk cannot read a page, an access raises SIGBUS. While a thread
+//! verifies bytes, the signal handler replaces such a page by zeros, so that the checksum fails and only that segment
+//! counts as damaged; see [`verifying`].
+#![allow(unsafe_code, reason = "memory maps, SIGBUS, `mincore` and file leases need it; all of it is in this file")]
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
-use std::ptr;
-use std::slice;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering, compiler_fence};
+use std::sync::{Arc, OnceLock};
+use std::{mem, ptr, slice};
 
 use bytes::Bytes;
 use memmap2::{MmapOptions, MmapRaw};
@@ -44,6 +48,7 @@ impl MappedFile {
     pub(crate) fn new(file: &Arc<File>, len_bytes: u64) -> io::Result<Self> {
         let len = usize::try_from(len_bytes).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
         let file_bytes = file.metadata()?.len().min(len_bytes);
+        BEFORE_SIGBUS_HANDLER.get_or_init(install_sigbus_handler);
         let map = MmapOptions::new().len(len).map_raw_read_only(&**file)?;
         let growing = (file_bytes < len_bytes).then(|| Arc::clone(file));
         Ok(Self { map, file_bytes: AtomicU64::new(file_bytes), growing })
@@ -90,11 +95,14 @@ impl Mapping for MappedFile {
     fn read_exact_at(&self, buffer: &mut [u8], position_bytes: u64) -> io::Result<()> {
         let end = position_bytes.checked_add(buffer.len() as u64).ok_or(io::ErrorKind::UnexpectedEof)?;
         let (start, len) = self.locate(&(position_bytes..end))?;
+        let source = self.address(start);
         // SAFETY: `locate` returned `len` mapped bytes below the end of the file. The file is never truncated while a
         // reader has it mapped, and the mapping outlives this call, so the reads hit real pages. `len` is the length of
         // `buffer`, which is exclusively borrowed and cannot overlap a read-only mapping. No reference to the source is
         // created, so a concurrent write through the page cache yields old or new bytes, not undefined behaviour.
-        unsafe { ptr::copy_nonoverlapping(self.address(start), buffer.as_mut_ptr(), len) };
+        tolerating_sigbus((source.addr(), len), || unsafe {
+            ptr::copy_nonoverlapping(source, buffer.as_mut_ptr(), len)
+        });
         Ok(())
     }
 
@@ -116,6 +124,79 @@ impl Mapping for MappedFile {
             at += part;
         }
         true
+    }
+}
+
+/// Runs `verify`, which must check every byte that it relies on against a checksum. A page of `bytes` that the kernel
+/// cannot read is replaced by zeros until the file is mapped again, instead of ending the process.
+///
+/// Elsewhere SIGBUS stays fatal, because zeros in bytes that were verified earlier would pass for data.
+#[inline]
+pub(crate) fn verifying<T>(bytes: &[u8], verify: impl FnOnce() -> T) -> T {
+    tolerating_sigbus((bytes.as_ptr().addr(), bytes.len()), verify)
+}
+
+thread_local! {
+    /// The address and the length of the bytes that this thread is verifying. It is initialised by a constant and has
+    /// no destructor, so a signal handler may read it.
+    static VERIFIED: Cell<(usize, usize)> = const { Cell::new((0, 0)) };
+}
+
+/// The action for SIGBUS that [`on_sigbus`] replaced, and the size of a page.
+static BEFORE_SIGBUS_HANDLER: OnceLock<(libc::sigaction, usize)> = OnceLock::new();
+
+#[inline]
+fn tolerating_sigbus<T>(range: (usize, usize), read: impl FnOnce() -> T) -> T {
+    /// Ends the tolerance, even if `read` panics.
+    struct Reset;
+    impl Drop for Reset {
+        #[inline]
+        fn drop(&mut self) {
+            compiler_fence(Ordering::SeqCst);
+            VERIFIED.set((0, 0));
+        }
+    }
+    VERIFIED.set(range);
+    // The fences keep the compiler from moving a read out of the span in which the handler sees the range.
+    compiler_fence(Ordering::SeqCst);
+    let _reset = Reset;
+    read()
+}
+
+fn install_sigbus_handler() -> (libc::sigaction, usize) {
+    // SAFETY: all zeros is a valid `sigaction`: the default action with an empty mask. Both pointers are valid during
+    // the call, and the handler has the signature that `SA_SIGINFO` demands. If the call fails, nothing changes.
+    unsafe {
+        let (mut action, mut before): (libc::sigaction, libc::sigaction) = (mem::zeroed(), mem::zeroed());
+        action.sa_sigaction = on_sigbus as *const () as usize;
+        action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
+        libc::sigaction(libc::SIGBUS, &raw const action, &raw mut before);
+        (before, page_size())
+    }
+}
+
+/// Replaces an unreadable page that is being verified by zeros. After any other SIGBUS, restores the earlier action,
+/// which ends the process when the access is repeated.
+extern "C" fn on_sigbus(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c_void) {
+    const FATAL: &str = "fatal: SIGBUS: a mapped file was truncated or is unreadable; check the data directory with \
+                         tidelog log verify\n";
+    let Some((before, page_bytes)) = BEFORE_SIGBUS_HANDLER.get() else { return };
+    let (start, len) = VERIFIED.get();
+    // SAFETY: the kernel passes a valid `info`, which has an address if its code is `BUS_ADRERR`. That code is raised
+    // only for a page of a file mapping, and the address lies in bytes that this thread borrows, so the page belongs to
+    // a live `MappedFile`. The new page is read-only like the old one, whose content is lost, and is unmapped with the
+    // rest. All calls are plain system calls, which a signal handler may make.
+    unsafe {
+        let address = (*info).si_addr();
+        if (*info).si_code == libc::BUS_ADRERR && address.addr().wrapping_sub(start) < len {
+            let page = address.map_addr(|address| address - address % page_bytes);
+            let flags = libc::MAP_FIXED | libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
+            if libc::mmap(page, *page_bytes, libc::PROT_READ, flags, -1, 0) != libc::MAP_FAILED {
+                return;
+            }
+        }
+        libc::write(libc::STDERR_FILENO, FATAL.as_ptr().cast(), FATAL.len());
+        libc::sigaction(libc::SIGBUS, before, ptr::null_mut());
     }
 }
 

@@ -4,6 +4,7 @@
 //! expire at once, and all replicas must agree.
 
 pub(crate) mod append_times;
+mod due;
 
 use tidelog_proto::ids::{Offset, RaftIndex};
 

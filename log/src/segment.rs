@@ -1,17 +1,19 @@
-//! The readers' side of a segment: its memory mapping and its indexes, both opened on demand.
+//! The readers' side of a segment: its memory mapping and its indexes, both opened on demand and kept in the
+//! broker's mapping cache.
 
 pub(crate) mod builder;
 pub(crate) mod continuity;
 pub(crate) mod cursor;
 #[cfg(test)]
 mod cursor_tests;
+mod mapping;
 pub(crate) mod scan;
 pub(crate) mod tail;
 
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -19,6 +21,8 @@ use tidelog_proto::frame::FrameSeed;
 use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_proto::segment_header::SegmentHeader;
 
+use self::mapping::SegmentMapping;
+use crate::environment::mapping_cache::Cached;
 use crate::environment::{Environment, Mapping, OpenMode, StorageFile, remove_if_there};
 use crate::identity::{LOG_ENDING, LogIdentity, OFFSET_INDEX_ENDING, SEGMENT_ENDINGS, SegmentName, TIME_INDEX_ENDING};
 use crate::index::header::{IndexKind, SegmentSummary};
@@ -151,10 +155,8 @@ pub(crate) struct Segment {
     pub(crate) summary: Option<SegmentSummary>,
     /// The open file, if the segment is active. A sealed segment is read through its mapping. It keeps its file open
     /// only to stay readable after another file is renamed over it.
-    file: OnceLock<Arc<dyn StorageFile>>,
-    /// The memory mapping of the segment file. It is created by the first read, and replaced when the active segment
-    /// outgrows it.
-    mapping: RwLock<Option<Arc<dyn Mapping>>>,
+    file: RwLock<Option<Arc<dyn StorageFile>>>,
+    mapping: SegmentMapping,
     /// The segment's indexes. The lock is held while the index files are checked and rebuilt, so that concurrent
     /// readers do not repeat that work.
     indexes: Mutex<LoadedIndexes>,
@@ -164,16 +166,19 @@ pub(crate) struct Segment {
 }
 
 /// The indexes of a segment, loaded by the first search.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct LoadedIndexes {
-    indexes: Option<Arc<SegmentIndexes>>,
+    /// Indexes that could not be loaded again: those of the active segment, and of one whose files are being replaced.
+    kept: Option<Arc<SegmentIndexes>>,
+    /// The indexes of any other segment, until the mapping cache evicts them.
+    cached: Option<Cached<Arc<SegmentIndexes>>>,
     /// Whether the segment was removed from the log. If so, files with its name may now belong to another segment.
     is_retired: bool,
 }
 
 impl LoadedIndexes {
-    fn new(indexes: Option<Arc<SegmentIndexes>>) -> Mutex<Self> {
-        Mutex::new(Self { indexes, is_retired: false })
+    fn get(&self) -> Option<Arc<SegmentIndexes>> {
+        self.kept.clone().or_else(|| Some(Arc::clone(&self.cached.as_ref()?.get()?.value)))
     }
 }
 
@@ -190,9 +195,9 @@ impl Segment {
             context,
             name,
             summary: None,
-            file: OnceLock::from(file),
-            mapping: RwLock::new(None),
-            indexes: LoadedIndexes::new(Some(indexes)),
+            file: RwLock::new(Some(file)),
+            mapping: SegmentMapping::default(),
+            indexes: Mutex::new(LoadedIndexes { kept: Some(indexes), ..LoadedIndexes::default() }),
             map_bytes,
         }
     }
@@ -203,9 +208,9 @@ impl Segment {
             context: Arc::clone(context),
             name,
             summary: Some(summary),
-            file: OnceLock::new(),
-            mapping: RwLock::new(None),
-            indexes: LoadedIndexes::new(None),
+            file: RwLock::new(None),
+            mapping: SegmentMapping::default(),
+            indexes: Mutex::default(),
             map_bytes: summary.log_bytes,
         })
     }
@@ -224,12 +229,14 @@ impl Segment {
 
     /// Returns a range of the segment without copying it. The range must be committed, so that its bytes never change.
     pub(crate) fn slice(&self, range: Range<u64>) -> io::Result<Bytes> {
-        self.mapping(range.end)?.bytes(range)
+        self.mapping(&range)?.bytes(range)
     }
 
     /// Returns whether a range of the segment can be read without waiting for the disk.
     pub(crate) fn is_in_memory(&self, range: Range<u64>) -> bool {
-        self.mapping(range.end).is_ok_and(|mapping| mapping.is_in_memory(range))
+        // Mapping a sealed segment means opening its file, which may wait for the disk.
+        let of_active = || self.summary.is_none().then(|| self.mapping(&range).ok())?;
+        self.mapping.get(range.end).or_else(of_active).is_some_and(|mapping| mapping.is_in_memory(range))
     }
 
     /// Copies a possibly uncommitted range of the segment. A concurrent truncation can change such bytes, so the caller
@@ -237,17 +244,33 @@ impl Segment {
     pub(crate) fn copy(&self, range: Range<u64>) -> io::Result<Bytes> {
         let len = usize::try_from(range.end - range.start).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let mut bytes = vec![0; len];
-        self.file()?.read_exact_at(&mut bytes, range.start)?;
+        self.open_file()?.read_exact_at(&mut bytes, range.start)?;
         Ok(bytes.into())
     }
 
     /// Opens all files of a sealed segment, so that it stays readable after its files are replaced.
     pub(crate) fn pin(&self) -> Result<(), scan::ScanError> {
-        let log_bytes = self.summary.map_or(0, |summary| summary.log_bytes);
-        self.file()
-            .and_then(|_| self.mapping(log_bytes))
-            .map_err(|error| scan::ScanError::io(self.log_path(), error))?;
-        self.indexes().map(drop)
+        let file = self.open_file().map_err(|error| scan::ScanError::io(self.log_path(), error))?;
+        *self.file.write() = Some(file);
+        self.keep_indexes(self.indexes()?);
+        Ok(())
+    }
+
+    /// Keeps the indexes loaded, whatever the mapping cache evicts.
+    pub(crate) fn keep_indexes(&self, indexes: Arc<SegmentIndexes>) {
+        self.loaded_indexes().kept = Some(indexes);
+    }
+
+    /// Undoes [`Segment::pin`] and [`Segment::retire`] for a sealed segment that stays in the log after all.
+    pub(crate) fn reinstate(&self) {
+        *self.file.write() = None;
+        *self.loaded_indexes() = LoadedIndexes::default();
+    }
+
+    /// Drops the mapping after damage was found in it. The damage may be a page of zeros that stands in for one that was
+    /// unreadable only for a moment.
+    pub(crate) fn doubt_mapping(&self) {
+        self.mapping.discard();
     }
 
     /// Returns the indexes. A sealed segment's indexes are checked on first use, and rebuilt from the log if they are
@@ -255,8 +278,8 @@ impl Segment {
     pub(crate) fn indexes(&self) -> Result<Arc<SegmentIndexes>, scan::ScanError> {
         let io_error = |error| scan::ScanError::io(self.log_path(), error);
         let mut loaded = self.loaded_indexes();
-        if let Some(indexes) = &loaded.indexes {
-            return Ok(Arc::clone(indexes));
+        if let Some(indexes) = loaded.get() {
+            return Ok(indexes);
         }
         if loaded.is_retired {
             return Err(io_error(io::ErrorKind::NotFound.into()));
@@ -269,7 +292,7 @@ impl Segment {
             None => scan::rebuild_indexes(self, &summary)?,
         };
         let indexes = Arc::new(indexes);
-        loaded.indexes = Some(Arc::clone(&indexes));
+        loaded.cached = Some(self.context.environment.mapping_cache().insert(Arc::clone(&indexes), 2).0);
         Ok(indexes)
     }
 
@@ -278,7 +301,7 @@ impl Segment {
     pub(crate) fn doubt_indexes(&self) {
         let mut loaded = self.loaded_indexes();
         if self.summary.is_some() && !loaded.is_retired {
-            loaded.indexes = None;
+            *loaded = LoadedIndexes::default();
         }
     }
 
@@ -293,43 +316,22 @@ impl Segment {
 
     /// Opens the file for a single read, without caching it.
     pub(crate) fn open_file(&self) -> io::Result<Arc<dyn StorageFile>> {
-        let opened = match self.file.get() {
-            Some(file) => return Ok(Arc::clone(file)),
-            None => self.context.environment.open_file(&self.log_path(), OpenMode::Read),
-        };
+        if let Some(file) = self.kept_file() {
+            return Ok(file);
+        }
+        let opened = self.context.environment.open_file(&self.log_path(), OpenMode::Read);
         // Check again: compaction stores an open handle in `self.file` before it replaces the file. If it did so just
         // now, `opened` may be the replacement or an error, so prefer the stored handle.
-        match self.file.get() {
-            Some(file) => Ok(Arc::clone(file)),
-            None => opened,
-        }
+        self.kept_file().map_or(opened, Ok)
     }
 
-    fn file(&self) -> io::Result<Arc<dyn StorageFile>> {
-        if let Some(file) = self.file.get() {
-            return Ok(Arc::clone(file));
-        }
-        let file = self.context.environment.open_file(&self.log_path(), OpenMode::Read)?;
-        Ok(Arc::clone(self.file.get_or_init(|| file)))
+    fn kept_file(&self) -> Option<Arc<dyn StorageFile>> {
+        self.file.read().clone()
     }
 
-    fn mapping(&self, len_bytes: u64) -> io::Result<Arc<dyn Mapping>> {
-        let reaches = |mapping: &Arc<dyn Mapping>| mapping.len_bytes() >= len_bytes;
-        let mapped = self.mapping.read().clone();
-        if let Some(mapping) = mapped.filter(reaches) {
-            return Ok(mapping);
-        }
-        let mut mapped = self.mapping.write();
-        if let Some(mapping) = mapped.as_ref().filter(|mapping| reaches(mapping)) {
-            return Ok(Arc::clone(mapping));
-        }
-        let file = match self.file.get() {
-            Some(file) => Arc::clone(file),
-            None => self.context.environment.open_file(&self.log_path(), OpenMode::Read)?,
-        };
-        let mapping = file.map(len_bytes.max(self.map_bytes))?;
-        *mapped = Some(Arc::clone(&mapping));
-        Ok(mapping)
+    fn mapping(&self, range: &Range<u64>) -> io::Result<Arc<dyn Mapping>> {
+        let cache = (self.context.environment.mapping_cache(), u64::from(self.summary.is_some()));
+        self.mapping.for_reading(range, cache, || self.open_file()?.map(range.end.max(self.map_bytes)))
     }
 }
 

@@ -38,10 +38,12 @@ pub enum SmallFileKind {
     AddressBook = 6,
     /// The segments that a log imports from another replica.
     Takeover = 7,
+    /// How far the scrubber has come in its pass over all logs.
+    ScrubPosition = 8,
 }
 
 /// Replaces the file at `path`. When it returns `Ok`, the new content is durable. After an error or a crash, the file
-/// holds either the old or the new content.
+/// holds either the old or the new content; after a [`Shortage`](crate::environment::Shortage), the old one.
 ///
 /// # Errors
 /// `FileTooLarge` for a payload above [`PAYLOAD_BYTES_MAX`], and I/O errors. A failed sync is not retried.
@@ -49,13 +51,13 @@ pub fn write(environment: &dyn Environment, path: &Path, kind: SmallFileKind, pa
     if payload.len() > PAYLOAD_BYTES_MAX {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
+    let dir = environment.open_dir(path.parent().ok_or(io::ErrorKind::InvalidInput)?)?;
     let temporary = path.with_extension(TEMPORARY_ENDING);
     let file = environment.open_file(&temporary, OpenMode::CreateEmpty)?;
     file.write_all_at(&encode(kind, payload), 0)?;
     file.sync_data()?;
     environment.rename(&temporary, path)?;
-    let dir = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-    environment.sync_dir(dir)
+    dir.sync()
 }
 
 /// Reads the file at `path`. Returns `None` if it does not exist.

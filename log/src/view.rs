@@ -18,6 +18,8 @@ pub(crate) struct LogView {
     pub(crate) log_start_offset: Offset,
     /// The first entry that Raft can read. Earlier entries may be deleted or compacted.
     pub(crate) raft_start: RaftIndex,
+    /// All records below this offset have been compacted.
+    pub(crate) compacted_to: Offset,
     /// The end of the written entries. The newest of them may not be durable yet.
     pub(crate) end: LogEnd,
     /// The number of truncations. A reader uses it to detect a truncation that happened while it was copying bytes.
@@ -93,6 +95,8 @@ pub(crate) struct SharedLog {
     pub(crate) moving: Mutex<()>,
     /// The callback to which readers report damage. Set once.
     pub(crate) listener: OnceLock<DamageListener>,
+    /// The segments and bytes that the writer has freed since `LogReader::take_freed`.
+    pub(crate) freed: Mutex<(u64, u64)>,
 }
 
 /// A callback that is invoked whenever a reader finds damage in a log.
@@ -105,6 +109,14 @@ impl fmt::Debug for DamageListener {
 }
 
 impl SharedLog {
+    /// Counts sealed segments that were deleted, or replaced by `successor`.
+    pub(crate) fn note_freed(&self, gone: &[Arc<Segment>], successor: Option<&Arc<Segment>>) {
+        let bytes = |segment: &Arc<Segment>| segment.summary.map_or(0, |summary| summary.log_bytes);
+        let mut freed = self.freed.lock();
+        freed.0 += (gone.len() - usize::from(successor.is_some())) as u64;
+        freed.1 += gone.iter().map(bytes).sum::<u64>().saturating_sub(successor.map_or(0, bytes));
+    }
+
     pub(crate) fn report(&self, damage: &Damage) {
         if let Some(DamageListener(listen)) = self.listener.get() {
             listen(damage);

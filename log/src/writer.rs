@@ -27,7 +27,8 @@ pub(crate) use write_out::PendingWriteOut;
 use crate::checkpoint::{Checkpoint, CleanEnd};
 use crate::compaction::turn::CompactionTurns;
 use crate::config::{ConfigError, LogConfig};
-use crate::environment::StorageFile;
+use crate::environment::shortage::is_passing;
+use crate::environment::{Directory, StorageFile};
 use crate::identity::{LogIdentity, SegmentName};
 use crate::reader::LogReader;
 use crate::segment::continuity::FrameChain;
@@ -41,7 +42,7 @@ use crate::writer::write_buffer::Staging;
 ///
 /// Appended entries are visible to readers immediately and durable after [`LogWriter::sync`]. A failed write or sync
 /// poisons the log, because the content of the disk is then unknown: every later call fails until the log is opened
-/// again.
+/// again. A full disk, or a lack of descriptors or memory, fails only the call that meets it.
 #[derive(Debug)]
 pub struct LogWriter {
     pub(crate) context: Arc<SegmentContext>,
@@ -112,6 +113,7 @@ impl LogWriter {
             stable: ArcSwap::from_pointee(stable),
             moving: Mutex::new(()),
             listener: OnceLock::new(),
+            freed: Mutex::default(),
         });
         Self {
             context,
@@ -237,7 +239,7 @@ impl LogWriter {
         let summary = self.active.tail.summary();
         let last_segment = self.active_name();
         let outcome = self.finish_active(summary);
-        self.poison_unless_full(outcome)?;
+        self.poison_unless_passing(outcome)?;
         let clean_end = Some(CleanEnd { last_segment, position_bytes: summary.log_bytes });
         self.replace_checkpoint(Checkpoint { durable_end: self.durable_end, clean_end, ..self.checkpoint })
     }
@@ -264,20 +266,24 @@ impl LogWriter {
         })
     }
 
-    /// Like [`LogWriter::poison_on_error`], but a full disk does not poison the log. Use it only for operations that
-    /// change nothing when they fail on a full disk.
-    pub(crate) fn poison_unless_full<T>(&mut self, outcome: io::Result<T>) -> Result<T, WriteError> {
+    /// Like [`LogWriter::poison_on_error`], but a full disk or a [`Shortage`](crate::environment::Shortage) does not
+    /// poison the log. Use it only for operations that change nothing when they fail for those reasons.
+    pub(crate) fn poison_unless_passing<T>(&mut self, outcome: io::Result<T>) -> Result<T, WriteError> {
         match outcome {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                Err(WriteError::DiskFull { dir: self.context.dir.clone() })
-            }
+            Err(error) if is_passing(&error) => Err(WriteError::of_harmless_step(self.context.dir.clone(), error)),
             outcome => self.poison_on_error(outcome),
         }
     }
 
+    /// Opens the log's directory. An operation calls this before its first change, and syncs the directory at its end.
+    pub(crate) fn open_dir(&mut self) -> Result<Box<dyn Directory>, WriteError> {
+        let outcome = self.context.environment.open_dir(&self.context.dir);
+        self.poison_unless_passing(outcome)
+    }
+
     pub(crate) fn replace_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), WriteError> {
         let outcome = checkpoint.write(self.context.environment.as_ref(), &self.context.dir);
-        self.poison_unless_full(outcome)?;
+        self.poison_unless_passing(outcome)?;
         self.checkpoint = checkpoint;
         Ok(())
     }
@@ -356,6 +362,7 @@ fn view_of(segments: &[Arc<Segment>], active: &ActiveSegment, checkpoint: &Check
         segments: segments.into(),
         log_start_offset: checkpoint.log_start_offset,
         raft_start: checkpoint.raft_start,
+        compacted_to: checkpoint.compacted_to,
         end: active.end(),
         truncations,
     }

@@ -16,7 +16,7 @@ use super::rewrite::Output;
 use super::{Compaction, CompactionStats};
 use crate::checkpoint::Checkpoint;
 use crate::damage::{Damage, Fault};
-use crate::environment::{OpenMode, open_if_there, remove_if_there};
+use crate::environment::{Directory, OpenMode, open_if_there, remove_if_there};
 use crate::identity::{COMPACTED_ENDING, SegmentName};
 use crate::reader::SegmentInfo;
 use crate::recovery::OpenError;
@@ -34,9 +34,9 @@ impl LogWriter {
     /// all later outputs are then discarded too, and the round does not count as completed.
     ///
     /// # Errors
-    /// If the disk is full or a source is unreadable, the remaining outputs are discarded, and the log stays usable. If
-    /// a file cannot be renamed or removed, the log is poisoned (it rejects further writes), and recovery finishes the
-    /// installation when the log is next opened.
+    /// If the disk is full, descriptors are short or a source is unreadable, the remaining outputs are discarded, and
+    /// the log stays usable. If a file cannot be renamed or removed, the log is poisoned (it rejects further writes),
+    /// and recovery finishes the installation when the log is next opened.
     pub fn install_compaction(&mut self, compaction: Compaction) -> Result<CompactionStats, WriteError> {
         self.usable()?;
         let Compaction { outputs, compacted_to, stats, turn: _turn } = compaction;
@@ -67,7 +67,10 @@ impl LogWriter {
     }
 
     fn find(&self, sources: &[Arc<Segment>]) -> Sources {
-        let number_of = |source: &Arc<Segment>| self.segments.iter().position(|segment| Arc::ptr_eq(segment, source));
+        let number_of = |source: &Arc<Segment>| {
+            let number = self.segments.partition_point(|segment| segment.base_index() < source.base_index());
+            self.segments.get(number).is_some_and(|segment| Arc::ptr_eq(segment, source)).then_some(number)
+        };
         let found: Vec<usize> = sources.iter().filter_map(number_of).collect();
         match found.first() {
             Some(&first) if found.len() == sources.len() => Sources::InPlace(first),
@@ -79,10 +82,12 @@ impl LogWriter {
     /// Installs one rewritten segment in place of its sources, which start at segment number `first`. Opens the files
     /// of the sources first, so that reads in progress can continue on them.
     fn install(&mut self, first: usize, output: &Output) -> Result<(), WriteError> {
-        for source in &output.sources {
-            source.pin()?;
+        let pinned = output.sources.iter().try_for_each(|source| source.pin());
+        let outcome = pinned.map_err(WriteError::from).and_then(|()| self.swap_in(first, output));
+        if outcome.is_err() && !self.is_poisoned() {
+            output.sources.iter().for_each(|source| source.reinstate());
         }
-        self.swap_in(first, output)
+        outcome
     }
 
     /// Like [`LogWriter::install`], but does not keep the files of the replaced segments open. Readers of those
@@ -92,12 +97,14 @@ impl LogWriter {
         let sources = &output.sources;
         let names = sources.iter().map(|source| source.name).collect();
         let manifest = Manifest { sources: names, log_bytes: output.summary.log_bytes };
+        let dir = self.open_dir()?;
         let outcome = manifest.write(&context);
-        self.poison_unless_full(outcome)?;
+        self.poison_unless_passing(outcome)?;
         sources.iter().for_each(|source| source.retire());
-        let outcome = apply(&context, &manifest);
+        let outcome = apply(&context, &manifest, dir.as_ref());
         self.poison_on_error(outcome)?;
         let segment = Segment::sealed(&context, output.name, output.summary);
+        self.shared.note_freed(sources, Some(&segment));
         self.segments.splice(first..first + sources.len(), [segment]);
         self.publish();
         Ok(())
@@ -105,7 +112,9 @@ impl LogWriter {
 
     fn note_compacted_to(&mut self, compacted_to: Offset) -> Result<(), WriteError> {
         let compacted_to = self.checkpoint.compacted_to.max(compacted_to);
-        self.replace_checkpoint(Checkpoint { compacted_to, ..self.checkpoint })
+        self.replace_checkpoint(Checkpoint { compacted_to, ..self.checkpoint })?;
+        self.publish();
+        Ok(())
     }
 
     pub(super) fn compacted_to(&self) -> Offset {
@@ -151,7 +160,8 @@ pub(crate) fn finish_install(context: &SegmentContext) -> Result<(), OpenError> 
     let io_error = |error| OpenError::Io { path: context.dir.clone(), error };
     if let Some(manifest) = Manifest::read(context)? {
         check_waiting(context, &manifest)?;
-        apply(context, &manifest).map_err(io_error)?;
+        let dir = context.environment.open_dir(&context.dir).map_err(io_error)?;
+        apply(context, &manifest, dir.as_ref()).map_err(io_error)?;
     }
     let taken_over = Takeover::read(context).map_err(io_error)?;
     let files = context.environment.list_files(&context.dir).map_err(io_error)?;
@@ -179,13 +189,13 @@ fn check_waiting(context: &SegmentContext, manifest: &Manifest) -> Result<(), Op
 }
 
 /// Installs the rewritten segment that a manifest describes. Idempotent: some steps may already be done.
-fn apply(context: &SegmentContext, manifest: &Manifest) -> io::Result<()> {
+fn apply(context: &SegmentContext, manifest: &Manifest, dir: &dyn Directory) -> io::Result<()> {
     let environment = context.environment.as_ref();
     install_waiting(context, manifest.sources[0])?;
     for source in &manifest.sources[1..] {
         remove_files(environment, &context.dir, *source)?;
     }
-    environment.sync_dir(&context.dir)?;
+    dir.sync()?;
     remove_if_there(environment, &Manifest::path(context))?;
-    environment.sync_dir(&context.dir)
+    dir.sync()
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 
-use super::{Environment, FileLock, Filesystem, OpenMode, StorageFile, Task, TaskHandle};
+use super::{Directory, Environment, FileLock, Filesystem, MappingCache, OpenMode, StorageFile, Task, TaskHandle};
 
 mod file;
 mod kernel;
@@ -30,7 +30,7 @@ use thread::TaskThread;
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 
-/// Time, randomness, threads and files of this machine. Clones share the start of the monotonic clock.
+/// Time, randomness, threads and files of this machine. Clones share the monotonic clock and the mapping cache.
 #[derive(Clone, Debug)]
 pub struct RealEnvironment {
     /// Start of [`Environment::monotonic`].
@@ -38,13 +38,14 @@ pub struct RealEnvironment {
     /// Frees the blocks of removed files. All clones of the environment share it, so that they use a single background
     /// thread.
     removal: Arc<Removal>,
+    mappings: MappingCache,
 }
 
 impl RealEnvironment {
     /// Creates the environment. The monotonic clock starts now.
     #[must_use]
     pub fn new() -> Self {
-        Self { start: Instant::now(), removal: Arc::default() }
+        Self { start: Instant::now(), removal: Arc::default(), mappings: MappingCache::default() }
     }
 }
 
@@ -129,8 +130,12 @@ impl Environment for RealEnvironment {
         Ok(names)
     }
 
-    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        File::open(dir)?.sync_all().map_err(file::failed_sync)
+    fn open_dir(&self, dir: &Path) -> io::Result<Box<dyn Directory>> {
+        Ok(Box::new(RealDirectory(File::open(dir)?)))
+    }
+
+    fn mapping_cache(&self) -> &MappingCache {
+        &self.mappings
     }
 
     fn lock_file(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
@@ -191,6 +196,15 @@ fn create_directory(path: &Path) -> io::Result<()> {
         None => Ok(()),
         Some(parent) if parent.as_os_str().is_empty() => File::open(".")?.sync_all(),
         Some(parent) => File::open(parent)?.sync_all(),
+    }
+}
+
+#[derive(Debug)]
+struct RealDirectory(File);
+
+impl Directory for RealDirectory {
+    fn sync(&self) -> io::Result<()> {
+        self.0.sync_all().map_err(file::failed_sync)
     }
 }
 

@@ -7,6 +7,7 @@ use tidelog_proto::batch::BatchError;
 use tidelog_proto::ids::{Offset, RaftIndex};
 
 use crate::damage::Damage;
+use crate::environment::Shortage;
 use crate::segment::scan::ScanError;
 
 /// A failed read.
@@ -67,6 +68,12 @@ impl ReadError {
             }
             Self::Io { .. } => true,
         }
+    }
+
+    /// Returns what the broker lacks, if the read failed for want of a descriptor or a mapping.
+    #[must_use]
+    pub fn shortage(&self) -> Option<Shortage> {
+        if let Self::Io { error, .. } = self { Shortage::of(error) } else { None }
     }
 
     /// Returns whether the cause may be a file that was replaced or deleted during the read.

@@ -8,6 +8,7 @@ use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
 
 use crate::damage::{Damage, Fault};
+use crate::environment::Shortage;
 use crate::index::header::SegmentSummary;
 use crate::inspect::file_window::FileWindow;
 use crate::inspect::segment_walk::{Found, SegmentWalk};
@@ -76,16 +77,28 @@ impl LogReader {
     /// Creates a scrubber for this log. Its first step starts a pass.
     #[must_use]
     pub fn scrubber(&self) -> Scrubber {
-        let shared = Arc::clone(&self.shared);
-        Scrubber { shared, next_index: RaftIndex::ZERO, current: None, pass: Scrubbed::default() }
+        self.scrubber_from(RaftIndex::ZERO)
+    }
+
+    /// Creates a scrubber whose first pass resumes at an earlier [`Scrubber::position`].
+    #[must_use]
+    pub fn scrubber_from(&self, position: RaftIndex) -> Scrubber {
+        Scrubber { shared: Arc::clone(&self.shared), next_index: position, current: None, pass: Scrubbed::default() }
     }
 }
 
 impl Scrubber {
+    /// Returns how far the pass has come: every segment that starts below this index is done.
+    #[must_use]
+    pub fn position(&self) -> RaftIndex {
+        self.current.as_ref().map_or(self.next_index, |current| current.segment.base_index())
+    }
+
     /// Checks up to `max_bytes` of frames, and at least one frame. May prefetch up to 1 MiB more.
     ///
     /// # Errors
-    /// A segment could not be read. The next step continues with the segment after it.
+    /// A segment could not be read. The next step continues with the segment after it, or with the same one after a
+    /// [`Shortage`].
     pub fn step(&mut self, max_bytes: u64) -> Result<ScrubStep, ScrubError> {
         let Some(mut current) = self.current.take().or_else(|| self.next_segment()) else {
             self.next_index = RaftIndex::ZERO;
@@ -107,7 +120,12 @@ impl Scrubber {
                 self.shared.report(&damage);
                 return Ok(ScrubStep::Damaged { bytes, damage });
             }
-            Err(error) => return Err(current.unreadable(error)),
+            Err(error) => {
+                if Shortage::of(&error).is_some() {
+                    self.next_index = current.segment.base_index();
+                }
+                return Err(current.unreadable(error));
+            }
         }
         Ok(ScrubStep::Read { bytes })
     }
@@ -118,8 +136,7 @@ impl Scrubber {
         // still valid for a newer view.
         let stable = **self.shared.stable.load();
         let view = self.shared.view.load();
-        let is_next = |segment: &&Arc<Segment>| segment.base_index() >= self.next_index;
-        let segment = view.segments.iter().find(is_next)?;
+        let segment = view.segments.get(view.segments.partition_point(|done| done.base_index() < self.next_index))?;
         let summary = segment.summary.filter(|summary| stable.covers(segment, summary.log_bytes))?;
         self.next_index = segment.base_index().next();
         Some(Current { segment: Arc::clone(segment), summary, walk: None })

@@ -1,9 +1,13 @@
 //! Iterates over a segment's frames from a given position, and reads little more than it needs.
 
+use std::io;
+
 use bytes::Bytes;
 use tidelog_proto::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameView, MAX_FRAME_BODY_BYTES};
+use tidelog_proto::ids::RaftIndex;
 
 use crate::damage::{Damage, Fault};
+use crate::mapped_file::verifying;
 use crate::segment::Segment;
 use crate::segment::continuity::{Density, FrameChain, FrameMeta};
 use crate::segment::scan::{ScanError, density_of};
@@ -89,9 +93,10 @@ impl<'a> FrameCursor<'a> {
         }
         let density = if self.is_from_index { Density::Dense } else { self.density };
         loop {
-            match FrameView::parse(self.segment.context.seed, self.rest()) {
-                Ok(view) => {
-                    let meta = FrameMeta::of_view(&view);
+            let rest = self.rest();
+            let parse = || FrameView::parse(self.segment.context.seed, rest).map(|view| FrameMeta::of_view(&view));
+            match verifying(rest, parse) {
+                Ok(meta) => {
                     self.chain.check(&meta, density).map_err(|error| self.damaged(Fault::Chain(error)))?;
                     self.is_from_index = false;
                     return Ok(Some(meta));
@@ -110,8 +115,12 @@ impl<'a> FrameCursor<'a> {
     /// reported as `Fault::LaterRelease`, not as corruption.
     fn unreadable(&mut self, error: FrameError) -> ScanError {
         let whole = FRAME_HEADER_BYTES as u64 + u64::from(MAX_FRAME_BODY_BYTES);
-        let is_sound = |cursor: &Self| cursor.segment.context.seed.vouches_for(cursor.rest());
-        match error.is_unknown() && self.take_chunk(whole).is_ok() && is_sound(self) {
+        if error.is_unknown()
+            && let Err(unread) = self.take_chunk(whole)
+        {
+            return unread;
+        }
+        match error.is_unknown() && verifying(self.rest(), || self.segment.context.seed.vouches_for(self.rest())) {
             true => self.damaged(Fault::LaterRelease(error)),
             false => self.damaged(Fault::Frame(error)),
         }
@@ -119,8 +128,8 @@ impl<'a> FrameCursor<'a> {
 
     /// Verifies the batch, if any, of the frame that was peeked at.
     fn verify(&self) -> Result<(), ScanError> {
-        let verified = FrameView::parse(self.segment.context.seed, self.rest()).and_then(|view| view.verify_body());
-        verified.map_err(|error| self.damaged(Fault::Frame(error)))
+        let verify = || FrameView::parse(self.segment.context.seed, self.rest()).and_then(|view| view.verify_body());
+        verifying(self.rest(), verify).map_err(|error| self.damaged(Fault::Frame(error)))
     }
 
     /// Returns the buffered bytes from the current position on.
@@ -136,8 +145,8 @@ impl<'a> FrameCursor<'a> {
     pub(crate) fn take(&mut self, meta: &FrameMeta) -> Result<Frame, ScanError> {
         let skip = usize::try_from(self.position_bytes - self.chunk_start_bytes).unwrap_or(usize::MAX);
         let rest = if skip <= self.chunk.len() { self.chunk.slice(skip..) } else { Bytes::new() };
-        let frame =
-            Frame::decode(self.segment.context.seed, &rest).map_err(|error| self.damaged(Fault::Frame(error)))?;
+        let frame = verifying(&rest, || Frame::decode(self.segment.context.seed, &rest));
+        let frame = frame.map_err(|error| self.damaged(Fault::Frame(error)))?;
         self.skip(meta);
         Ok(frame)
     }
@@ -171,23 +180,26 @@ impl<'a> FrameCursor<'a> {
     fn take_chunk(&mut self, needed: u64) -> Result<(), ScanError> {
         let start = self.position_bytes;
         let least = self.end_bytes.min(start.saturating_add(needed));
-        let io_error = |error| ScanError::io(self.segment.log_path(), error);
         let is_stable = self.stable.covers(self.segment, least);
         let step_bytes = if is_stable { self.step_bytes.max(SLICE_BYTES) } else { self.step_bytes };
         let mut end = self.end_bytes.min(start.saturating_add(needed.max(step_bytes)));
         if is_stable && !self.stable.covers(self.segment, end) {
             end = self.stable.position_bytes;
         }
-        self.chunk = if is_stable {
-            self.segment.slice(start..end).map_err(io_error)?
-        } else {
-            self.segment.copy(start..end).map_err(io_error)?
-        };
+        let chunk = if is_stable { self.segment.slice(start..end) } else { self.segment.copy(start..end) };
+        self.chunk = chunk.map_err(|error| match self.segment.summary {
+            // A committed, sealed segment never shrinks by itself.
+            Some(summary) if is_stable && error.kind() == io::ErrorKind::UnexpectedEof => {
+                self.damaged(Fault::EndsEarly { durable: RaftIndex::new(summary.end_index.get().saturating_sub(1)) })
+            }
+            _ => ScanError::io(self.segment.log_path(), error),
+        })?;
         self.chunk_start_bytes = start;
         Ok(())
     }
 
     pub(crate) fn damaged(&self, fault: Fault) -> ScanError {
+        self.segment.doubt_mapping();
         ScanError::Damaged(Damage::at(self.segment.log_path(), self.position_bytes, &self.chain, fault))
     }
 }

@@ -8,6 +8,7 @@ use tidelog_proto::frame::FrameView;
 use tidelog_proto::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 use crate::damage::{Damage, Fault};
+use crate::environment::shortage::is_passing;
 use crate::environment::{OpenMode, StorageFile};
 use crate::identity::{LOG_ENDING, SegmentName};
 use crate::index::header::SegmentSummary;
@@ -163,8 +164,8 @@ pub(crate) fn rebuild_indexes(segment: &Segment, summary: &SegmentSummary) -> Re
     Ok(indexes)
 }
 
-/// Writes indexes from memory to disk. If the disk is full, they stay in memory only, and have to be rebuilt when they
-/// are next loaded.
+/// Writes indexes from memory to disk. If the disk is full or descriptors are short, they stay in memory only, and have
+/// to be rebuilt when they are next loaded.
 pub(crate) fn keep_indexes(
     context: &SegmentContext,
     name: SegmentName,
@@ -173,7 +174,7 @@ pub(crate) fn keep_indexes(
 ) -> io::Result<()> {
     let outcome = indexes.create_files(context, name).and_then(|()| indexes.close(context.identity, name, summary));
     match outcome {
-        Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
+        Err(error) if is_passing(&error) => Ok(()),
         outcome => outcome,
     }
 }
@@ -191,11 +192,12 @@ pub(crate) fn create_file(context: &SegmentContext, name: SegmentName) -> io::Re
     let environment = context.environment.as_ref();
     let path = context.path(name, LOG_ENDING);
     let temporary = context.path(name, crate::identity::TEMPORARY_ENDING);
+    let dir = environment.open_dir(&context.dir)?;
     let file = environment.open_file(&temporary, OpenMode::CreateEmpty)?;
     file.allocate(0..SEGMENT_HEADER_BYTES as u64)?;
     file.write_all_at(&context.header(name).encode(), 0)?;
     file.sync_data()?;
     environment.rename(&temporary, &path)?;
-    environment.sync_dir(&context.dir)?;
+    dir.sync()?;
     Ok(file)
 }

@@ -163,15 +163,16 @@ impl OwnedLog {
         let mut frames = Vec::with_capacity(lens.iter().sum());
         appends.iter_mut().for_each(|append| frames.append(&mut append.frames));
         let outcome = self.writer.append(&frames);
-        let (written, needed_bytes) = match &outcome {
-            Ok(_) => (frames.len(), 0),
-            Err(AppendError::DiskFull { appended, needed_bytes }) => (*appended, *needed_bytes),
+        let (written, needed_bytes, shortage) = match &outcome {
+            Ok(_) => (frames.len(), 0, None),
+            Err(AppendError::DiskFull { appended, needed_bytes }) => (*appended, *needed_bytes, None),
+            Err(AppendError::Shortage { appended, shortage }) => (*appended, 0, Some(*shortage)),
             Err(
                 AppendError::Chain { .. }
                 | AppendError::ForeignFrame { .. }
                 | AppendError::Frame { .. }
                 | AppendError::Write(_),
-            ) => (0, 0),
+            ) => (0, 0, None),
         };
         let mut failure = outcome.err().filter(|error| matches!(error, AppendError::Write(_)));
         let mut start = 0;
@@ -181,7 +182,11 @@ impl OwnedLog {
                 end = own.last().map_or(end, end_after);
                 Ok(end)
             } else if start < written {
-                Err(AppendError::DiskFull { appended: written - start, needed_bytes })
+                let appended = written - start;
+                Err(match shortage {
+                    Some(shortage) => AppendError::Shortage { appended, shortage },
+                    None => AppendError::DiskFull { appended, needed_bytes },
+                })
             } else {
                 failure.take().map_or_else(|| self.writer.append(own), Err)
             };
@@ -260,7 +265,7 @@ impl OwnedLog {
     }
 
     /// Applies the outcome of a checkpoint write. Returns whether the checkpoint is up to date: the log has not grown
-    /// meanwhile, and the disk had room.
+    /// meanwhile, and neither space nor descriptors were short.
     pub(super) fn finish_checkpoint(
         &mut self,
         pending: &PendingCheckpoint,

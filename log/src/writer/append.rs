@@ -11,7 +11,7 @@ use std::io;
 use tidelog_proto::frame::{FRAME_HEADER_BYTES, Frame};
 use tidelog_proto::ids::{Offset, RaftIndex};
 
-use super::{AppendError, LogWriter, WriteError};
+use super::{AppendError, LogWriter};
 use crate::config::ALLOCATION_BYTES_MIN;
 use crate::segment::continuity::{Density, FrameMeta};
 
@@ -32,16 +32,16 @@ impl LogWriter {
     /// follow the previous frame or the log's end.
     ///
     /// # Errors
-    /// If a frame is rejected, nothing is written. If the disk fills up, the error says how many frames were appended.
-    /// Any other failed write poisons the log.
+    /// If a frame is rejected, nothing is written. If the disk fills up, or descriptors or memory run short, the error
+    /// says how many frames were appended. Any other failed write poisons the log.
     pub fn append(&mut self, frames: &[Frame]) -> Result<Appended, AppendError> {
         self.usable()?;
         let metas = self.check(frames)?;
-        self.clear_clean_shutdown().map_err(|error| disk_full(error, 0))?;
+        self.clear_clean_shutdown().map_err(|error| AppendError::after(0, error))?;
         let mut appended = 0;
         while appended < frames.len() {
             if self.must_roll(&metas[appended]) {
-                self.roll().map_err(|error| disk_full(error, appended))?;
+                self.roll().map_err(|error| AppendError::after(appended, error))?;
             }
             let run = self.fitting(&metas[appended..]);
             let (frames, metas) = (&frames[appended..appended + run], &metas[appended..appended + run]);
@@ -125,7 +125,9 @@ impl LogWriter {
                     return Ok(());
                 }
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
-                Err(error) => return self.poison_on_error(Err(error)).map_err(AppendError::Write),
+                Err(error) => {
+                    return self.poison_unless_passing(Err(error)).map_err(|error| AppendError::after(appended, error));
+                }
             }
         }
         Err(AppendError::DiskFull { appended, needed_bytes: end_bytes - allocated })
@@ -144,13 +146,5 @@ impl LogWriter {
             self.active.tail.advance(meta, &[header, frame.body()]);
         }
         Ok(())
-    }
-}
-
-/// Converts an error from any step of an append. A full disk becomes [`AppendError::DiskFull`].
-fn disk_full(error: WriteError, appended: usize) -> AppendError {
-    match error {
-        WriteError::DiskFull { .. } => AppendError::DiskFull { appended, needed_bytes: ALLOCATION_BYTES_MIN },
-        error => error.into(),
     }
 }

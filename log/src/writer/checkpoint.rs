@@ -64,7 +64,7 @@ impl LogWriter {
         pending: &PendingCheckpoint,
         outcome: io::Result<()>,
     ) -> Result<(), WriteError> {
-        self.poison_unless_full(outcome)?;
+        self.poison_unless_passing(outcome)?;
         self.checkpoint = pending.checkpoint;
         self.usable()
     }

@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use tidelog_proto::frame::FrameError;
 use tidelog_proto::ids::{Offset, RaftIndex};
 
+use crate::config::ALLOCATION_BYTES_MIN;
 use crate::damage::Damage;
+use crate::environment::Shortage;
 use crate::segment::continuity::ChainError;
 use crate::segment::scan::ScanError;
 
@@ -43,6 +45,14 @@ pub enum AppendError {
         /// Disk space that the append needed.
         needed_bytes: u64,
     },
+    /// The broker lacks descriptors or memory. Only the first `appended` frames are in the log. The log stays usable.
+    #[error("{shortage}; {appended} frames were appended before")]
+    Shortage {
+        /// Number of appended frames.
+        appended: usize,
+        /// What is lacking.
+        shortage: Shortage,
+    },
     /// The log could not be written.
     #[error(transparent)]
     Write(#[from] WriteError),
@@ -59,6 +69,14 @@ pub enum WriteError {
     DiskFull {
         /// The log's directory.
         dir: PathBuf,
+    },
+    /// The broker lacks descriptors or memory. Nothing was changed, and the log stays usable.
+    #[error("{dir}: {shortage}")]
+    Shortage {
+        /// The log's directory, or one of its files.
+        dir: PathBuf,
+        /// What is lacking.
+        shortage: Shortage,
     },
     /// An I/O error. A failed write or sync poisons the log.
     #[error("{dir}: {error}")]
@@ -98,11 +116,20 @@ pub enum WriteError {
 }
 
 impl AppendError {
+    /// Converts the error of a step of an append that has stored `appended` frames before.
+    pub(crate) fn after(appended: usize, error: WriteError) -> Self {
+        match error {
+            WriteError::DiskFull { .. } => Self::DiskFull { appended, needed_bytes: ALLOCATION_BYTES_MIN },
+            WriteError::Shortage { shortage, .. } => Self::Shortage { appended, shortage },
+            error => Self::Write(error),
+        }
+    }
+
     /// Returns whether the same append may succeed later.
     #[must_use]
     pub fn retriable(&self) -> bool {
         match self {
-            Self::DiskFull { .. } => true,
+            Self::DiskFull { .. } | Self::Shortage { .. } => true,
             Self::Chain { .. } | Self::ForeignFrame { .. } | Self::Frame { .. } => false,
             Self::Write(error) => error.retriable(),
         }
@@ -110,12 +137,21 @@ impl AppendError {
 }
 
 impl WriteError {
+    /// Converts the error of a step that changes nothing when it fails on a full disk or for a [`Shortage`].
+    pub(crate) fn of_harmless_step(dir: PathBuf, error: io::Error) -> Self {
+        match Shortage::of(&error) {
+            Some(shortage) => Self::Shortage { dir, shortage },
+            None if error.kind() == io::ErrorKind::StorageFull => Self::DiskFull { dir },
+            None => Self::Io { dir, error },
+        }
+    }
+
     /// Returns whether the same call may succeed later.
     #[must_use]
     pub fn retriable(&self) -> bool {
         match self {
             Self::Poisoned | Self::Io { .. } | Self::Damaged(_) | Self::Committed { .. } => false,
-            Self::DiskFull { .. } | Self::StartOutOfRange { .. } => true,
+            Self::DiskFull { .. } | Self::Shortage { .. } | Self::StartOutOfRange { .. } => true,
         }
     }
 }
@@ -123,7 +159,7 @@ impl WriteError {
 impl From<ScanError> for WriteError {
     fn from(error: ScanError) -> Self {
         match error {
-            ScanError::Io { path, error } => Self::Io { dir: path, error },
+            ScanError::Io { path, error } => Self::of_harmless_step(path, error),
             ScanError::Damaged(damage) => Self::Damaged(damage),
         }
     }

@@ -22,8 +22,8 @@ impl LogWriter {
     ///
     /// # Errors
     /// [`WriteError::StartOutOfRange`] if the Raft index of `start` is below the log's end index, or its offset is
-    /// below the log start offset. That error and a full disk leave the log unchanged. A failed write or sync poisons
-    /// the log.
+    /// below the log start offset. That error, a full disk and a shortage leave the log unchanged. Any failure after
+    /// the reset has begun poisons the log, and recovery finishes the reset.
     pub fn reset_to(&mut self, start: SegmentName) -> Result<(), WriteError> {
         self.usable()?;
         let shared = Arc::clone(&self.shared);
@@ -39,7 +39,7 @@ impl LogWriter {
         let empty = Checkpoint::new(self.context.identity, start);
         let takeover = Takeover::read(&self.context);
         // Imported segments are used only if they were prepared for a reset to this offset and index.
-        let takeover = self.poison_on_error(takeover)?.filter(|takeover| takeover.start == start);
+        let takeover = self.poison_unless_passing(takeover)?.filter(|takeover| takeover.start == start);
         let checkpoint = takeover.as_ref().map_or(empty, |takeover| empty.with_import(takeover.log_start_offset));
         self.replace_checkpoint(Checkpoint { starts_anew: true, ..checkpoint })?;
         // Until the imported segments are in place, the in-memory checkpoint must describe an empty log.

@@ -15,7 +15,8 @@ impl LogWriter {
     /// last segment of a log can be torn.
     ///
     /// # Errors
-    /// If the disk is full, the old segment stays active. Any other failed write or sync poisons the log.
+    /// If the disk is full, or descriptors or memory are short, the old segment stays active. Any other failed write or
+    /// sync poisons the log.
     pub fn roll(&mut self) -> Result<(), WriteError> {
         self.usable()?;
         if self.active.tail.is_empty() {
@@ -23,7 +24,7 @@ impl LogWriter {
         }
         self.clear_clean_shutdown()?;
         let outcome = self.start_next();
-        self.poison_unless_full(outcome)?;
+        self.poison_unless_passing(outcome)?;
         self.publish();
         Ok(())
     }

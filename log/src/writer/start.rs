@@ -18,7 +18,7 @@ impl LogWriter {
     ///
     /// # Errors
     /// [`WriteError::StartOutOfRange`] if the start is past the end or uncommitted entries would be deleted. The log is
-    /// then unchanged. A failed write poisons the log.
+    /// then unchanged. After a full disk or a shortage, the call can be repeated. A failed write poisons the log.
     pub fn advance_start(&mut self, log_start_offset: Offset, raft_start: RaftIndex) -> Result<(), WriteError> {
         self.usable()?;
         let committed_end = self.shared.stable.load().index;
@@ -53,15 +53,16 @@ impl LogWriter {
         if kept == 0 {
             return Ok(());
         }
+        let dir = self.open_dir()?;
         let dropped: Vec<_> = self.segments.drain(..kept).collect();
         self.publish();
+        self.shared.note_freed(&dropped, None);
         for segment in &dropped {
             segment.retire();
             let outcome = remove_files(self.context.environment.as_ref(), &self.context.dir, segment.name);
             self.poison_on_error(outcome)?;
         }
-        let outcome = self.context.environment.sync_dir(&self.context.dir);
-        self.poison_on_error(outcome)
+        self.poison_on_error(dir.sync())
     }
 
     /// Returns the number of the first segment to keep. All earlier segments lie entirely below the log start.

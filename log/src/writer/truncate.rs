@@ -10,8 +10,7 @@ use tidelog_proto::ids::RaftIndex;
 use super::{ActiveSegment, LogWriter, WriteError};
 use crate::checkpoint::Checkpoint;
 use crate::damage::{Damage, Fault};
-use crate::environment::OpenMode;
-use crate::identity::LOG_ENDING;
+use crate::environment::{Directory, OpenMode};
 use crate::index::lookup::{index_key, sound_entry};
 use crate::segment::continuity::{Density, FrameChain};
 use crate::segment::cursor::FrameCursor;
@@ -29,8 +28,8 @@ impl LogWriter {
     /// No sync of this log may be in flight.
     ///
     /// # Errors
-    /// [`WriteError::Committed`] if `from` is below the committed end. The log is then unchanged. A failed write or
-    /// sync poisons the log.
+    /// [`WriteError::Committed`] if `from` is below the committed end. That error, a full disk and a shortage leave
+    /// all entries in place. Any other failed write or sync poisons the log.
     pub fn truncate_suffix(&mut self, from: RaftIndex) -> Result<(), WriteError> {
         self.usable()?;
         let shared = Arc::clone(&self.shared);
@@ -48,22 +47,25 @@ impl LogWriter {
         if self.checkpoint.durable_end > from {
             self.replace_checkpoint(Checkpoint { durable_end: from, ..self.checkpoint })?;
         }
+        let dir = self.open_dir()?;
+        let outcome = self.reopen(number, &cut);
+        let reopened = self.poison_unless_passing(outcome)?;
         self.durable_end = self.durable_end.min(from);
-        let outcome = self.publish_cut(number, cut);
+        let (dropped, old_end_bytes) = self.publish_cut(number, cut, reopened);
         // Readers no longer see the truncated entries, so the guard can be released before they are erased.
         drop(moving);
-        let outcome = outcome.and_then(|(dropped, old_end_bytes)| self.erase(&dropped, old_end_bytes));
+        let outcome = self.erase(&dropped, old_end_bytes, dir.as_ref());
         self.poison_on_error(outcome)
     }
 
     /// Makes segment `number` the active one and ends it at the truncation point. Returns the later segments, which are
     /// to be deleted, and the segment's previous end in bytes.
-    fn publish_cut(&mut self, number: usize, cut: Cut) -> io::Result<(Vec<Arc<Segment>>, u64)> {
+    fn publish_cut(&mut self, number: usize, cut: Cut, reopened: Option<ActiveSegment>) -> (Vec<Arc<Segment>>, u64) {
         let mut old_end_bytes = self.shared.view.load().segment_bytes(number);
         let dropped: Vec<Arc<Segment>> = self.segments.drain(number + 1..).collect();
-        let segment = Arc::clone(&self.segments[number]);
-        if segment.summary.is_some() {
-            self.reopen(number, cut)?;
+        if let Some(reopened) = reopened {
+            self.active = reopened;
+            self.segments[number] = self.active.for_readers(&self.context, self.segments[number].name, &self.config);
             // Recovery reads an active segment up to the end of its file, so all bytes after the cut must be zeroed.
             old_end_bytes = old_end_bytes.max(self.active.allocated_bytes);
         } else {
@@ -75,37 +77,40 @@ impl LogWriter {
         // retries.
         self.truncations += 1;
         self.publish();
-        Ok((dropped, old_end_bytes))
+        (dropped, old_end_bytes)
     }
 
     /// Erases the truncated entries from the disk.
-    fn erase(&self, dropped: &[Arc<Segment>], old_end_bytes: u64) -> io::Result<()> {
+    fn erase(&self, dropped: &[Arc<Segment>], old_end_bytes: u64, dir: &dyn Directory) -> io::Result<()> {
         for segment in dropped.iter().rev() {
             segment.retire();
             remove_files(self.context.environment.as_ref(), &self.context.dir, segment.name)?;
         }
         if !dropped.is_empty() {
-            self.context.environment.sync_dir(&self.context.dir)?;
+            dir.sync()?;
         }
         let start_bytes = self.active.tail.position_bytes;
         self.active.file.zero(start_bytes..old_end_bytes)?;
         self.active.file.sync_data()
     }
 
-    /// Reopens a sealed segment for writing and ends it at the truncation point.
-    fn reopen(&mut self, number: usize, cut: Cut) -> io::Result<()> {
-        let name = self.segments[number].name;
-        let path = self.context.path(name, LOG_ENDING);
-        let file = self.context.environment.open_file(&path, OpenMode::ReadWrite)?;
+    /// Opens segment `number` for writing at the truncation point. Returns `None` if it is the active segment. A failure
+    /// can cost the segment its index files, which the next reader rebuilds.
+    fn reopen(&self, number: usize, cut: &Cut) -> io::Result<Option<ActiveSegment>> {
+        let segment = &self.segments[number];
+        if segment.summary.is_none() {
+            return Ok(None);
+        }
+        let file = self.context.environment.open_file(&segment.log_path(), OpenMode::ReadWrite)?;
         let allocated_bytes = file.len_bytes()?;
         // A reader with an older view must not rebuild the indexes from the truncated file.
-        self.segments[number].retire();
+        segment.keep_indexes(Arc::clone(&cut.indexes));
+        segment.retire();
         // Copy the remaining index entries to new files, because readers of the previous view may still be searching
         // the old files.
-        let indexes = Arc::new(cut.indexes.copy(&self.context, name, cut.index_entries)?);
-        self.active = ActiveSegment::new(file, indexes, cut.tail, allocated_bytes);
-        self.segments[number] = self.active.for_readers(&self.context, name, &self.config);
-        Ok(())
+        let indexes = cut.indexes.copy(&self.context, segment.name, cut.index_entries);
+        let indexes = Arc::new(indexes.inspect_err(|_| segment.reinstate())?);
+        Ok(Some(ActiveSegment::new(file, indexes, cut.tail.clone(), allocated_bytes)))
     }
 
     /// Reconstructs the state that segment `number` had before entry `from` was appended.

@@ -10,6 +10,7 @@ use rustix::fs::{FallocateFlags, fallocate, fstatfs};
 use rustix::io::{Errno, retry_on_intr};
 
 use super::{EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC};
+use crate::environment::shortage::is_passing;
 use crate::environment::{Mapping, StorageFile, write_zeros};
 use crate::mapped_file::{self, MappedFile};
 
@@ -137,10 +138,10 @@ fn read_up_to_end(file: &File, mut buffer: &mut [u8], mut position_bytes: u64) -
     Ok(())
 }
 
-/// Converts a `StorageFull` error from a sync to `Other`. Callers retry after `StorageFull`, but a failed sync must
+/// Converts a full disk or a shortage during a sync to `Other`. Callers retry after those errors, but a failed sync must
 /// never be retried.
 pub(super) fn failed_sync(error: io::Error) -> io::Error {
-    if error.kind() == io::ErrorKind::StorageFull { io::Error::other(error) } else { error }
+    if is_passing(&error) { io::Error::other(error) } else { error }
 }
 
 #[cfg(test)]
@@ -159,6 +160,13 @@ mod tests {
         file.read_exact_at(&mut content, 0).unwrap();
         assert!(content[..100_000].iter().all(|&byte| byte == 7));
         assert!(content[100_000..].iter().all(|&byte| byte == 0));
+    }
+
+    #[test]
+    fn failed_sync_never_counts_as_passing() {
+        for errno in [Errno::NOSPC, Errno::NOMEM, Errno::MFILE, Errno::NFILE] {
+            assert!(is_passing(&errno.into()) && !is_passing(&failed_sync(errno.into())), "{errno}");
+        }
     }
 
     #[test]

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
+use rustix::io::Errno;
+
 /// When the power fails relative to an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrashPoint {
@@ -30,6 +32,10 @@ pub enum FaultTarget {
     Sync,
     /// Creating, renaming and removing names.
     Name,
+    /// Opening a file or a directory. It fails with `EMFILE` instead of `EIO`.
+    Open,
+    /// Mapping a file. It fails with `ENOMEM` instead of `EIO`.
+    Map,
 }
 
 /// The fault, if any, to inject into a request.
@@ -100,6 +106,15 @@ impl Faults {
     pub(super) fn admit_read(&mut self) -> io::Result<Verdict> {
         self.check_power()?;
         Ok(if self.fails(FaultTarget::Read) { Verdict::Fail } else { Verdict::Proceed })
+    }
+
+    /// Counts a request for a descriptor or a mapping. Like a read, it does not advance the operation counter.
+    ///
+    /// # Errors
+    /// `errno` if the request is planned to fail, or the power has failed.
+    pub(super) fn acquire(&mut self, target: FaultTarget, errno: Errno) -> io::Result<()> {
+        self.check_power()?;
+        if self.fails(target) { Err(errno.into()) } else { Ok(()) }
     }
 
     /// # Errors

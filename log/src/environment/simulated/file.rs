@@ -146,7 +146,7 @@ impl StorageFile for SimulatedFile {
 
     fn map(&self, len_bytes: u64) -> io::Result<Arc<dyn Mapping>> {
         let mut state = self.handle.machine.lock();
-        state.faults.check_power()?;
+        state.faults.acquire(FaultTarget::Map, Errno::NOMEM)?;
         Ok(Arc::new(SimulatedMapping::new(self.handle.reopen(&mut state), len_bytes)))
     }
 }

@@ -14,6 +14,7 @@ use super::faults::{CrashPoint, FaultTarget, Faults, Verdict, machine_is_down};
 use super::published::PublishedRanges;
 use super::rng::Rng;
 use super::scheduler::Scheduler;
+use crate::environment::MappingCache;
 
 /// If tasks are still ready after this many steps, the simulation reports a hang.
 const STEPS_MAX: u64 = 10_000_000;
@@ -24,6 +25,7 @@ pub(super) struct Machine {
     /// Locked for one request at a time, never while a task steps.
     state: Mutex<State>,
     pub(super) scheduler: Scheduler,
+    pub(super) mappings: MappingCache,
 }
 
 /// The machine state on which requests operate.
@@ -66,7 +68,7 @@ impl Machine {
             fault_rng: rng.fork(),
             trace: None,
         };
-        Self { state: Mutex::new(state), scheduler: Scheduler::new(rng) }
+        Self { state: Mutex::new(state), scheduler: Scheduler::new(rng), mappings: MappingCache::default() }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {

@@ -1,9 +1,11 @@
 //! The system calls of a simulated machine.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+
+use rustix::io::Errno;
 
 use super::SimulatedEnvironment;
 use super::faults::FaultTarget;
@@ -11,7 +13,9 @@ use super::file::SimulatedFile;
 use super::handle::Handle;
 use super::machine::{Machine, State};
 use super::scheduler::TaskId;
-use crate::environment::{Environment, FileLock, Filesystem, OpenMode, StorageFile, Task, TaskHandle};
+use crate::environment::{
+    Directory, Environment, FileLock, Filesystem, MappingCache, OpenMode, StorageFile, Task, TaskHandle,
+};
 
 impl Environment for SimulatedEnvironment {
     fn now_ms(&self) -> i64 {
@@ -34,7 +38,7 @@ impl Environment for SimulatedEnvironment {
 
     fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn StorageFile>> {
         let mut state = self.machine.lock();
-        state.faults.check_power()?;
+        state.faults.acquire(FaultTarget::Open, Errno::MFILE)?;
         let existing = match (state.disk.find(path), mode) {
             (Ok(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
             (Err(error), OpenMode::CreateNew | OpenMode::CreateEmpty) if error.kind() == io::ErrorKind::NotFound => {
@@ -94,13 +98,13 @@ impl Environment for SimulatedEnvironment {
         Ok(state.disk.directory(dir)?.names().map(str::to_owned).collect())
     }
 
-    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.machine.lock().perform_or(
-            FaultTarget::Sync,
-            || format!("sync directory {}", dir.display()),
-            |state| state.disk.sync_directory(dir),
-            |state| state.disk.fail_sync_directory(dir),
-        )
+    fn open_dir(&self, dir: &Path) -> io::Result<Box<dyn Directory>> {
+        self.machine.lock().faults.acquire(FaultTarget::Open, Errno::MFILE)?;
+        Ok(Box::new(SimulatedDirectory { machine: Arc::clone(&self.machine), path: dir.to_owned() }))
+    }
+
+    fn mapping_cache(&self) -> &MappingCache {
+        &self.machine.mappings
     }
 
     fn lock_file(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
@@ -142,6 +146,23 @@ impl Environment for SimulatedEnvironment {
         state.faults.check_power()?;
         state.disk.directory(dir)?;
         Ok(Arc::new(SimulatedFilesystem { machine: Arc::clone(&self.machine) }))
+    }
+}
+
+#[derive(Debug)]
+struct SimulatedDirectory {
+    machine: Arc<Machine>,
+    path: PathBuf,
+}
+
+impl Directory for SimulatedDirectory {
+    fn sync(&self) -> io::Result<()> {
+        self.machine.lock().perform_or(
+            FaultTarget::Sync,
+            || format!("sync directory {}", self.path.display()),
+            |state| state.disk.sync_directory(&self.path),
+            |state| state.disk.fail_sync_directory(&self.path),
+        )
     }
 }
 

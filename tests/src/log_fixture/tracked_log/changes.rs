@@ -33,7 +33,7 @@ impl TrackedLog {
             }
             // Only the first `appended` entries were written. The log may also have rolled segments before the disk
             // filled.
-            Err(AppendError::DiskFull { appended, .. }) => *appended,
+            Err(AppendError::DiskFull { appended, .. } | AppendError::Shortage { appended, .. }) => *appended,
             Err(AppendError::Chain { .. } | AppendError::ForeignFrame { .. } | AppendError::Frame { .. }) => {
                 panic!("refused: {outcome:?}")
             }
