@@ -267,8 +267,8 @@ impl Segment {
         *self.loaded_indexes() = LoadedIndexes::default();
     }
 
-    /// Drops the mapping after damage was found in it. The damage may be a page of zeros that stands in for one that was
-    /// unreadable only for a moment.
+    /// Drops the mapping after damage was found in it. The damage may be a page of zeros that stands in for one that
+    /// was unreadable only for a moment.
     pub(crate) fn doubt_mapping(&self) {
         self.mapping.discard();
     }

@@ -63,6 +63,7 @@
 mod address;
 pub(crate) mod apply;
 mod broker;
+mod changes;
 mod command;
 mod error;
 pub(crate) mod group;
@@ -73,6 +74,7 @@ pub(crate) mod placement;
 mod queue;
 mod reply;
 pub mod security;
+mod shared_map;
 mod state;
 pub(crate) mod state_machine;
 mod stored;

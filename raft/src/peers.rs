@@ -54,7 +54,7 @@ use tonic::transport::Channel;
 
 pub(crate) use self::address_book::AddressBook;
 use self::connector::is_refused;
-pub use self::connector::{Connector, Found, KnownBroker, PEER_MESSAGE_BYTES_MAX};
+pub use self::connector::{Connector, Found, KnownBroker, PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES};
 pub use self::discovery::Stranger;
 pub(crate) use self::groups::{Groups, Open};
 pub(crate) use self::network::GroupNetwork;

@@ -315,7 +315,7 @@ impl Replica {
         self.raft.client_write_ff(proposal, Some(answer)).await.map_err(|_| ProduceError::Stopped)?;
         let outcome = match select(outcome, Box::pin(self.log.stalls.began())).await {
             Either::Left((outcome, _)) => outcome.map_err(|_| ProduceError::Stopped)?,
-            Either::Right(((), _)) => return Err(ProduceError::DiskFull),
+            Either::Right(((), _)) => return Err(self.log.stalls.refusal()),
         };
         applied(outcome, &self.leadership)
     }
@@ -359,7 +359,7 @@ impl Replica {
     /// Returns the leadership state. Fails unless this replica leads, is ready for requests, and has free disk space.
     pub(crate) fn accepting(&self) -> Result<Leadership, ProduceError> {
         let leadership = self.serving()?;
-        if self.log.stalls.is_stalled() { Err(ProduceError::DiskFull) } else { Ok(leadership) }
+        if self.log.stalls.is_stalled() { Err(self.log.stalls.refusal()) } else { Ok(leadership) }
     }
 }
 

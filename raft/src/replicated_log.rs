@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
+use tidelog_log::environment::Shortage;
 use tidelog_log::{LogIdentity, LogReader};
 use tidelog_proto::batch::RecordBatch;
 use tidelog_proto::error_code::ErrorCode;
@@ -170,6 +171,9 @@ pub enum ProduceError {
     /// The disk is full. Batches that were already accepted keep waiting for free space.
     #[error("the disk is full; the partition accepts records again once space is free")]
     DiskFull,
+    /// The broker lacks file descriptors or memory. Batches that were already accepted keep waiting.
+    #[error("the broker is {0}; the partition accepts records again once that has passed")]
+    Shortage(Shortage),
     /// The replica failed, stopped or lost the leadership. Whether the batch is stored is unknown.
     #[error("the replica stopped or lost the leadership; the batch may or may not be stored")]
     Stopped,
@@ -188,6 +192,7 @@ impl ProduceError {
             Self::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
             Self::NoRecords => ErrorCode::InvalidTopic,
             Self::DiskFull => ErrorCode::DiskFull,
+            Self::Shortage(_) => ErrorCode::Overloaded,
             Self::Stopped => ErrorCode::StorageError,
         }
     }

@@ -212,6 +212,7 @@ impl Groups {
     async fn rebalance_groups(&self) {
         let (mut metadata, mut ticks) = (self.metadata.clone(), interval(TICK));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut planned_for = metadata.borrow().clone();
         let (mut balancing, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
         loop {
             let changed = self.sessions.lock().as_mut().map(Sessions::take_changed).unwrap_or_default();
@@ -225,14 +226,32 @@ impl Groups {
                 () = self.wake.notified() => {}
                 Some(group_id) = balancing.next() => drop(busy.remove(&group_id)),
                 Ok(()) = metadata.changed() => {
-                    metadata.borrow_and_update();
-                    self.sessions.lock().iter_mut().for_each(Sessions::schedule_all);
+                    let earlier = std::mem::replace(&mut planned_for, metadata.borrow_and_update().clone());
+                    self.schedule_affected(&earlier, &planned_for);
                 }
                 _ = ticks.tick() => {
                     self.sessions.lock().iter_mut().for_each(|sessions| sessions.note_expired(Instant::now()));
                 }
             }
             self.sessions.lock().iter_mut().for_each(|sessions| sessions.schedule_rebalance(later.clone()));
+        }
+    }
+
+    /// Schedules a rebalance of the groups whose assignment may depend on a change of the metadata.
+    fn schedule_affected(&self, earlier: &MetadataState, now: &MetadataState) {
+        let Some(topics) = rebalance::affected_topics(earlier, now) else {
+            return self.sessions.lock().iter_mut().for_each(Sessions::schedule_all);
+        };
+        if topics.is_empty() {
+            return;
+        }
+        let connected = self.sessions.lock().as_ref().map(Sessions::group_ids).unwrap_or_default();
+        let is_affected = |group_id: &GroupId| {
+            self.stored(group_id).is_some_and(|group| rebalance::subscribes(&group, &topics, &mut self.patterns.lock()))
+        };
+        let affected = connected.into_iter().filter(is_affected).collect();
+        if let Some(sessions) = self.sessions.lock().as_mut() {
+            sessions.schedule_rebalance(affected);
         }
     }
 

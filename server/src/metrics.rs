@@ -115,6 +115,8 @@ metrics! {
     cleaned_bytes: Counter = Counter::default(), "cleaned_bytes", "Bytes freed by retention and compaction";
     pub(crate) cleanups_failed: Counter = Counter::default(),
         "cleanups_failed", "Failed runs of retention or compaction of a partition; they are retried";
+    pub(crate) producer_states_evicted: Counter = Counter::default(), "producer_states_evicted",
+        "States of idempotent producers that this broker dropped as a leader, to keep within producer_states_max";
     pub(crate) alerts_delivered: Counter =
         Counter::default(), "alerts_delivered", "Fired and resolved alerts delivered to alert_webhook";
     pub(crate) alerts_undelivered: Counter = Counter::default(),

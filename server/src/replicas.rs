@@ -9,11 +9,13 @@
 //! - `metadata_voters`: the voters of the metadata group, and moves of partitions
 //! - `missing_replicas`: topics that get more replicas as brokers join
 //! - `preferred_leaders`: moves leadership to the preferred leaders
-//! - `maintenance`: checkpoints, retention, compaction, and detection of stalled disks
+//! - `maintenance`: checkpoints, and detection of stalled disks
+//! - `clean_up`: retention, compaction, and the limit on the state of idempotent producers
 //! - `scrub`: verifies sealed segments
 //! - `health`: under-replicated and offline partitions, for metrics and alerts
 
 pub(crate) mod append;
+mod clean_up;
 pub(crate) mod health;
 mod lifecycle;
 pub(crate) mod maintenance;

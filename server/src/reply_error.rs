@@ -48,6 +48,7 @@ pub(crate) fn produce_error(
             reply.offset_range = Some(offset_range(*log_start_offset, *high_watermark));
         }
         ProduceError::DiskFull => return disk_full(error.to_string()),
+        ProduceError::Shortage(_) => reply.retry_after_ms = Some(DISK_FULL_RETRY_MS),
         ProduceError::NoRecords | ProduceError::Stopped => {}
     }
     reply

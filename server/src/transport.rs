@@ -6,6 +6,7 @@ pub mod grpc;
 pub mod health;
 pub mod http;
 pub mod listener;
+mod peer_connection;
 pub(crate) mod raw_body;
 pub mod request_limits;
 mod rewound;

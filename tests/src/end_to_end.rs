@@ -1,6 +1,7 @@
 //! Tests of a broker and the client crate.
 
 mod administration;
+mod clean_up;
 mod closing;
 mod groups;
 mod queues;

@@ -2,12 +2,12 @@
 //!
 //! The kernel limits the number of mappings (`vm.max_map_count`), and keeps 2 MiB of page tables for each GiB that was
 //! read through one, until it is unmapped. So the cache owns the mappings, and segments refer to them weakly. Above a
-//! limit, it evicts mappings that were not used recently (the CLOCK algorithm). A hit takes no lock of the cache, and a
-//! reader that holds bytes of an evicted mapping keeps that mapping alive.
+//! limit, it evicts mappings that were not used recently (the second-chance algorithm). A hit takes no lock of the
+//! cache, and a reader that holds bytes of an evicted mapping keeps that mapping alive.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -27,17 +27,15 @@ const LIMITS: Weight = Weight { mappings: 8_000, bytes: 64 << 30 };
 
 /// The mappings of the segments that were read recently. Clones share the cache.
 #[derive(Clone)]
-pub struct MappingCache(Arc<Mutex<Clock>>);
+pub struct MappingCache(Arc<Mutex<Queue>>);
 
-struct Clock {
+struct Queue {
     limits: Weight,
     /// The sum of the weights in `entries`.
     used: Weight,
-    /// The entries by their tickets, which rise with each insertion.
+    /// The queue of entries, by [`Entry::ticket`].
     entries: BTreeMap<u64, (AnyEntry, Weight)>,
     next_ticket: u64,
-    /// The ticket at which the next search for a victim starts.
-    hand: u64,
     evictions: u64,
 }
 
@@ -46,8 +44,11 @@ type AnyEntry = Arc<Entry<dyn Send + Sync>>;
 /// A value in the cache.
 #[derive(Debug)]
 pub(crate) struct Entry<T: ?Sized> {
-    /// Set by each use, and cleared when the hand passes. It is only a hint, so its ordering is relaxed.
+    /// Set by each use, and cleared when the entry moves to the back of the queue. It is only a hint, so its ordering
+    /// is relaxed.
     is_used: AtomicBool,
+    /// The entry's place in the queue. Tickets are never reused. Accessed only under the cache's lock.
+    ticket: AtomicU64,
     pub(crate) value: T,
 }
 
@@ -55,23 +56,22 @@ pub(crate) struct Entry<T: ?Sized> {
 #[derive(Debug)]
 pub(crate) struct Cached<T> {
     cache: MappingCache,
-    ticket: u64,
     entry: Weak<Entry<T>>,
 }
 
 impl Default for MappingCache {
     fn default() -> Self {
         let (used, entries) = (Weight::default(), BTreeMap::new());
-        Self(Arc::new(Mutex::new(Clock { limits: LIMITS, used, entries, next_ticket: 0, hand: 0, evictions: 0 })))
+        Self(Arc::new(Mutex::new(Queue { limits: LIMITS, used, entries, next_ticket: 0, evictions: 0 })))
     }
 }
 
 impl MappingCache {
     /// Sets the limits of [`MappingCache::mappings`] and [`MappingCache::bytes`].
     pub fn set_limits(&self, mappings: u64, bytes: u64) {
-        let mut clock = self.0.lock();
-        clock.limits = Weight { mappings, bytes };
-        trim(clock);
+        let mut queue = self.0.lock();
+        queue.limits = Weight { mappings, bytes };
+        trim(queue);
     }
 
     /// Returns the number of cached mappings of sealed segments and their indexes.
@@ -94,14 +94,12 @@ impl MappingCache {
 
     /// Adds a value that holds `mappings` mappings. Also returns the entry itself, since it may be evicted at once.
     pub(crate) fn insert<T: Send + Sync + 'static>(&self, value: T, mappings: u64) -> (Cached<T>, Arc<Entry<T>>) {
-        let entry = Arc::new(Entry { is_used: AtomicBool::new(true), value });
-        let mut clock = self.0.lock();
-        let ticket = clock.next_ticket;
-        clock.next_ticket += 1;
-        clock.used.mappings += mappings;
-        clock.entries.insert(ticket, (Arc::clone(&entry) as AnyEntry, Weight { mappings, bytes: 0 }));
-        trim(clock);
-        (Cached { cache: self.clone(), ticket, entry: Arc::downgrade(&entry) }, entry)
+        let entry = Arc::new(Entry { is_used: AtomicBool::new(false), ticket: AtomicU64::new(0), value });
+        let mut queue = self.0.lock();
+        queue.used.mappings += mappings;
+        queue.push_back(Arc::clone(&entry) as AnyEntry, Weight { mappings, bytes: 0 });
+        trim(queue);
+        (Cached { cache: self.clone(), entry: Arc::downgrade(&entry) }, entry)
     }
 }
 
@@ -115,54 +113,66 @@ impl<T> Cached<T> {
 
     /// Raises the bytes that count for the entry to `bytes`. Returns `false` if the entry was evicted before.
     pub(crate) fn charge(&self, bytes: u64) -> bool {
-        let mut clock = self.cache.0.lock();
-        let Some((_, weight)) = clock.entries.get_mut(&self.ticket) else { return false };
+        let Some(entry) = self.entry.upgrade() else { return false };
+        let mut queue = self.cache.0.lock();
+        let Some((_, weight)) = queue.entries.get_mut(&entry.ticket.load(Ordering::Relaxed)) else { return false };
         let more = bytes.saturating_sub(weight.bytes);
         weight.bytes += more;
-        clock.used.bytes += more;
-        trim(clock);
+        queue.used.bytes += more;
+        trim(queue);
         true
     }
 }
 
 impl<T> Drop for Cached<T> {
     fn drop(&mut self) {
-        // Two statements, so that the lock is released before the file is unmapped.
-        let removed = self.cache.0.lock().remove(self.ticket);
-        drop(removed);
+        // `entry` outlives the lock, so the file is unmapped after the lock is released.
+        let Some(entry) = self.entry.upgrade() else { return };
+        let mut queue = self.cache.0.lock();
+        if let Some((_, weight)) = queue.entries.remove(&entry.ticket.load(Ordering::Relaxed)) {
+            queue.release(weight);
+        }
     }
 }
 
 /// Evicts entries until the cache is within its limits. Unmaps them after releasing the lock, as that can be slow.
-fn trim(mut clock: MutexGuard<'_, Clock>) {
-    let evicted: Vec<AnyEntry> = std::iter::from_fn(|| clock.evict()).collect();
-    drop(clock);
+fn trim(mut queue: MutexGuard<'_, Queue>) {
+    let evicted: Vec<AnyEntry> = std::iter::from_fn(|| queue.evict()).collect();
+    drop(queue);
     drop(evicted);
 }
 
-impl Clock {
+impl Queue {
     /// Removes an entry that counts towards an exceeded limit. Returns `None` if no limit is exceeded.
     fn evict(&mut self) -> Option<AnyEntry> {
         let (too_many, too_large) = (self.used.mappings > self.limits.mappings, self.used.bytes > self.limits.bytes);
         if !too_many && !too_large {
             return None;
         }
-        let round = self.entries.range(self.hand..).chain(self.entries.range(..self.hand));
-        let mut candidates =
-            round.filter(|(_, (_, weight))| (too_many && weight.mappings > 0) || (too_large && weight.bytes > 0));
-        let first = candidates.clone().next();
-        let unused = candidates.find(|(_, (entry, _))| !entry.is_used.swap(false, Ordering::Relaxed));
-        let ticket = *unused.or(first)?.0;
-        self.hand = ticket + 1;
-        self.evictions += 1;
-        self.remove(ticket)
+        // After one round, no entry gets another chance, so that busy readers cannot prolong the search.
+        let round = self.entries.len();
+        for turn in 0..2 * round {
+            let (_, (entry, weight)) = self.entries.pop_first()?;
+            let counts = (too_many && weight.mappings > 0) || (too_large && weight.bytes > 0);
+            if counts && (turn >= round || !entry.is_used.swap(false, Ordering::Relaxed)) {
+                self.evictions += 1;
+                self.release(weight);
+                return Some(entry);
+            }
+            self.push_back(entry, weight);
+        }
+        None
     }
 
-    fn remove(&mut self, ticket: u64) -> Option<AnyEntry> {
-        let (entry, weight) = self.entries.remove(&ticket)?;
+    fn push_back(&mut self, entry: AnyEntry, weight: Weight) {
+        entry.ticket.store(self.next_ticket, Ordering::Relaxed);
+        self.entries.insert(self.next_ticket, (entry, weight));
+        self.next_ticket += 1;
+    }
+
+    fn release(&mut self, weight: Weight) {
         self.used.mappings -= weight.mappings;
         self.used.bytes -= weight.bytes;
-        Some(entry)
     }
 }
 

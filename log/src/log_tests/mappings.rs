@@ -73,15 +73,15 @@ fn file_that_is_cut_short_while_mapped_does_not_end_the_process() {
         let path = log.reader.segments()[0].name.path(dir.path(), ending);
         OpenOptions::new().write(true).open(path).unwrap().set_len(4096).unwrap();
     };
-    assert_eq!(read_one(&log, 5000).unwrap(), [no_op(5000)]);
+    assert_eq!(read_one(&log, 4000).unwrap(), [no_op(4000)]);
     cut(crate::identity::OFFSET_INDEX_ENDING);
     for _ in 0..2 {
-        assert_eq!(read_one(&log, 5000).unwrap(), [no_op(5000)], "the index is rebuilt");
+        assert_eq!(read_one(&log, 4000).unwrap(), [no_op(4000)], "the index is rebuilt");
     }
     cut(crate::identity::LOG_ENDING);
     // The first read uses the old mapping, the second one a new mapping of the short file.
     for _ in 0..2 {
-        assert!(matches!(read_one(&log, 5000), Err(ReadError::Damaged(_))));
+        assert!(matches!(read_one(&log, 4000), Err(ReadError::Damaged(_))));
     }
     assert_eq!(read_one(&log, 5999).unwrap(), [no_op(5999)]);
 }

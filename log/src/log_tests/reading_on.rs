@@ -71,6 +71,7 @@ fn has_in_memory_is_false_if_the_read_continues_in_another_segment() {
     let machine = SimulatedEnvironment::new(1);
     let mut log = open_large(&machine);
     append_records(&mut log, 10);
+    sample_log::commit(&mut log).unwrap();
     let mut place = ReadPlace::at(Offset::new(0));
     assert!(!log.reader.has_in_memory(&place, 1), "its position is unknown");
     log.reader.read_on(&mut place, Offset::MAX, 1).unwrap();

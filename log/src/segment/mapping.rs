@@ -1,4 +1,5 @@
-//! The mapping of a segment file. It lives in the broker's [`MappingCache`], which is charged for the part that is read.
+//! The mapping of a segment file. It lives in the broker's [`MappingCache`], which is charged for the part that is
+//! read.
 
 use std::io;
 use std::ops::Range;

@@ -94,8 +94,8 @@ impl LogWriter {
         self.active.file.sync_data()
     }
 
-    /// Opens segment `number` for writing at the truncation point. Returns `None` if it is the active segment. A failure
-    /// can cost the segment its index files, which the next reader rebuilds.
+    /// Opens segment `number` for writing at the truncation point. Returns `None` if it is the active segment. A
+    /// failure can cost the segment its index files, which the next reader rebuilds.
     fn reopen(&self, number: usize, cut: &Cut) -> io::Result<Option<ActiveSegment>> {
         let segment = &self.segments[number];
         if segment.summary.is_none() {

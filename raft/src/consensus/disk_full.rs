@@ -1,7 +1,8 @@
-//! Keeps a group alive while its disk is full: appends wait, in order, until there is space again.
+//! Keeps a group alive while its disk is full, or the broker lacks descriptors or memory: appends wait, in order, until
+//! that has passed.
 //!
 //! Otherwise openraft would stop the group at the first failed append, and even stored records would become unreadable.
-//! Changing the log start offset writes a small file, so it waits for space too.
+//! Truncations, resets and changes of the log start offset write small files, so they wait too.
 
 use std::fmt;
 use std::io;
@@ -10,12 +11,18 @@ use std::time::Duration;
 
 use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
+use tidelog_log::environment::Shortage;
+use tidelog_log::{LogWriter, WriteError};
+use tidelog_proto::ids::RaftIndex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::consensus::replica_log::ReplicaLog;
+use crate::consensus::storage_requests::ask_writer;
 use crate::consensus::type_config::TypeConfig;
+use crate::replicated_log::ProduceError;
 
-/// The interval between attempts to write to a full disk.
+/// The interval between attempts to write to a full disk, or to get a descriptor or a mapping.
 pub(super) const RETRY: Duration = Duration::from_millis(500);
 
 /// Holds one group's appends while they wait for disk space, and makes the group reject new proposals meanwhile.
@@ -24,6 +31,8 @@ pub(crate) struct DiskFullGate {
     /// How many things are waiting for disk space; new proposals are rejected while this is above zero. All waiting
     /// appends together count as one, and each waiting change of the log start offset counts as one more.
     reasons: watch::Sender<usize>,
+    /// What the latest attempt lacked; `None` for disk space.
+    shortage: Mutex<Option<Shortage>>,
     /// Set to `true` once, when the group closes: nothing waits for space after that.
     closing: watch::Sender<bool>,
 }
@@ -38,7 +47,7 @@ pub(super) struct Waiting {
 
 /// Makes the group reject new proposals for as long as this guard exists.
 #[derive(Debug)]
-pub(crate) struct GateGuard<'a>(&'a DiskFullGate);
+struct GateGuard<'a>(&'a DiskFullGate);
 
 impl Drop for GateGuard<'_> {
     fn drop(&mut self) {
@@ -61,12 +70,27 @@ impl fmt::Debug for DiskFullGate {
 
 impl DiskFullGate {
     pub(crate) fn new() -> Self {
-        Self { waiting: Mutex::default(), reasons: watch::Sender::new(0), closing: watch::Sender::new(false) }
+        Self {
+            waiting: Mutex::default(),
+            shortage: Mutex::default(),
+            reasons: watch::Sender::new(0),
+            closing: watch::Sender::new(false),
+        }
     }
 
     /// Checks whether new proposals are rejected for lack of space.
     pub(crate) fn is_stalled(&self) -> bool {
         *self.reasons.borrow() > 0
+    }
+
+    /// Returns the error with which proposals are rejected while the group is stalled.
+    pub(crate) fn refusal(&self) -> ProduceError {
+        self.shortage.lock().map_or(ProduceError::DiskFull, ProduceError::Shortage)
+    }
+
+    /// Records what an attempt lacked; `None` for disk space.
+    pub(super) fn note_cause(&self, shortage: Option<Shortage>) {
+        *self.shortage.lock() = shortage;
     }
 
     /// Waits until some operation is blocked by a full disk.
@@ -82,7 +106,7 @@ impl DiskFullGate {
     }
 
     /// Rejects new proposals until the guard is dropped.
-    pub(crate) fn stall(&self) -> GateGuard<'_> {
+    fn stall(&self) -> GateGuard<'_> {
         self.reasons.send_modify(|reasons| *reasons += 1);
         GateGuard(self)
     }
@@ -158,6 +182,47 @@ impl DiskFullGate {
         if mem::replace(&mut waiting.is_stalled, is_stalled) != is_stalled {
             let count = |reasons: &mut usize| if is_stalled { *reasons += 1 } else { *reasons -= 1 };
             self.reasons.send_modify(count);
+        }
+    }
+}
+
+impl ReplicaLog {
+    /// Runs `work` with the log writer. While it fails on a full disk or for a shortage, rejects new proposals and
+    /// repeats it.
+    ///
+    /// # Errors
+    /// Any other error of `work`, or the group is closing.
+    pub(crate) async fn write_with_retries(
+        &self,
+        work: impl Fn(&mut LogWriter) -> Result<(), WriteError> + Copy + Send + 'static,
+    ) -> io::Result<()> {
+        let mut stalled = None;
+        loop {
+            let (shortage, error) = match ask_writer(&self.handle, work).await? {
+                Err(error @ WriteError::DiskFull { .. }) => (None, error),
+                Err(error @ WriteError::Shortage { shortage, .. }) => (Some(shortage), error),
+                outcome => return outcome.map_err(io::Error::other),
+            };
+            self.stalls.note_cause(shortage);
+            if stalled.is_none() {
+                tracing::error!(partition = %self.identity, %error, "partition paused");
+                stalled = Some(self.stalls.stall());
+            }
+            self.stalls.pause().await?;
+        }
+    }
+
+    /// Marks the entries below `end` as committed. That may read the log, so it waits while descriptors or mappings are
+    /// short.
+    ///
+    /// # Errors
+    /// The log is unreadable, or the group is closing.
+    pub(crate) async fn advance_committed(&self, end: RaftIndex) -> io::Result<()> {
+        loop {
+            match self.reader.advance_committed(end) {
+                Err(error) if error.shortage().is_some() => self.stalls.pause().await?,
+                outcome => return outcome.map_err(io::Error::other),
+            }
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::consensus::membership::{Membership, MembershipError, decode_membershi
 use crate::consensus::type_config::{CommittedLeaderId, LogId};
 use crate::partition::batch_observer::BatchObserver;
 use crate::partition::fence::{Fence, Ticket};
+use crate::partition::producer_state::Trim;
 use crate::replica_id::ReplicaId;
 
 /// A proposal to a group.
@@ -26,6 +27,8 @@ pub(crate) enum Proposal {
     LogStart(Offset),
     /// An empty entry that seals the active segment, so that retention and compaction can process that segment.
     Seal,
+    /// An entry without records that drops the state of idempotent producers.
+    Trim(Trim),
     /// A command to the group's state machine.
     Command(Bytes),
     /// A change to the delivery state of a queue, and the term in which the leader decided it. If the term has changed
@@ -170,6 +173,7 @@ fn frame_new(
             (internal(FrameType::Membership, &encode_membership(&membership))?, Some(membership))
         }
         Payload::Proposal(Proposal::Seal) => (internal(FrameType::NoOp, SEAL_PAYLOAD)?, None),
+        Payload::Proposal(Proposal::Trim(trim)) => (internal(FrameType::NoOp, &trim.encode())?, None),
         Payload::Proposal(Proposal::Command(bytes)) => (internal(FrameType::CoordinatorCommand, &bytes)?, None),
         Payload::Proposal(Proposal::QueueChange(bytes, _)) => (internal(FrameType::QueueChange, &bytes)?, None),
         Payload::Proposal(Proposal::LogStart(offset)) => {
@@ -270,6 +274,7 @@ impl fmt::Display for Proposal {
             Self::Batch(batch, _, _) => write!(f, "batch of {} bytes", batch.bytes().len()),
             Self::LogStart(offset) => write!(f, "log start {offset}"),
             Self::Seal => f.write_str("seal"),
+            Self::Trim(trim) => write!(f, "trim to {} producers", trim.producers_kept),
             Self::Command(bytes) => write!(f, "command of {} bytes", bytes.len()),
             Self::QueueChange(bytes, _) => write!(f, "queue change of {} bytes", bytes.len()),
             Self::NoOp => f.write_str("no-op"),

@@ -19,7 +19,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
 use tidelog_log::environment::Environment;
 use tidelog_log::storage::{Append, Durability, Request};
-use tidelog_log::{AppendError, ReadError, SegmentName, WriteError};
+use tidelog_log::{AppendError, ReadError, SegmentName};
 use tidelog_proto::frame::Frame;
 use tidelog_proto::ids::{Offset, RaftIndex, RaftTerm};
 use tokio::runtime::Handle;
@@ -29,7 +29,7 @@ use crate::blocking;
 use crate::consensus::disk_full::Stalled;
 use crate::consensus::entry::{LogEntry, Place};
 use crate::consensus::replica_log::ReplicaLog;
-use crate::consensus::storage_requests::{submit, with_writer};
+use crate::consensus::storage_requests::{ask_writer, submit};
 use crate::consensus::type_config::{CommittedLeaderId, LogId, TypeConfig, Vote};
 use crate::journal::hard_state::{self, HardStates, PurgeMark};
 use crate::journal::{JournalHandle, SaveError};
@@ -154,7 +154,7 @@ impl LogStore {
         let next_offset = self.shared.log.restart_offset(next_index).unwrap_or(self.end.next_offset);
         let start = SegmentName { base_offset: next_offset, base_index: RaftIndex::new(next_index) };
         self.shared.log.tail.lock().cut(0);
-        with_writer(&self.shared.log.handle, move |writer| writer.reset_to(start)).await?;
+        self.shared.log.write_with_retries(move |writer| writer.reset_to(start)).await?;
         self.shared.log.hold_beginning(None);
         self.shared.log.note_end(next_index);
         self.shared.durable_end.store(next_index, Ordering::Release);
@@ -270,7 +270,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             end.note(&self.shared.read_at(from - 1).await?);
         }
         self.shared.log.tail.lock().cut(from);
-        with_writer(&self.shared.log.handle, move |writer| writer.truncate_suffix(RaftIndex::new(from))).await?;
+        self.shared.log.write_with_retries(move |writer| writer.truncate_suffix(RaftIndex::new(from))).await?;
         // Lower `durable_end` only after the truncation: until then, appends above `from` may still complete.
         self.shared.durable_end.fetch_min(from, Ordering::AcqRel);
         self.shared.log.note_end(from);
@@ -291,21 +291,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.shared.log.note_replaced();
             return Ok(());
         }
-        let reader = self.shared.log.reader.clone();
-        with_writer(&self.shared.log.handle, move |writer| {
-            let start = RaftIndex::new(start);
-            // Mark the purged entries as committed first, because the log deletes only committed entries. That is safe:
-            // openraft never purges an uncommitted entry.
-            let committed = reader.advance_committed(start);
-            committed.map_err(io::Error::other)?;
-            match writer.advance_start(Offset::new(0), start) {
-                // A full disk is harmless here: the journal has already recorded the purge, and the next purge deletes
-                // the segments.
-                Err(WriteError::DiskFull { .. }) => Ok(()),
-                advanced => advanced.map_err(io::Error::other),
-            }
-        })
-        .await?;
+        // Wait for the appends in flight. Then mark the purged entries as committed, because the log deletes only
+        // committed entries. That is safe: openraft never purges an uncommitted entry.
+        ask_writer(&self.shared.log.handle, |_| ()).await?;
+        self.shared.log.advance_committed(RaftIndex::new(start)).await?;
+        self.shared.delete_purged(RaftIndex::new(start)).await?;
         self.shared.log.note_replaced();
         Ok(())
     }
@@ -370,6 +360,7 @@ impl SharedStore {
             match blocking(move || shared.read_from_disk(from, to, bytes_max)).await? {
                 // Wait for the repair and then retry, because returning an error would make openraft stop the group.
                 Err(error) if is_damage(&error) && self.log.repair.ended().await => {}
+                Err(error) if is_shortage(&error) => self.log.stalls.pause().await?,
                 read => return read,
             }
         }
@@ -422,6 +413,11 @@ impl fmt::Debug for SharedStore {
 pub(crate) fn is_damage(error: &io::Error) -> bool {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<ReadError>());
     matches!(inner, Some(ReadError::Damaged(damage)) if !damage.fault.is_of_later_release())
+}
+
+/// Checks whether a read failed for lack of a descriptor or a mapping.
+fn is_shortage(error: &io::Error) -> bool {
+    error.get_ref().and_then(|inner| inner.downcast_ref::<ReadError>()?.shortage()).is_some()
 }
 
 type Saved = Result<(), SaveError>;

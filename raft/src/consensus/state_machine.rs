@@ -117,7 +117,12 @@ impl GroupState {
     async fn apply_one(&mut self, entry: &LogEntry, index: RaftIndex) -> io::Result<Outcome> {
         let frame = entry.frame().ok_or(io::ErrorKind::InvalidData)?;
         match frame.frame_type() {
-            FrameType::NoOp => self.begun_term = Some(frame.stamp().term),
+            FrameType::NoOp => {
+                self.begun_term = Some(frame.stamp().term);
+                if let Machine::Data(machine) = &self.machine {
+                    machine.apply_no_op(frame);
+                }
+            }
             FrameType::Membership => {
                 let membership = entry.get_membership().ok_or(io::ErrorKind::InvalidData)?;
                 self.membership = StoredMembership::new(Some(entry.log_id()), membership);
@@ -128,7 +133,7 @@ impl GroupState {
                 if !self.log.written(index).await {
                     return Ok(Outcome::None);
                 }
-                self.log.reader.advance_committed(index).map_err(io::Error::other)?;
+                self.log.advance_committed(index).await?;
                 return self.machine.apply(frame).await;
             }
             FrameType::Data | FrameType::TransactionMarker | FrameType::CoordinatorCommand | FrameType::QueueChange => {
@@ -146,7 +151,7 @@ impl GroupState {
         if !self.log.written(RaftIndex::new(applied.index() + 1)).await {
             return Ok(());
         }
-        self.log.reader.advance_committed(RaftIndex::new(applied.index() + 1)).map_err(io::Error::other)?;
+        self.log.advance_committed(RaftIndex::new(applied.index() + 1)).await?;
         self.machine.publish(RaftIndex::new(applied.index()));
         // Without followers, nothing reads applied entries from the cache.
         if self.membership.nodes().nth(1).is_none() {

@@ -4,8 +4,8 @@ use tidelog_log::environment::Environment;
 use tidelog_log::environment::simulated::SimulatedEnvironment;
 use tidelog_log::storage::Durability;
 use tidelog_log::{CleanupPolicy, LogConfig};
-use tidelog_proto::batch::DecodeLimits;
-use tidelog_proto::ids::{Offset, RaftIndex};
+use tidelog_proto::batch::{DecodeLimits, ProducerStamp};
+use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence};
 
 use crate::partition::full_disk_tests::start;
 use crate::partition::group::Group;
@@ -170,4 +170,52 @@ async fn retention_resumes_after_a_clock_that_was_ahead_is_corrected() {
     assert!(kept.iter().any(|value| value == "150"), "{kept:?}");
     assert!(!kept.iter().any(|value| ["before", "ahead", "after", "30"].contains(&value.as_str())), "{kept:?}");
     assert!(group.reader().end_index() < RaftIndex::new(60), "{}", group.reader().end_index());
+}
+
+/// Sends the first batch of a producer, and returns whether it counted as a duplicate.
+async fn is_repeat(group: &Group, producer: u64) -> bool {
+    let (id, epoch) = (ProducerId::new(producer), ProducerEpoch::new(0));
+    let stamp = ProducerStamp { id, epoch, base_sequence: Some(Sequence::new(0)) };
+    append(group, batch(&["x"], Some(stamp))).await.expect("the append succeeds").is_duplicate
+}
+
+#[tokio::test]
+async fn trim_drops_the_oldest_producers_and_a_replay_agrees() {
+    let (machine, host, group) = start(SimulatedEnvironment::new(7)).await;
+    group.set_config(LogConfig::default(), Durability::Synced).await.expect("the config is valid");
+    for producer in 0..5 {
+        assert!(!is_repeat(&group, producer).await);
+    }
+    assert_eq!(group.trim_producers(2, machine.machine.now_ms()).await, Ok(3));
+    assert_eq!(group.producer_count(), 2);
+
+    drop((group, host));
+    let (_machine, _host, group) = start(machine.machine.crash(1)).await;
+    assert_eq!(group.producer_count(), 2);
+    assert!(is_repeat(&group, 3).await && is_repeat(&group, 4).await && !is_repeat(&group, 2).await);
+}
+
+/// Regression: only a later batch expired producers, so an idle partition kept them forever.
+#[tokio::test]
+async fn idle_partition_expires_its_producers_once() {
+    let (machine, _host, group) = start(SimulatedEnvironment::new(8)).await;
+    assert!(!is_repeat(&group, 1).await);
+    let (written_ms, end_index) = (machine.machine.now_ms(), group.reader().end_index());
+    for (hours, producers, entries) in [(23, 1, 0), (26, 0, 1), (99, 0, 1)] {
+        machine.machine.set_now_ms(written_ms + hours * HOUR_MS);
+        assert_eq!(group.trim_producers(usize::MAX, machine.machine.now_ms()).await, Ok(0));
+        assert_eq!((group.producer_count(), group.reader().end_index()), (producers, end_index + entries));
+    }
+}
+
+/// Regression: every run listed the snapshots of every partition and queued a request for its writer.
+#[tokio::test]
+async fn clean_up_with_nothing_to_do_waits_for_no_other_thread() {
+    let (machine, _host, group) = start(SimulatedEnvironment::new(9)).await;
+    for _ in 0..5 {
+        append(&group, batch(&["x".repeat(600).as_str()], None)).await.expect("the append succeeds");
+    }
+    let (config, now_ms) = (hourly(), machine.machine.now_ms());
+    let run = group.clean_up(&config, now_ms, DecodeLimits::DEFAULT, crate::Hold::default());
+    assert!(matches!(futures_util::FutureExt::now_or_never(run), Some(Ok(()))));
 }

@@ -52,7 +52,11 @@ impl MetadataState {
     /// If `index` is not above the index of the last change: entries are applied once and in order.
     pub fn apply(&mut self, index: RaftIndex, command: &MetadataCommand) -> Result<MetadataOutcome, MetadataError> {
         assert!(index > self.metadata_version, "entry {index} is applied after entry {}", self.metadata_version);
+        let before = Arc::clone(&self.topics);
         let outcome = self.change(command)?;
+        if !Arc::ptr_eq(&before, &self.topics) {
+            self.update_totals(&before);
+        }
         if outcome != MetadataOutcome::Unchanged {
             self.metadata_version = index;
         }

@@ -42,7 +42,7 @@ impl MetadataState {
     /// replicas.
     #[must_use]
     pub fn broker_loads(&self) -> Vec<BrokerLoad> {
-        self.broker_loads_of(self.topics.values())
+        self.loads_from(&self.totals.loads)
     }
 
     /// Like [`MetadataState::broker_loads`], but counts only these topics. Further partitions of a topic are placed by
@@ -57,6 +57,11 @@ impl MetadataState {
                 *leaders += usize::from(position == 0);
             }
         }
+        self.loads_from(&counts)
+    }
+
+    /// Returns the load of every registered broker, given the replicas and the preferred leaderships of each.
+    fn loads_from(&self, counts: &BTreeMap<BrokerId, (usize, usize)>) -> Vec<BrokerLoad> {
         let load = |(broker_id, broker): (BrokerId, &super::Broker)| {
             let (replicas, leaders) = counts.get(&broker_id).copied().unwrap_or_default();
             BrokerLoad { broker_id, rack: broker.rack.clone(), replicas, leaders }

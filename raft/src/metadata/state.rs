@@ -8,15 +8,17 @@ use tidelog_proto::api::TopicSelector;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, ProducerId, RaftIndex, TopicId, TopicName};
 
+use super::changes::Totals;
 use super::security::Security;
+use super::shared_map::SharedMap;
 use super::{Broker, ClusterId, ClusterVersion, DeletedTopic, DirectoryId, MetadataError, Queue, RemovedBroker, Topic};
 use crate::queues::QueueNumber;
 use crate::replica_id::ReplicaId;
 
 /// The metadata of a cluster, as of the last applied command.
 ///
-/// Clones share their contents. A later change copies only the map that it modifies, so a clone is a cheap immutable
-/// snapshot.
+/// Clones share their contents. A later change copies only the part of a map that it modifies, so a clone is a cheap
+/// immutable snapshot. A topic keeps its `Arc` until a command changes that topic or a snapshot is installed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetadataState {
     /// Raft index of the last entry that changed the metadata; 0 if none has yet.
@@ -28,10 +30,11 @@ pub struct MetadataState {
     pub(super) removed: Arc<BTreeMap<BrokerId, RemovedBroker>>,
     /// Data directories that were replaced. No broker may register with one of them again.
     pub(super) given_up: Arc<BTreeSet<DirectoryId>>,
-    pub(super) topics: Arc<BTreeMap<TopicId, Arc<Topic>>>,
+    pub(super) topics: Arc<SharedMap<TopicId, Arc<Topic>>>,
     /// Topic IDs by name.
-    pub(super) names: Arc<BTreeMap<TopicName, TopicId>>,
-    pub(super) deleted: Arc<BTreeMap<TopicId, DeletedTopic>>,
+    pub(super) names: Arc<SharedMap<TopicName, TopicId>>,
+    pub(super) deleted: Arc<SharedMap<TopicId, DeletedTopic>>,
+    pub(super) totals: Arc<Totals>,
     /// Number of partitions in all topics.
     pub(super) partition_count: usize,
     /// First producer ID that is not allocated.
@@ -82,6 +85,7 @@ impl MetadataState {
             topics: Arc::default(),
             names: Arc::default(),
             deleted: Arc::default(),
+            totals: Arc::default(),
             partition_count: 0,
             next_producer_id: ProducerId::new(0),
             queues: Arc::default(),

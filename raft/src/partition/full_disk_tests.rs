@@ -7,7 +7,8 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use tidelog_log::LogConfig;
-use tidelog_log::environment::simulated::SimulatedEnvironment;
+use tidelog_log::environment::Shortage;
+use tidelog_log::environment::simulated::{FaultTarget, SimulatedEnvironment};
 use tidelog_proto::ids::Offset;
 
 use crate::host::{Host, HostConfig};
@@ -119,6 +120,24 @@ async fn full_disk_delays_appends_in_order_while_reads_continue() {
     drop((group, host));
     let (_machine, _host, group) = start(machine.machine.crash(2)).await;
     assert_eq!(values(&group), all);
+}
+
+/// Regression test: a roll without a free descriptor stopped the group until the broker was restarted.
+#[tokio::test]
+async fn lack_of_descriptors_delays_appends_until_it_has_passed() {
+    let (machine, _host, group) = start(SimulatedEnvironment::new(6)).await;
+    machine.machine.fail(FaultTarget::Open, 0..u64::MAX);
+    let refused = tokio::time::timeout(PATIENCE, append_until_refused(&group, 0)).await;
+    let (pending, error) = refused.expect("a roll fails");
+    assert_eq!(error, ProduceError::Shortage(Shortage::Descriptors));
+
+    machine.machine.clear_faults();
+    let accepted = pending.len();
+    for (number, one) in (0..).zip(pending) {
+        let appended = tokio::time::timeout(PATIENCE, one).await.expect("the group resumes");
+        assert_eq!(appended.map(|at| at.base_offset.get()), Ok(number));
+    }
+    assert_eq!(values(&group), (0..accepted).map(value).collect::<Vec<_>>());
 }
 
 #[tokio::test]

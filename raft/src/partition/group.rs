@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
@@ -11,13 +12,12 @@ use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::ClientWriteResult;
 use tidelog_log::storage::{Durability, Request};
-use tidelog_log::{CompactionError, LogConfig, LogIdentity, LogReader, LogWriter};
-use tidelog_proto::batch::{DecodeLimits, RecordBatch};
+use tidelog_log::{LogConfig, LogIdentity, LogReader};
+use tidelog_proto::batch::RecordBatch;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, RaftTerm};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use crate::blocking;
 use crate::consensus::apply_result::Outcome;
 use crate::consensus::entry::Proposal;
 use crate::consensus::repair_state::Health;
@@ -25,7 +25,7 @@ use crate::consensus::replica_log::ReplicaLog;
 use crate::consensus::responder::WriteResponder;
 use crate::consensus::state_machine::RaftHandle;
 use crate::consensus::state_machine::kind::Machine;
-use crate::consensus::storage_requests::{ask_writer, end_log, with_writer};
+use crate::consensus::storage_requests::{end_log, with_writer};
 use crate::consensus::type_config::TypeConfig;
 use crate::coordinator::CoordinatorState;
 use crate::coordinator::handle::Coordinator;
@@ -38,13 +38,15 @@ use crate::partition::state_machine::DataMachine;
 use crate::replica::health::GroupHealth;
 use crate::replica::leadership_transfer::TransferError;
 use crate::replica::reconfiguration::{MembershipChangeError, Reconfiguration};
-use crate::replica::{OpenGroupError, Release, Replica, ReplicaParts, applied};
+use crate::replica::{OpenGroupError, Replica, ReplicaParts, applied};
 use crate::replica_id::ReplicaId;
 use crate::replicated_log::{AppendedBatch, Leadership, Pending, ProduceError, ReplicatedLog};
 use crate::snapshot::format::{DataContent, StateContent};
 
+mod clean_up;
 mod delivery_state;
 
+pub use clean_up::CleanUpError;
 pub use delivery_state::Hold;
 
 /// Maximum number of batches that have passed the sequence check but are not yet proposed to Raft. A longer queue
@@ -71,6 +73,9 @@ pub struct Group {
     /// The consumer groups, if the partition stores them.
     coordinator: Option<Coordinator>,
     proposals: mpsc::Sender<Proposed>,
+    /// The Raft start index at which retention last removed old snapshots. It only saves work, so its ordering is
+    /// relaxed.
+    released_to: AtomicU64,
 }
 
 struct Proposed {
@@ -107,7 +112,7 @@ impl Group {
         let coordinator = groups.map(|groups| Coordinator::new(groups, &replica));
         let (proposals, queue) = mpsc::channel(PROPOSALS_MAX);
         tokio::spawn(propose_in_order(replica.raft.clone(), queue));
-        Ok(Self { replica, partition, coordinator, proposals })
+        Ok(Self { replica, partition, coordinator, proposals, released_to: AtomicU64::new(0) })
     }
 
     /// Returns the consumer groups of the partition; `None` if it stores records.
@@ -237,83 +242,6 @@ impl Group {
             Ok(if is_complete { members } else { Reconfiguration::InProgress })
         }
         .boxed()
-    }
-
-    /// Applies retention and compaction to this replica, and waits until that is done. A leader also raises the log
-    /// start offset as `config` demands, and seals the active segment if its records are due for deletion or
-    /// compaction.
-    ///
-    /// # Errors
-    /// The group or the log has stopped, or a file operation failed.
-    pub fn clean_up<'a>(
-        &'a self,
-        config: &'a LogConfig,
-        now_ms: i64,
-        limits: DecodeLimits,
-        hold: Hold,
-    ) -> BoxFuture<'a, Result<(), CleanUpError>> {
-        async move {
-            if self.coordinator.is_some() {
-                // A coordinator's log has no retention. Instead, entries are deleted once a snapshot covers them.
-                return self.replica.release_segments(Release::Applied, None).await.map_err(CleanUpError::Io);
-            }
-            if self.replica.accepting().is_ok() {
-                self.retain(config, now_ms, hold).await?;
-            }
-            let compacts = config.cleanup_policy.compacts();
-            let release = if compacts { Release::Applied } else { Release::BelowLogStart };
-            self.replica.release_segments(release, hold.index).await.map_err(CleanUpError::Io)?;
-            if compacts { self.compact(now_ms, limits).await } else { Ok(()) }
-        }
-        .boxed()
-    }
-
-    /// Raises the log start offset as retention demands, and seals the active segment if its records are due for
-    /// deletion or compaction.
-    async fn retain(&self, config: &LogConfig, now_ms: i64, hold: Hold) -> Result<(), CleanUpError> {
-        let (reader, retained) = (self.replica.log.reader.clone(), config.clone());
-        let look = move || (reader.retention_start(&retained, now_ms), reader.active_segment(now_ms));
-        let (start, active) = blocking(look).await.map_err(CleanUpError::Io)?;
-        let start =
-            start.map(|start| start.min(*self.partition.high_watermark.borrow()).min(hold.offset.unwrap_or(start)));
-        if let Some(start) = start.filter(|start| *start > self.replica.log.reader.log_start_offset()) {
-            self.move_start(start).await.map_err(CleanUpError::Retention)?;
-        }
-        if active.is_due(self.replica.log.reader.log_start_offset(), config, now_ms) {
-            self.seal().await.map_err(CleanUpError::Retention)?;
-        }
-        Ok(())
-    }
-
-    async fn move_start(&self, offset: Offset) -> Result<Offset, ProduceError> {
-        match self.replica.propose(Proposal::LogStart(offset)).await?.outcome {
-            Outcome::LogStart(start) => Ok(start),
-            _ => Err(ProduceError::Stopped),
-        }
-    }
-
-    /// Seals the active segment on every replica. Waits until this replica has persisted the snapshot that covers the
-    /// segment, because the segment cannot be deleted earlier.
-    async fn seal(&self) -> Result<(), ProduceError> {
-        self.replica.propose(Proposal::Seal).await?;
-        let written = self.replica.raft.with_state_machine(|state| state.wait_until_written().boxed()).await;
-        written.map_err(|_| ProduceError::Stopped)
-    }
-
-    /// Runs one round of compaction, if one is due.
-    async fn compact(&self, now_ms: i64, limits: DecodeLimits) -> Result<(), CleanUpError> {
-        let handle = &self.replica.log.handle;
-        let plan = ask_writer(handle, move |writer| writer.plan_compaction(now_ms, limits)).await;
-        let Some(plan) = plan.map_err(CleanUpError::Io)? else { return Ok(()) };
-        let compaction = blocking(move || plan.run()).await.map_err(CleanUpError::Io)?;
-        let compaction = compaction.map_err(|error| {
-            if let CompactionError::Damaged(damage) = &error {
-                self.replica.log.reader.report_damage(damage);
-            }
-            CleanUpError::Compaction(error)
-        })?;
-        let install = move |writer: &mut LogWriter| writer.install_compaction(compaction).map(drop);
-        with_writer(handle, install).await.map_err(CleanUpError::Io)
     }
 
     /// Creates the responder that reports the outcome of a batch.
@@ -458,20 +386,6 @@ impl fmt::Debug for Group {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Group").field("identity", &self.replica.log.identity).finish_non_exhaustive()
     }
-}
-
-/// Retention or compaction failed. Steps that were completed stay in effect.
-#[derive(Debug, thiserror::Error)]
-pub enum CleanUpError {
-    /// The log start offset could not be raised.
-    #[error("cannot raise the log start offset: {0}")]
-    Retention(ProduceError),
-    /// Segments could not be compacted.
-    #[error("cannot compact segments: {0}")]
-    Compaction(CompactionError),
-    /// A file operation failed, or the group has stopped.
-    #[error("{0}")]
-    Io(io::Error),
 }
 
 /// Proposes batches one after the other, which keeps their order.

@@ -1,7 +1,8 @@
 //! The state of a partition's idempotent producers. It ensures that each batch is appended exactly once and in order.
 //!
 //! The state depends only on committed entries, so it is the same on every replica, even after a replay, a snapshot or
-//! a truncation. Producers expire by the append times in the log, never by the local clock.
+//! a truncation. Producers expire by the append times in the log, never by the local clock. To expire those
+//! of an idle partition, or to keep within its broker's limit, the leader appends a [`Trim`].
 //!
 //! Source: KIP-98; Kafka's `ProducerStateManager`.
 
@@ -41,6 +42,27 @@ pub struct Producers {
     by_id: HashMap<ProducerId, Producer>,
     /// The producers in `by_id`, keyed by the Raft index of their last batch, so the least recently active comes first.
     by_last_index: BTreeMap<RaftIndex, ProducerId>,
+}
+
+/// An entry that makes every replica drop the expired producers, and then the least recently active ones. It is stored
+/// as the payload of a no-op: `"trim" | producers_kept u32`, little-endian.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Trim {
+    /// How many producers remain at most.
+    pub(crate) producers_kept: u32,
+}
+
+impl Trim {
+    const TAG: &[u8] = b"trim";
+
+    pub(crate) fn encode(self) -> Vec<u8> {
+        [Self::TAG, &self.producers_kept.to_le_bytes()].concat()
+    }
+
+    /// Returns `None` for the payload of any other no-op.
+    pub(crate) fn decode(payload: &[u8]) -> Option<Self> {
+        Some(Self { producers_kept: u32::from_le_bytes(payload.strip_prefix(Self::TAG)?.try_into().ok()?) })
+    }
 }
 
 /// The state of one producer.
@@ -176,6 +198,29 @@ impl Producers {
         if self.by_id.len() > self.config.producers_max {
             self.forget_first();
         }
+    }
+
+    /// Applies a committed [`Trim`], and releases the memory of the dropped producers.
+    pub(crate) fn trim(&mut self, trim: Trim, append_time_ms: i64) {
+        self.forget_before(append_time_ms);
+        while self.by_id.len() > trim.producers_kept as usize {
+            self.forget_first();
+        }
+        self.by_id.shrink_to(2 * self.by_id.len());
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// Returns whether a producer has been expired for a twentieth of the expiration time at `now_ms`. The margin lets
+    /// one [`Trim`] expire many producers, and spares it on a partition whose batches expire them.
+    pub(crate) fn has_long_expired(&self, now_ms: i64) -> bool {
+        let expiration_ms = self.config.producer_id_expiration_ms;
+        self.iter().next().is_some_and(|(_, first)| {
+            let age_ms = u64::try_from(now_ms.saturating_sub(first.last_append_time_ms));
+            age_ms.is_ok_and(|age_ms| age_ms >= expiration_ms.saturating_add(expiration_ms / 20))
+        })
     }
 
     /// Adds a producer from a snapshot. Must be called in the order of [`Producers::iter`].

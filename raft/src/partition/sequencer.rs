@@ -6,7 +6,7 @@ use tidelog_proto::batch::{ProducerStamp, RecordBatch};
 use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence};
 use tokio::sync::oneshot;
 
-use crate::partition::producer_state::{ProducedBatch, Producer, Producers, Verdict};
+use crate::partition::producer_state::{ProducedBatch, Producer, Producers, Trim, Verdict};
 use crate::replicated_log::{AppendedBatch, ProduceError};
 
 /// Receives the outcome of a batch.
@@ -143,6 +143,11 @@ impl Sequencer {
     /// Records a committed batch. Must precede the answer to its proposer.
     pub(crate) fn apply(&mut self, stamp: &ProducerStamp, batch: ProducedBatch, index: RaftIndex, append_time_ms: i64) {
         self.committed.apply(stamp, batch, index, append_time_ms);
+    }
+
+    /// Applies a committed [`Trim`].
+    pub(crate) fn trim(&mut self, trim: Trim, append_time_ms: i64) {
+        self.committed.trim(trim, append_time_ms);
     }
 
     /// Records the outcome of a proposed batch. Returns the callers that retried it, which must get the same outcome.

@@ -4,15 +4,13 @@
 use std::io;
 use std::sync::Arc;
 
-use tidelog_log::{LogWriter, WriteError};
 use tidelog_proto::frame::{Frame, FrameType};
 use tidelog_proto::ids::{Offset, RaftIndex};
 
 use crate::consensus::apply_result::{Outcome, foreign_entry};
 use crate::consensus::replica_log::ReplicaLog;
-use crate::consensus::storage_requests::ask_writer;
 use crate::partition::high_watermark::Partition;
-use crate::partition::producer_state::ProducedBatch;
+use crate::partition::producer_state::{ProducedBatch, Trim};
 use crate::partition::sequencer::Sequencer;
 use crate::queues::QueueChange;
 use crate::snapshot::format::{DataContent, StateContent};
@@ -60,7 +58,7 @@ impl DataMachine {
                 let start = frame.view().log_start_offset().ok_or_else(|| foreign_entry(frame))?;
                 let start = self.log_start_offset.max(start);
                 self.log_start_offset = start;
-                self.advance_start(start).await?;
+                self.log.write_with_retries(move |writer| writer.advance_start(start, RaftIndex::ZERO)).await?;
                 Ok(Outcome::LogStart(start))
             }
             FrameType::QueueChange => {
@@ -75,22 +73,10 @@ impl DataMachine {
         }
     }
 
-    /// Raises the log start offset. If the disk is full, waits for space to persist it.
-    async fn advance_start(&self, start: Offset) -> io::Result<()> {
-        let mut stalled = None;
-        loop {
-            let advance = move |writer: &mut LogWriter| writer.advance_start(start, RaftIndex::ZERO);
-            match ask_writer(&self.log.handle, advance).await? {
-                Ok(()) => return Ok(()),
-                Err(WriteError::DiskFull { dir }) => {
-                    if stalled.is_none() {
-                        tracing::error!(dir = %dir.display(), "disk full, waiting for space to save the log start");
-                        stalled = Some(self.log.stalls.stall());
-                    }
-                    self.log.stalls.pause().await?;
-                }
-                Err(error) => return Err(io::Error::other(error)),
-            }
+    /// Applies an entry without records. Only a [`Trim`] has an effect.
+    pub(crate) fn apply_no_op(&self, frame: &Frame) {
+        if let Some(trim) = frame.payload().and_then(|payload| Trim::decode(&payload)) {
+            self.partition.sequencer().trim(trim, frame.stamp().append_time_ms);
         }
     }
 

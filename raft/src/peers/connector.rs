@@ -20,6 +20,13 @@ use crate::metadata::{Address, ClusterId};
 /// largest possible batch must still fit.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 80 * 1024 * 1024;
 
+/// The HTTP/2 flow control window of a connection for the peer API, in both directions. It bounds the entries in flight
+/// to one broker: 16 MiB carry 200 MB/s at a round trip of 80 ms.
+///
+/// The value is odd on purpose. A broker recognises such a connection by this value in the caller's first `SETTINGS`
+/// frame, before it has to announce its own window.
+pub const PEER_WINDOW_BYTES: u32 = 16 * 1024 * 1024 + 7419;
+
 /// The timeout for opening a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -113,7 +120,10 @@ impl Connector {
 
     /// Connects to the peer API of the broker at an address.
     pub(super) async fn connect(&self, address: &Address, to: Option<BrokerId>) -> Result<PeerClient<Channel>, Status> {
-        Ok(PeerClient::new(self.channel_to(address, to).await?)
+        let endpoint = Self::endpoint(address)?
+            .initial_stream_window_size(PEER_WINDOW_BYTES)
+            .initial_connection_window_size(PEER_WINDOW_BYTES);
+        Ok(PeerClient::new(self.open(endpoint, to).await?)
             .max_decoding_message_size(ANSWER_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
     }

@@ -43,6 +43,7 @@ pub(crate) fn propose_error(error: &ProposeError) -> v1::Error {
             "the metadata group stopped; whether the change took effect is unknown",
         ),
         ProposeError::Group(error @ ProduceError::DiskFull) => reply_error::disk_full(error.to_string()),
+        ProposeError::Group(error @ ProduceError::Shortage(_)) => v1::Error::new(error.code(), error.to_string()),
         ProposeError::Group(
             error @ (ProduceError::NotLeader(_)
             | ProduceError::Sequence(_)

@@ -196,6 +196,19 @@ broker_configs! {
         "queue_memory_bytes_max", number(16 * MIB, 1024 * GIB, "bytes"), Some("268435456"),
         "Memory for the queues of all partitions that the broker leads. At the limit, queues read no new records until \
          others are settled.";
+    ProducerStatesMax producer_states_max: usize =
+        "producer_states_max", number(100, 1_000_000_000, "states"), Some("1000000"),
+        "Maximum number of states of idempotent producers on the broker: one of up to 400 bytes for each producer and \
+         replica. Above it, the partitions with the most producers forget the least recently active ones, whose \
+         retries are then no longer recognised as duplicates.";
+    SegmentMappingsMax segment_mappings_max: u64 =
+        "segment_mappings_max", number(16, 10_000_000, "mappings"), Some("8000"),
+        "Maximum number of memory mappings of sealed segments: up to three for each segment that was read recently. \
+         Keep it well below the kernel's vm.max_map_count.";
+    SegmentMappedBytesMax segment_mapped_bytes_max: u64 =
+        "segment_mapped_bytes_max", number(64 * MIB, 1024 * 1024 * GIB, "bytes"), Some("68719476736"),
+        "Maximum number of bytes that stay mapped after they were read. The kernel keeps 2 MiB of page tables for each \
+         GiB. This does not limit the page cache.";
     CleanupIntervalMs cleanup_interval: Duration =
         "cleanup_interval_ms", milliseconds(100, 60 * MINUTE_MS), Some("30000"),
         "How often the broker deletes and compacts old segments.";
@@ -249,11 +262,11 @@ broker_configs! {
     StreamWindowBytes stream_window_bytes: Option<u32> =
         "stream_window_bytes", bytes(64 * KIB - 1, WINDOW_BYTES_MAX), None,
         "HTTP/2 flow control window of one call. Raise it for links with high latency. Without it, the default of the \
-         HTTP/2 library applies.";
+         HTTP/2 library applies. Replication uses 16 MiB, unless this is larger.";
     ConnectionWindowBytes connection_window_bytes: Option<u32> =
         "connection_window_bytes", bytes(64 * KIB - 1, WINDOW_BYTES_MAX), None,
         "HTTP/2 flow control window of one connection, shared by its calls. Without it, the default of the HTTP/2 \
-         library applies.";
+         library applies. Replication uses 16 MiB, unless this is larger.";
 }
 
 /// A config without a valid value, and what is wrong with the value. The problem is `None` if the value is missing.

@@ -1,12 +1,13 @@
 //! Plans the next step of a rebalance: which partitions move now, and what each member may read meanwhile. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use regex::{Regex, RegexBuilder};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::Assignor;
 use tidelog_proto::group::MemberId;
-use tidelog_proto::ids::TopicId;
+use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_raft::coordinator::{ConsumerGroup, Member, Transfer};
 use tidelog_raft::metadata::{MetadataState, Rack};
 
@@ -110,6 +111,24 @@ impl Plan {
             self.partition_counts.insert(topic.id, topic.partition_count());
         }
     }
+}
+
+/// Returns the names of the topics that a change of the metadata has created, changed or deleted. Returns `None` if the
+/// change can affect any group, because it concerns racks or permissions.
+pub(crate) fn affected_topics(earlier: &MetadataState, now: &MetadataState) -> Option<BTreeSet<TopicName>> {
+    let racks =
+        |state: &MetadataState| state.brokers().map(|(id, broker)| (id, broker.rack.clone())).collect::<Vec<_>>();
+    let is_local = Arc::ptr_eq(earlier.security(), now.security()) && racks(earlier) == racks(now);
+    is_local.then(|| now.changed_topics(earlier).filter_map(|(old, new)| Some(new.or(old)?.name.clone())).collect())
+}
+
+/// Returns whether a member of a group subscribes to one of `topics`, by name or by pattern.
+pub(crate) fn subscribes(group: &ConsumerGroup, topics: &BTreeSet<TopicName>, patterns: &mut Patterns) -> bool {
+    group.members().any(|(_, member)| {
+        let pattern = member.pattern.as_deref().and_then(|text| patterns.get(text));
+        !member.topics.is_disjoint(topics)
+            || pattern.is_some_and(|pattern| topics.iter().any(|topic| pattern.is_match(topic.as_str())))
+    })
 }
 
 /// Returns the assignor that most members ask for.

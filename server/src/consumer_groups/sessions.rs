@@ -243,7 +243,12 @@ impl Sessions {
         self.assigned.contains(group_id)
     }
 
-    /// Schedules a rebalance of every group, after a change of topics.
+    /// Lists the groups that have sessions.
+    pub(crate) fn group_ids(&self) -> Vec<GroupId> {
+        self.groups.keys().cloned().collect()
+    }
+
+    /// Schedules a rebalance of every group, after a change of racks or permissions.
     pub(crate) fn schedule_all(&mut self) {
         self.changed.extend(self.groups.keys().cloned());
     }

@@ -11,7 +11,7 @@ use tidelog_proto::ids::{RaftIndex, TopicId, TopicName};
 use tidelog_raft::coordinator::{CoordinatorCommand, CoordinatorState, GroupChange, Member};
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataState, Rack};
 
-use crate::consumer_groups::rebalance::{Patterns, Plan, plan};
+use crate::consumer_groups::rebalance::{Patterns, Plan, affected_topics, plan, subscribes};
 use crate::testing::metadata::{apply, cluster, create_topic, registration};
 
 /// A group whose members release revoked partitions at once.
@@ -230,4 +230,22 @@ proptest! {
             }
         }
     }
+}
+
+/// Regression: every change of the metadata planned all groups again.
+#[test]
+fn change_of_a_topic_concerns_only_the_groups_that_subscribe_to_it() {
+    let mut group = Group::new();
+    group.join(1, Member { pattern: Some("log-.*".to_owned()), ..Member::of([name("orders")]) });
+    let stored = group.state.snapshot(&GroupId::new("g").unwrap()).unwrap();
+    for (id, topic, is_concerned) in [(1, "other", false), (2, "orders", true), (3, "log-a", true)] {
+        let earlier = group.metadata.clone();
+        group.topic(id, topic, 1);
+        let topics = affected_topics(&earlier, &group.metadata).unwrap();
+        assert_eq!(topics, BTreeSet::from([name(topic)]));
+        assert_eq!(subscribes(&stored, &topics, &mut Patterns::default()), is_concerned, "{topic}");
+    }
+    let earlier = group.metadata.clone();
+    apply(&mut group.metadata, &MetadataCommand::RegisterBroker(registration(3, Some("c"))));
+    assert_eq!(affected_topics(&earlier, &group.metadata), None, "racks concern every group");
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::ReplicatedLog as _;
@@ -55,6 +56,7 @@ impl Collector for Gauges {
         gauges(&mut encoder, "log_bytes", "Bytes of segments on the broker's disk, by topic", log_bytes)?;
         let cached = "Memory that holds the newest entries of all partitions";
         gauge(&mut encoder, "tail_cache_bytes", cached, node.host.tail_cache_bytes())?;
+        storage_gauges(&node, &mut encoder)?;
         let is_led = u64::from(node.metadata.health().is_led);
         let told = "1 if this broker reaches the leader of the cluster metadata, otherwise 0. While it is 0, this \
                     broker cannot create or change topics";
@@ -94,6 +96,20 @@ impl Collector for Gauges {
             ages,
         )
     }
+}
+
+/// Encodes how much of the broker's limits on mappings and producer states is in use.
+fn storage_gauges(node: &Node, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let cache = node.host.environment().mapping_cache();
+    gauge(encoder, "segment_mappings", "Memory mappings of sealed segments and their indexes", cache.mappings())?;
+    let read = "Bytes of mapped segments that were read; the kernel keeps 2 MiB of page tables for each GiB";
+    gauge(encoder, "segment_mapped_bytes", read, cache.bytes())?;
+    let evicted = "Mappings dropped to keep within segment_mappings_max and segment_mapped_bytes_max.";
+    let counter = encoder.encode_descriptor("segment_mapping_evictions", evicted, None, MetricType::Counter)?;
+    ConstCounter::new(cache.evictions()).encode(counter)?;
+    let producers: usize = node.partitions().values().map(|partition| partition.group.producer_count()).sum();
+    let states = "States of idempotent producers on this broker: one for each producer and replica that it wrote to";
+    gauge(encoder, "producer_states", states, producers as u64)
 }
 
 fn gauge(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: u64) -> fmt::Result {

@@ -40,6 +40,7 @@ impl Node {
         described: Vec<v1::Config>,
     ) -> Result<Arc<Self>, StartError> {
         let (config, broker_id) = (Arc::clone(&path.config), path.config.node_id);
+        environment.mapping_cache().set_limits(config.segment_mappings_max, config.segment_mapped_bytes_max);
         let host_config = find_cluster(&environment, connector, &config, &address).await?;
         let open = move || Host::open(environment, &config.data_dir, broker_id, host_config);
         let host = blocking(open).await.map_err(|_| StartError::Stopped)?.map_err(StartError::Host)?;

@@ -79,7 +79,7 @@ async fn move_partitions(node: &Node) -> bool {
     let moving: Vec<(Arc<OpenPartition>, Partition)> = {
         let state = node.metadata.state().borrow().clone();
         let open = node.partitions();
-        let partitions = state.topics().flat_map(|topic| topic.partitions());
+        let partitions = state.unsettled_topics().flat_map(|topic| topic.partitions());
         let moving = partitions.filter(|(_, partition)| partition.is_moving && !partition.awaits_removal());
         let here =
             moving.filter_map(|(identity, partition)| Some((Arc::clone(open.get(&identity)?), partition.clone())));

@@ -1,13 +1,18 @@
 //! The gRPC port. It sets every limit of HTTP/2 and gRPC explicitly, as many defaults are unlimited.
 
+use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Response;
+use futures_util::future::{ready, try_join};
+use futures_util::stream::{self, BoxStream, StreamExt};
+use http::{Request, Response};
 use tidelog_proto::api::FILE_DESCRIPTOR_SET;
 use tidelog_proto::api::v1::broker_server::{Broker, BrokerServer};
-use tokio::sync::watch;
+use tidelog_raft::peers::PEER_WINDOW_BYTES;
+use tokio::sync::{mpsc, watch};
 use tonic::body::Body;
 use tonic::service::{LayerExt, Routes};
 use tonic::transport::Server;
@@ -19,7 +24,8 @@ use crate::broker::platform::Port;
 use crate::data_plane::DataPlane;
 use crate::transport::call_deadline::DeadlineLayer;
 use crate::transport::health::{HealthService, Readiness};
-use crate::transport::listener::connections;
+use crate::transport::listener::{Connection, connections};
+use crate::transport::peer_connection::{confine, is_peer};
 use crate::transport::raw_body;
 use crate::transport::request_limits::body::scan_requests;
 use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
@@ -86,8 +92,41 @@ pub async fn serve(
     http_address: Option<SocketAddr>,
     stop: impl Future<Output = ()>,
 ) -> Result<(), tonic::transport::Error> {
+    // The window is a setting of the server, so connections of brokers are handed to a second one.
+    let (to_peers, mut of_peers) = mpsc::unbounded_channel();
+    let of_clients = connections(port, Arc::clone(&path), http_address).filter_map(move |connection| {
+        ready(match connection {
+            // The connection limits bound the channel. Sending fails only while the broker stops.
+            Ok(connection) if is_peer(&connection.head) => {
+                drop(to_peers.send(Ok(connection)));
+                None
+            }
+            other => Some(other),
+        })
+    });
+    let of_peers = stream::poll_fn(move |context| of_peers.poll_recv(context));
+    let (routes, stopping) = (routes.prepare(), watch::Sender::new(()));
+    let clients = serve_connections(of_clients.boxed(), false, routes.clone(), &path, stopping.subscribe());
+    let peers = serve_connections(of_peers.boxed(), true, routes, &path, stopping.subscribe());
+    let mut servers = pin!(try_join(clients, peers));
+    tokio::select! {
+        served = &mut servers => return served.map(drop),
+        () = stop => stopping.send_replace(()),
+    }
+    servers.await.map(drop)
+}
+
+/// Serves either the connections of clients or those of other brokers, until `stopping` changes.
+async fn serve_connections(
+    incoming: BoxStream<'static, io::Result<Connection>>,
+    are_peers: bool,
+    routes: Routes,
+    path: &Arc<DataPlane>,
+    mut stopping: watch::Receiver<()>,
+) -> Result<(), tonic::transport::Error> {
     let config = Arc::clone(&path.config);
-    let counting = Arc::clone(&path);
+    let window = |configured: Option<u32>| configured.max(are_peers.then_some(PEER_WINDOW_BYTES));
+    let counting = Arc::clone(path);
     let count = move |answer: Response<Body>| {
         counting.metrics.call_ended(answer.headers());
         answer
@@ -95,8 +134,8 @@ pub async fn serve(
     Server::builder()
         .accept_http1(false)
         .max_frame_size(FRAME_BYTES)
-        .initial_stream_window_size(config.stream_window_bytes)
-        .initial_connection_window_size(config.connection_window_bytes)
+        .initial_stream_window_size(window(config.stream_window_bytes))
+        .initial_connection_window_size(window(config.connection_window_bytes))
         .http2_adaptive_window(Some(false))
         .max_concurrent_streams(config.streams_per_connection_max)
         .concurrency_limit_per_connection(config.streams_per_connection_max as usize)
@@ -106,11 +145,12 @@ pub async fn serve(
         .http2_keepalive_interval(Some(config.keepalive_interval))
         .http2_keepalive_timeout(Some(config.keepalive_timeout))
         .layer(MapResponseLayer::new(count))
+        .layer(MapRequestLayer::new(move |request: Request<Body>| if are_peers { confine(request) } else { request }))
         .layer(AccessLayer(Arc::clone(&path.gate)))
         .layer(MapRequestLayer::new(scan_requests()))
         // The deadline applies only until the response starts, so streams may stay open indefinitely.
         .layer(DeadlineLayer { limit: config.request_timeout.saturating_add(DEADLINE_MARGIN) })
-        .serve_with_incoming_shutdown(routes.prepare(), connections(port, path, http_address), stop)
+        .serve_with_incoming_shutdown(routes, incoming, async move { drop(stopping.changed().await) })
         .await
 }
 
@@ -120,21 +160,24 @@ mod tests {
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
+    use tonic::transport::Endpoint;
+    use tonic_health::pb::HealthCheckRequest;
+    use tonic_health::pb::health_client::HealthClient;
 
     use super::*;
     use crate::testing::server::TestServer;
 
     /// Identifiers of HTTP/2 settings (RFC 9113, section 6.5.2).
     const MAX_CONCURRENT_STREAMS: u16 = 3;
+    const INITIAL_WINDOW_SIZE: u16 = 4;
     const MAX_FRAME_SIZE: u16 = 5;
     const MAX_HEADER_LIST_SIZE: u16 = 6;
 
-    #[tokio::test]
-    async fn clients_receive_the_limits_of_their_connection() {
-        let server = TestServer::start(0).await;
+    /// Connects with these settings, and returns those of the server.
+    async fn settings_of(server: &TestServer, own: &[u8]) -> HashMap<u16, u32> {
         let mut client = TcpStream::connect(server.address).await.unwrap();
-        let no_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-        client.write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &no_settings].concat()).await.unwrap();
+        let header = [0, 0, u8::try_from(own.len()).unwrap(), 4, 0, 0, 0, 0, 0];
+        client.write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &header, own].concat()).await.unwrap();
 
         let mut header = [0; 9];
         client.read_exact(&mut header).await.unwrap();
@@ -145,7 +188,28 @@ mod tests {
             let number = u16::from_be_bytes([entry[0], entry[1]]);
             (number, u32::from_be_bytes([entry[2], entry[3], entry[4], entry[5]]))
         };
-        let settings: HashMap<u16, u32> = payload.chunks(6).map(setting).collect();
+        payload.chunks(6).map(setting).collect()
+    }
+
+    /// Regression test: all partitions shared the window of a client, 1 MiB, on the way to each follower.
+    #[tokio::test]
+    async fn brokers_get_a_large_window_that_serves_no_client_call() {
+        let server = TestServer::start(0).await;
+        for (own, granted) in [(PEER_WINDOW_BYTES, PEER_WINDOW_BYTES), (16 << 20, 1 << 20)] {
+            let settings =
+                settings_of(&server, &[&INITIAL_WINDOW_SIZE.to_be_bytes()[..], &own.to_be_bytes()].concat()).await;
+            assert_eq!(settings.get(&INITIAL_WINDOW_SIZE), Some(&granted));
+            let endpoint = Endpoint::from_shared(format!("http://{}", server.address)).unwrap();
+            let channel = endpoint.initial_stream_window_size(own).connect().await.unwrap();
+            let checked = HealthClient::new(channel).check(HealthCheckRequest::default()).await;
+            assert_eq!(checked.is_ok(), own != PEER_WINDOW_BYTES, "{checked:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn clients_receive_the_limits_of_their_connection() {
+        let server = TestServer::start(0).await;
+        let settings = settings_of(&server, &[]).await;
         assert_eq!(settings.get(&MAX_FRAME_SIZE), Some(&FRAME_BYTES));
         assert_eq!(settings.get(&MAX_HEADER_LIST_SIZE), Some(&HEADER_BYTES_MAX));
         let streams_max = server.path.config.streams_per_connection_max;

@@ -21,6 +21,7 @@ use crate::data_plane::DataPlane;
 use crate::produce::in_flight::InFlightBudget;
 use crate::tls::acceptor::Service;
 use crate::transport::greeting::{HEAD_BYTES, Protocol, point_to_http_port};
+use crate::transport::peer_connection::read_settings;
 use crate::transport::request_limits::receive_budget::ReceiveBudget;
 use crate::transport::rewound::Rewound;
 
@@ -139,6 +140,7 @@ async fn recognise(
             }
             head.resize(HTTP2_PREFACE.len(), 0);
             stream.read_exact(&mut head[HEAD_BYTES..]).await.ok()?;
+            read_settings(&mut stream, &mut head).await.ok()?;
         }
         Some((protocol, head, stream, origin))
     };
@@ -237,7 +239,8 @@ mod tests {
     }
 
     async fn greeted(mut client: TcpStream) -> TcpStream {
-        client.write_all(HTTP2_PREFACE).await.unwrap();
+        let no_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+        client.write_all(&[&HTTP2_PREFACE[..], &no_settings].concat()).await.unwrap();
         client
     }
 
@@ -304,7 +307,7 @@ mod tests {
         let mut silent = TcpStream::connect(address).await.unwrap();
         let _polite = connect(address).await;
         let mut to_polite = incoming.next().await.unwrap().unwrap();
-        let mut preface = [0; HTTP2_PREFACE.len()];
+        let mut preface = [0; HTTP2_PREFACE.len() + 9];
         to_polite.read_exact(&mut preface).await.unwrap();
         assert!(preface.starts_with(b"PRI * HTTP/2.0"), "the first bytes are read again");
 

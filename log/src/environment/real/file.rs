@@ -138,8 +138,8 @@ fn read_up_to_end(file: &File, mut buffer: &mut [u8], mut position_bytes: u64) -
     Ok(())
 }
 
-/// Converts a full disk or a shortage during a sync to `Other`. Callers retry after those errors, but a failed sync must
-/// never be retried.
+/// Converts a full disk or a shortage during a sync to `Other`. Callers retry after those errors, but a failed sync
+/// must never be retried.
 pub(super) fn failed_sync(error: io::Error) -> io::Error {
     if is_passing(&error) { io::Error::other(error) } else { error }
 }

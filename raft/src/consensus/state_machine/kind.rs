@@ -108,7 +108,9 @@ impl MachineKind {
     pub(crate) const fn applies(self, proposal: &Proposal) -> bool {
         match proposal {
             Proposal::NoOp | Proposal::Seal => true,
-            Proposal::Batch(..) | Proposal::LogStart(_) | Proposal::QueueChange(..) => matches!(self, Self::Data),
+            Proposal::Batch(..) | Proposal::LogStart(_) | Proposal::QueueChange(..) | Proposal::Trim(_) => {
+                matches!(self, Self::Data)
+            }
             Proposal::Command(_) => matches!(self, Self::Metadata | Self::Coordinator),
         }
     }

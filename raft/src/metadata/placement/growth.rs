@@ -12,7 +12,7 @@ impl MetadataState {
     /// [`MetadataState::missing_replicas`].
     #[must_use]
     pub fn wanted_replicas(&self, is_available: impl Fn(BrokerId) -> bool) -> Vec<Move> {
-        let waiting = self.topics().filter_map(|topic| Some((topic.id, topic.replicas_wanted?)));
+        let waiting = self.unsettled_topics().filter_map(|topic| Some((topic.id, topic.replicas_wanted?)));
         self.missing_replicas(&waiting.collect(), is_available)
     }
 

@@ -1,6 +1,5 @@
 //! Encoding of the whole metadata state.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,6 +8,7 @@ use tidelog_proto::ids::{BrokerId, TopicId};
 
 use super::contradiction::Contradiction;
 use super::{Stored, StoredEntry, StoredError, decode, messages, stored_entries, stored_structs};
+use crate::metadata::shared_map::SharedMap;
 use crate::metadata::state::Cluster;
 use crate::metadata::{
     Broker, ClusterVersion, ConfigChange, DeletedTopic, MetadataLimit, MetadataState, Partition, Queue, QueueConfigs,
@@ -28,11 +28,11 @@ impl MetadataState {
         let content = messages::Content {
             metadata_version: self.metadata_version.stored(),
             cluster: self.cluster.stored(),
-            brokers: encode_entries(&self.brokers),
+            brokers: encode_entries(self.brokers.iter()),
             topics: self.topics.values().map(|topic| topic.stored().encode_to_vec().into()).collect(),
-            deleted_topics: encode_entries(&self.deleted),
+            deleted_topics: encode_entries(self.deleted.iter()),
             next_producer_id: self.next_producer_id.stored(),
-            removed_brokers: encode_entries(&self.removed),
+            removed_brokers: encode_entries(self.removed.iter()),
             given_up: self.given_up.stored(),
             queues: self.queues.values().map(|queue| queue.stored().encode_to_vec().into()).collect(),
             last_queue: self.last_queue,
@@ -62,7 +62,7 @@ impl MetadataState {
         let topics: Vec<Topic> = stored.topics.into_iter().map(topic).collect::<Result<_, _>>()?;
         let queue = |bytes| Queue::restored(decode::<messages::Queue>(bytes, SNAPSHOT_BYTES_MAX)?, "queues");
         let queues: Vec<Queue> = stored.queues.into_iter().map(queue).collect::<Result<_, _>>()?;
-        let state = Self {
+        let mut state = Self {
             metadata_version: Stored::restored(stored.metadata_version, "metadata_version")?,
             cluster: Stored::restored(stored.cluster, "cluster")?,
             brokers: decode_entries(stored.brokers)?,
@@ -72,12 +72,14 @@ impl MetadataState {
             names: Arc::new(topics.iter().map(|topic| (topic.name.clone(), topic.id)).collect()),
             topics: Arc::new(topics.into_iter().map(|topic| (topic.id, Arc::new(topic))).collect()),
             deleted: decode_entries(stored.deleted_topics)?,
+            totals: Arc::default(),
             next_producer_id: Stored::restored(stored.next_producer_id, "next_producer_id")?,
             queues: Arc::new(queues.into_iter().map(|queue| (queue.name.clone(), Arc::new(queue))).collect()),
             last_queue: stored.last_queue,
             security: Arc::new(Option::restored(stored.security, "security")?.unwrap_or_default()),
         };
         state.check()?;
+        state.update_totals(&SharedMap::default());
         // Re-encoding must yield the same bytes. This rejects unknown fields, and also duplicate and unordered
         // elements.
         if state.encode() == bytes { Ok(state) } else { Err(SnapshotError::Stored(StoredError::NotOurs)) }
@@ -102,13 +104,15 @@ fn unseal(bytes: Bytes) -> Result<Bytes, SnapshotError> {
 
 /// Encodes each map entry separately, so that [`MetadataState::decode`] can check the number of entries before it
 /// decodes any.
-fn encode_entries<K, V: StoredEntry<K, M>, M: Message>(entries: &BTreeMap<K, V>) -> Vec<Bytes> {
-    entries.iter().map(|(key, value)| value.stored_entry(key).encode_to_vec().into()).collect()
+fn encode_entries<'a, K: 'a, V: StoredEntry<K, M> + 'a, M: Message>(
+    entries: impl Iterator<Item = (&'a K, &'a V)>,
+) -> Vec<Bytes> {
+    entries.map(|(key, value)| value.stored_entry(key).encode_to_vec().into()).collect()
 }
 
-fn decode_entries<K: Ord, V: StoredEntry<K, M>, M: Message + Default>(
+fn decode_entries<K, V: StoredEntry<K, M>, M: Message + Default, Map: FromIterator<(K, V)>>(
     entries: Vec<Bytes>,
-) -> Result<Arc<BTreeMap<K, V>>, StoredError> {
+) -> Result<Arc<Map>, StoredError> {
     let entries = entries.into_iter().map(|bytes| V::restored_entry(decode(bytes, SNAPSHOT_BYTES_MAX)?));
     entries.collect::<Result<_, _>>().map(Arc::new)
 }

@@ -63,7 +63,7 @@ fn with_broker(number: u32, change: impl FnOnce(&mut Broker)) -> MetadataState {
 
 fn with_deleted(number: u32, pending: &[u32]) -> MetadataState {
     let topic = DeletedTopic { pending: pending.iter().copied().map(broker_id).collect() };
-    with(|state| drop(Arc::make_mut(&mut state.deleted).insert(topic_id(number), topic)))
+    with(|state| Arc::make_mut(&mut state.deleted).insert(topic_id(number), topic))
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn inconsistent_snapshots_are_rejected() {
     let with_replicas =
         |replicas: &[ReplicaId]| with_topic(2, |topic| topic.partitions[0].replicas = replicas.to_vec());
     let own_id = with(|state| {
-        let topic = Topic { id: METADATA_TOPIC_ID, ..state.topics[&one].as_ref().clone() };
+        let topic = Topic { id: METADATA_TOPIC_ID, ..state.topics.get(&one).unwrap().as_ref().clone() };
         Arc::make_mut(&mut state.topics).insert(METADATA_TOPIC_ID, Arc::new(topic));
     });
     let directory_twice = Contradiction::DirectoryTwice { broker_id: broker_id(2) };

@@ -21,6 +21,7 @@ use tonic::body::Body;
 use crate::access::layer::Unauthenticated;
 use crate::reply_error;
 use crate::transport::listener::Caller;
+use crate::transport::peer_connection::PEER_PATH;
 use crate::transport::request_limits::element_count::{MessageLimits, MessageScan, TooMuch};
 use crate::transport::request_limits::receive_budget::ReceiveBudget;
 use crate::transport::request_limits::schema::MessageShapes;
@@ -55,8 +56,7 @@ const API_LIMITS: MessageLimits = MessageLimits { bytes_max: MESSAGE_BYTES_MAX, 
 /// The limits for calls that any caller may make.
 const UNAUTHENTICATED_LIMITS: MessageLimits = MessageLimits { bytes_max: 4 * 1024, elements_max: 1024 };
 
-/// The path prefix of calls between brokers.
-const PEER_PATH: &str = "/tidelog.peer.v1.";
+/// The limits for calls between brokers.
 const PEER_LIMITS: MessageLimits = MessageLimits { bytes_max: PEER_MESSAGE_BYTES_MAX, elements_max: PEER_ELEMENTS_MAX };
 
 /// Returns a function that adds the checks to a request.

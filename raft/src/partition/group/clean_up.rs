@@ -1,0 +1,196 @@
+//! Frees what a partition no longer needs: old segments, overwritten records, and the state of idempotent producers.
+//!
+//! Each step first checks in memory whether it has anything to do, because it runs regularly for every replica.
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tidelog_log::{CompactionError, LogConfig, LogWriter};
+use tidelog_proto::batch::DecodeLimits;
+use tidelog_proto::ids::Offset;
+
+use super::{Group, Hold};
+use crate::blocking;
+use crate::consensus::apply_result::Outcome;
+use crate::consensus::entry::Proposal;
+use crate::consensus::storage_requests::{ask_writer, with_writer};
+use crate::partition::producer_state::Trim;
+use crate::replica::Release;
+use crate::replicated_log::ProduceError;
+
+impl Group {
+    /// Runs [`Group::apply_retention`], then [`Group::compact`].
+    ///
+    /// # Errors
+    /// The group or the log has stopped, or a file operation failed.
+    pub fn clean_up<'a>(
+        &'a self,
+        config: &'a LogConfig,
+        now_ms: i64,
+        limits: DecodeLimits,
+        hold: Hold,
+    ) -> BoxFuture<'a, Result<(), CleanUpError>> {
+        async move {
+            self.apply_retention(config, now_ms, hold).await?;
+            self.compact(config, now_ms, limits).await
+        }
+        .boxed()
+    }
+
+    /// Deletes the segments that this replica no longer needs, or releases them for compaction. A leader first raises
+    /// the log start offset as `config` demands, and seals the active segment if its records are due for deletion or
+    /// compaction. May run during a compaction.
+    ///
+    /// # Errors
+    /// The group or the log has stopped, or a file operation failed.
+    pub fn apply_retention<'a>(
+        &'a self,
+        config: &'a LogConfig,
+        now_ms: i64,
+        hold: Hold,
+    ) -> BoxFuture<'a, Result<(), CleanUpError>> {
+        async move {
+            if self.coordinator.is_some() {
+                // A coordinator's log has no retention. Instead, entries are deleted once a snapshot covers them.
+                return self.release(Release::Applied, Hold::default()).await;
+            }
+            if self.replica.accepting().is_ok() && self.replica.log.reader.may_need_retention(config, now_ms) {
+                self.retain(config, now_ms, hold).await?;
+            }
+            self.release(if config.cleanup_policy.compacts() { Release::Applied } else { Release::BelowLogStart }, hold)
+                .await
+        }
+        .boxed()
+    }
+
+    /// Runs one round of compaction, if `config` asks for compaction and a round is due. That can take hours.
+    ///
+    /// # Errors
+    /// The log has stopped or is damaged, or a file operation failed.
+    pub fn compact(
+        &self,
+        config: &LogConfig,
+        now_ms: i64,
+        limits: DecodeLimits,
+    ) -> BoxFuture<'_, Result<(), CleanUpError>> {
+        let (reader, handle) = (&self.replica.log.reader, &self.replica.log.handle);
+        let compacts = self.coordinator.is_none() && config.cleanup_policy.compacts();
+        async move {
+            if !compacts || !reader.may_need_compaction() {
+                return Ok(());
+            }
+            let start = reader.log_start_offset();
+            let plan = ask_writer(handle, move |writer| writer.plan_compaction(now_ms, limits)).await;
+            let Some(plan) = plan.map_err(CleanUpError::Io)? else { return Ok(()) };
+            let compaction = match blocking(move || plan.run()).await.map_err(CleanUpError::Io)? {
+                Ok(compaction) => compaction,
+                // Retention has deleted a segment of the plan meanwhile. The next round plans without it.
+                Err(CompactionError::Io { error, .. })
+                    if error.kind() == io::ErrorKind::NotFound && reader.log_start_offset() > start =>
+                {
+                    return Ok(());
+                }
+                Err(error) => {
+                    if let CompactionError::Damaged(damage) = &error {
+                        reader.report_damage(damage);
+                    }
+                    return Err(CleanUpError::Compaction(error));
+                }
+            };
+            let install = move |writer: &mut LogWriter| writer.install_compaction(compaction).map(drop);
+            with_writer(handle, install).await.map_err(CleanUpError::Io)
+        }
+        .boxed()
+    }
+
+    /// Returns the number of idempotent producers whose state this replica holds.
+    #[must_use]
+    pub fn producer_count(&self) -> usize {
+        self.partition.sequencer().committed().count()
+    }
+
+    /// Makes every replica drop the state of expired producers, and then that of the least recently active ones until
+    /// at most `kept` remain. Does nothing unless this replica leads and there is something to drop. Returns by how
+    /// many producers the partition exceeded `kept`.
+    ///
+    /// Brokers before cluster version 3 ignore the entry, so the caller must check that version.
+    ///
+    /// # Errors
+    /// The entry was not committed.
+    pub fn trim_producers(&self, kept: usize, now_ms: i64) -> BoxFuture<'_, Result<usize, ProduceError>> {
+        async move {
+            let (excess, has_expired) = {
+                let sequencer = self.partition.sequencer();
+                (sequencer.committed().count().saturating_sub(kept), sequencer.committed().has_long_expired(now_ms))
+            };
+            if (excess == 0 && !has_expired) || self.replica.accepting().is_err() {
+                return Ok(0);
+            }
+            let producers_kept = u32::try_from(kept).unwrap_or(u32::MAX);
+            self.replica.propose(Proposal::Trim(Trim { producers_kept })).await.map(|_| excess)
+        }
+        .boxed()
+    }
+
+    /// Deletes the segments that `release` selects, and the snapshots that earlier calls have made obsolete.
+    async fn release(&self, release: Release, hold: Hold) -> Result<(), CleanUpError> {
+        let reader = &self.replica.log.reader;
+        let raft_start = reader.raft_start().get();
+        let is_selected = |end: Offset| release == Release::Applied || end <= reader.log_start_offset();
+        if reader.end_of_first_raft_segment().is_some_and(is_selected)
+            || self.released_to.load(Ordering::Relaxed) < raft_start
+        {
+            self.replica.release_segments(release, hold.index).await.map_err(CleanUpError::Io)?;
+            self.released_to.store(raft_start, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Raises the log start offset as retention demands, and seals the active segment if its records are due for
+    /// deletion or compaction.
+    async fn retain(&self, config: &LogConfig, now_ms: i64, hold: Hold) -> Result<(), CleanUpError> {
+        let (reader, retained) = (self.replica.log.reader.clone(), config.clone());
+        let look = move || (reader.retention_start(&retained, now_ms), reader.active_segment(now_ms));
+        let (start, active) = blocking(look).await.map_err(CleanUpError::Io)?;
+        let start =
+            start.map(|start| start.min(*self.partition.high_watermark.borrow()).min(hold.offset.unwrap_or(start)));
+        if let Some(start) = start.filter(|start| *start > self.replica.log.reader.log_start_offset()) {
+            self.move_start(start).await.map_err(CleanUpError::Retention)?;
+        }
+        if active.is_due(self.replica.log.reader.log_start_offset(), config, now_ms) {
+            self.seal().await.map_err(CleanUpError::Retention)?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn move_start(&self, offset: Offset) -> Result<Offset, ProduceError> {
+        match self.replica.propose(Proposal::LogStart(offset)).await?.outcome {
+            Outcome::LogStart(start) => Ok(start),
+            _ => Err(ProduceError::Stopped),
+        }
+    }
+
+    /// Seals the active segment on every replica. Waits until this replica has persisted the snapshot that covers the
+    /// segment, because the segment cannot be deleted earlier.
+    pub(super) async fn seal(&self) -> Result<(), ProduceError> {
+        self.replica.propose(Proposal::Seal).await?;
+        let written = self.replica.raft.with_state_machine(|state| state.wait_until_written().boxed()).await;
+        written.map_err(|_| ProduceError::Stopped)
+    }
+}
+
+/// Retention or compaction failed. Steps that were completed stay in effect.
+#[derive(Debug, thiserror::Error)]
+pub enum CleanUpError {
+    /// The log start offset could not be raised.
+    #[error("cannot raise the log start offset: {0}")]
+    Retention(ProduceError),
+    /// Segments could not be compacted.
+    #[error("cannot compact segments: {0}")]
+    Compaction(CompactionError),
+    /// A file operation failed, or the group has stopped.
+    #[error("{0}")]
+    Io(io::Error),
+}
