@@ -102,9 +102,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 /// Returns the topics that were created, changed or deleted.
 fn changed_topics(before: &MetadataState, now: &MetadataState) -> Topics {
-    let differs = |topic: &&Arc<metadata::Topic>| before.topic(topic.id).is_none_or(|old| !Arc::ptr_eq(old, topic));
-    let changed = now.topics().filter(differs).chain(before.topics().filter(|topic| now.topic(topic.id).is_none()));
-    changed.map(|topic| topic.id).collect()
+    now.changed_topics(before).filter_map(|(old, new)| Some(new.or(old)?.id)).collect()
 }
 
 /// Reconciles the replicas of `topics` with `state`. Returns the topics for which something failed.
