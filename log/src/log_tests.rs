@@ -3,7 +3,7 @@
 
 mod damaged_indexes;
 mod failed_syncs;
-mod mappings;
+mod mapping_tests;
 mod old_views;
 mod reading_on;
 mod shortages;

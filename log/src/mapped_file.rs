@@ -171,7 +171,8 @@ fn install_sigbus_handler() -> (libc::sigaction, usize) {
         action.sa_sigaction = on_sigbus as *const () as usize;
         action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
         libc::sigaction(libc::SIGBUS, &raw const action, &raw mut before);
-        (before, page_size())
+        // Not `page_size`, which crashes under valgrind, where the instructions of reads are counted.
+        (before, usize::try_from(libc::sysconf(libc::_SC_PAGESIZE)).unwrap_or(4096))
     }
 }
 

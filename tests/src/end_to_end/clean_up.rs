@@ -23,8 +23,9 @@ async fn eventually(mut holds: impl AsyncFnMut() -> bool) -> bool {
     timeout(PATIENCE, polled).await.is_ok()
 }
 
-/// Regression test: retention waited for the compaction of other topics.
-#[tokio::test]
+/// Regression test: retention waited for the compaction of other topics. The runtime has several threads, because a
+/// single-threaded one runs blocking work in place.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn retention_continues_while_a_compaction_is_stuck() {
     let running = Running::start(&[("cleanup_interval_ms", "100")]).await;
     let client = running.client().await;
