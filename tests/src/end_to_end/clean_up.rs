@@ -68,4 +68,5 @@ async fn broker_keeps_the_states_of_all_partitions_within_its_limit() {
     let metrics = running.broker.metrics();
     let is_bounded = || metrics().lines().any(|line| line == "tidelog_producer_states 100");
     assert!(eventually(async || is_bounded()).await, "{}", metrics());
+    assert!(eventually(async || !metrics().contains("tidelog_producer_states_evicted_total 0")).await);
 }
