@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
@@ -29,6 +30,9 @@ use crate::queues::QueueTasks;
 
 /// How long shutdown waits for other brokers to take over leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How many leaderships are transferred at a time. Each transfer is an election, and too many at once time out.
+const TRANSFERS_MAX: usize = 64;
 
 /// How long a call waits for partitions to elect a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -219,8 +223,8 @@ impl Node {
     pub async fn transfer_leadership(&self, voters_min: usize) {
         let open: Vec<_> = self.partitions().values().map(|partition| Arc::clone(&partition.group)).collect();
         let open: Vec<_> = open.into_iter().filter(|group| group.voters().len() >= voters_min).collect();
-        let transferred = open.iter().map(|group| group.transfer_leadership(None));
-        let partitions = futures_util::future::join_all(transferred);
+        let transfers: Vec<_> = open.iter().map(|group| group.transfer_leadership(None)).collect();
+        let partitions = stream::iter(transfers).buffer_unordered(TRANSFERS_MAX).collect::<Vec<_>>();
         // Transfer the metadata group last: partitions do not need it to elect their leaders.
         let all = async {
             let transferred = partitions.await.into_iter().filter(Result::is_ok).count();

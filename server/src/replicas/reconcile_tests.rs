@@ -18,6 +18,7 @@ use crate::config::Settings;
 use crate::testing::logs::batch_from;
 use crate::testing::server::PATIENCE;
 
+/// Starts a broker. Tests drop it, because a clean shutdown would drive the disk from a second thread.
 async fn start(disk: &SimulatedEnvironment) -> (Broker, AdminClient<Channel>) {
     let driven = disk.clone();
     tokio::spawn(async move {
@@ -86,7 +87,6 @@ async fn replicas_that_stop_are_reported_and_reopen_once_the_disk_works() {
         until("all is healthy", async || troubles(broker.node()).is_empty()).await;
         assert!(create(&mut admin, &format!("after-{sequence}")).await);
     }
-    broker.stop().await.unwrap();
 }
 
 /// Regression: every change of the metadata built the table of all partitions again.
@@ -99,5 +99,4 @@ async fn creating_a_topic_leaves_the_others_in_the_table_untouched() {
     let after = broker.topology();
     assert!(after.partition(&named("other"), PartitionId::new(0)).is_ok());
     assert!(Arc::ptr_eq(before.topic(&named("t")).unwrap(), after.topic(&named("t")).unwrap()));
-    broker.stop().await.unwrap();
 }
