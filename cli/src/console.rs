@@ -90,7 +90,7 @@ struct Shared {
 
 impl Console {
     /// Creates the console of a broker that serves clients at `address`, and starts to sample the cluster. `metrics`
-    /// returns the broker's metrics as text.
+    /// returns the broker's produce latency as metrics text.
     pub(crate) fn new(
         config: &BrokerConfig,
         address: SocketAddr,

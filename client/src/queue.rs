@@ -3,12 +3,13 @@
 //!
 //! - `builder`, `binding`, `definition`, `owner`, `description`: create, route, change and describe queues
 //! - `consumer`, `job`, `worker`: receive and settle records; `member` is their background task
-//! - `task`: submits records and waits for their results
+//! - `task`: submits records and waits for their results; `deadlines` rejects those that could never be delivered
 //! - `records`: lists and changes records without acquiring their locks, including dead letters
 
 mod binding;
 mod builder;
 mod consumer;
+mod deadlines;
 mod definition;
 mod description;
 mod error;

@@ -155,14 +155,6 @@ impl Record {
         self.header(key, value)
     }
 
-    /// Returns the time left until the record's `tidelog-deliver-at` header is due. Returns `None` if the header is
-    /// missing, invalid or in the past.
-    pub(crate) fn delay(&self) -> Option<Duration> {
-        let value = self.headers.iter().rfind(|(key, _)| key == DELIVER_AT)?.1.as_deref()?;
-        let time_ms: i64 = str::from_utf8(value).ok()?.parse().ok()?;
-        time_ms.saturating_sub(wall_clock_ms()).try_into().ok().map(Duration::from_millis)
-    }
-
     /// Returns the headers in the form that [`Record::borrowed`] takes.
     pub(crate) fn borrowed_headers(&self) -> Vec<RecordHeader<'_>> {
         self.headers.iter().map(|(key, value)| RecordHeader { key, value: value.as_deref() }).collect()

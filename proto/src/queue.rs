@@ -42,6 +42,11 @@ pub const DLQ_SUFFIX: &str = ".dlq";
 pub const PRIORITY_MAX: u8 = 9;
 /// The maximum size of a task's result.
 pub const RESULT_BYTES_MAX: usize = 64 * 1024;
+/// The maximum delay of a record. It applies even if the topic keeps its records forever.
+pub const DELAY_MAX: Duration = Duration::from_secs(3_650 * 24 * 60 * 60);
+/// The earliest time that a header may contain (March 1973). A smaller number is probably a mistake, such as seconds or
+/// a duration. The limit is not enforced if the clock itself is before that date.
+pub const TIME_MS_MIN: i64 = 100_000_000_000;
 /// The maximum delay of a retry.
 pub const RETRY_DELAY_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// The maximum number of records in a `ChangeRecords` call, and in a page of `ListRecords`.

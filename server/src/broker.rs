@@ -147,6 +147,12 @@ impl Broker {
         move || path.upgrade().map(|path| path.metrics_text()).unwrap_or_default()
     }
 
+    /// Like [`Broker::metrics`], but only for `tidelog_produce_seconds`. Its cost does not grow with topics and queues.
+    pub fn latency_metrics(&self) -> impl Fn() -> String + Send + Sync + 'static {
+        let path = Arc::downgrade(&self.node.path);
+        move || path.upgrade().map(|path| path.metrics.latency_text()).unwrap_or_default()
+    }
+
     /// Serves the web console on the HTTP port, unless the config `console` disables it. Only the first call has an
     /// effect.
     pub fn set_pages(&self, pages: Arc<dyn Pages>) {

@@ -263,6 +263,13 @@ impl Metrics {
         text
     }
 
+    /// Encodes only the histogram `tidelog_produce_seconds`.
+    pub(crate) fn latency_text(&self) -> String {
+        let (mut registry, mut text) = (Registry::with_prefix("tidelog"), String::new());
+        registry.register("produce_seconds", "Latency of batches", self.produce_seconds.clone());
+        encode(&mut text, &registry).map(|()| text).unwrap_or_default()
+    }
+
     pub(crate) fn set_bytes_in_flight(&self, bytes: usize) {
         self.bytes_in_flight.set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }

@@ -14,7 +14,7 @@ use tidelog_client::{BrokerId, Client, Traffic};
 use self::latency::Latencies;
 use self::queues::{Flow, QueueSample, recent_flow};
 use super::components::chart::{Line, chart};
-use crate::commands::queue::summary::Queues;
+use crate::commands::queue::summary::{Queues, unsettled};
 use crate::ranges::timestamp::now_ms;
 use crate::session::Brokers;
 
@@ -61,6 +61,8 @@ struct Samples {
     /// For each group, its lag over time, as pairs of sample time and number of records.
     groups: BTreeMap<String, VecDeque<(i64, u64)>>,
     queues: BTreeMap<String, VecDeque<QueueSample>>,
+    /// Whether all sampled queues were empty when they were last asked, and no page has shown a queue since.
+    are_queues_idle: bool,
 }
 
 /// The samples of the last hour.
@@ -112,7 +114,10 @@ impl History {
         let sample = self.samples().before.as_ref().map(|before| counters.since(before));
         sample.into_iter().for_each(|sample| self.add(sample));
         self.add_groups(client, time_ms).await;
-        self.add_queues(client).await;
+        let has_new_records = sample.and_then(|sample| sample.records).is_none_or(|[produced, _]| produced > 0.0);
+        if has_new_records || !self.repeat_idle_queues(time_ms) {
+            self.add_queues(client).await;
+        }
         self.samples().before = Some(counters);
     }
 
@@ -155,12 +160,24 @@ impl History {
         }
     }
 
+    /// Repeats the last sample of each queue without asking the brokers. Returns `false` unless all queues are idle.
+    fn repeat_idle_queues(&self, time_ms: i64) -> bool {
+        let Samples { queues, are_queues_idle, .. } = &mut *self.samples();
+        for samples in queues.values_mut().filter(|_| *are_queues_idle) {
+            samples.extend(samples.back().map(|last| last.repeated(time_ms)));
+            samples.drain(..samples.len().saturating_sub(SAMPLES_MAX));
+        }
+        *are_queues_idle
+    }
+
     async fn add_queues(&self, client: &Client) {
+        self.samples().are_queues_idle = false;
         let Ok(queues) = Queues::list(client).await else { return };
         let (mut sampled, time_ms) = (queues.sources(), now_ms());
         sampled.truncate(QUEUES_MAX);
         let summaries = queues.summaries(&sampled, ANSWER_TIMEOUT).await;
-        let kept = &mut self.samples().queues;
+        let Samples { queues: kept, are_queues_idle, .. } = &mut *self.samples();
+        *are_queues_idle = summaries.iter().all(|queue| queue.sum(unsettled) == Some(0));
         kept.retain(|name, _| sampled.iter().any(|queue| queue.name == *name));
         for queue in summaries {
             let samples = kept.entry(queue.listing.name.clone()).or_default();
@@ -171,11 +188,13 @@ impl History {
 
     /// Returns the rates and the trend of a queue in the last minute; `None` if it was not sampled.
     pub(super) fn queue_flow(&self, queue: &str) -> Option<Flow> {
+        self.samples().are_queues_idle = false;
         recent_flow(self.samples().queues.get(queue)?, now_ms())
     }
 
     /// Draws the backlog and the rates of a queue; `None` if it was not sampled.
     pub(super) fn queue_charts(&self, queue: &str) -> Option<Markup> {
+        self.samples().are_queues_idle = false;
         let samples: Vec<QueueSample> = self.samples().queues.get(queue)?.iter().copied().collect();
         let values = samples.iter().map(|sample| (sample.time_ms, Some(sample.unsettled as f64))).collect();
         let line = |name, rate: fn(Flow) -> f64| {

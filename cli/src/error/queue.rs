@@ -30,6 +30,11 @@ pub(crate) enum QueueCommandError {
     TaskTimedOut { id: TaskId, status: String },
     #[error("{} already ended and cannot be cancelled", Counted(*.count, "task has", "tasks have"))]
     NotCancelled { count: u64 },
+    /// A broker before 0.3.0 does not follow a duplicate to its original.
+    #[error("nothing was cancelled: {status}; if the task is a duplicate, cancel the first one with its message ID")]
+    CancelIgnored { status: String },
+    #[error("cannot start sh, which --exec needs: {0}")]
+    NoShell(std::io::Error),
     #[error("cannot run the command of --exec ({reason}); its record is released")]
     NotRun { reason: String },
 }

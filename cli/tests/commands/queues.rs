@@ -1,10 +1,12 @@
 //! `tidelog queue`, and the queues in the console.
 
 mod console;
+mod counts;
 mod dead_letters;
 mod definitions;
 mod tasks;
 mod topics;
+mod workers;
 
 use serde_json::Value;
 

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::definition::Queue;
 use super::error::QueueError;
@@ -18,6 +18,10 @@ use crate::CallError;
 /// The maximum prefetch. When a consumer reconnects, it must report all records that it holds, and brokers accept at
 /// most this many in a report.
 const PREFETCH_MAX: usize = 100_000;
+
+/// How long a consumer waits for the leader to confirm the start of a suspect record. A partition without a leader must
+/// not hold back the records of the others.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Configures a [`QueueConsumer`].
 #[derive(Debug)]
@@ -113,6 +117,7 @@ impl QueueConsumer {
     /// Other errors are never returned, because the consumer retries after them.
     pub async fn next(&mut self) -> Option<Result<Job, QueueError>> {
         loop {
+            self.report_starts(1).await;
             if let Some(job) = self.start_job() {
                 return Some(Ok(job));
             }
@@ -144,6 +149,7 @@ impl QueueConsumer {
                     () = &mut lingered => break,
                 }
             }
+            self.report_starts(max).await;
             let mut jobs = Vec::with_capacity(max.min(self.received.len()));
             jobs.extend(std::iter::from_fn(|| self.start_job()).take(max));
             if !jobs.is_empty() {
@@ -171,6 +177,17 @@ impl QueueConsumer {
         self.deliveries.close();
         self.received.clear();
         while self.deliveries.try_recv().is_ok() {}
+    }
+
+    /// Reports the start of those among the next `count` jobs that are suspected of crashing their members. The report
+    /// must arrive before the crash, or the queue cannot tell the record from those that only waited.
+    async fn report_starts(&self, count: usize) {
+        let next = self.received.iter().filter(|job| job.interruption().is_none()).take(count);
+        let suspects: Vec<&Job> = next.filter(|job| job.is_suspect()).collect();
+        for job in suspects {
+            // A refused renewal revokes the job, which is then skipped.
+            drop(timeout(START_TIMEOUT, job.renew()).await);
+        }
     }
 
     fn start_job(&mut self) -> Option<Job> {

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidelog_proto::api::v1::queues_client::QueuesClient;
 use tidelog_proto::api::{FieldError, v1};
 use tidelog_proto::ids::{PartitionId, TopicName};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
+use super::deadlines::TaskLimits;
 use super::error::QueueError;
 use crate::cluster::{Cluster, Target};
 use crate::metadata::Topic;
@@ -22,6 +24,8 @@ pub struct Queue {
     pub(super) topic: Arc<TopicName>,
     /// The producer that submits tasks. It is started on first use, and shared by all clones of the queue.
     pub(super) producer: Arc<OnceCell<Producer>>,
+    /// What the queue allows for tasks, as last seen by any clone.
+    pub(super) limits: Arc<Mutex<TaskLimits>>,
     listing: Arc<QueueListing>,
 }
 
@@ -44,7 +48,8 @@ impl Queue {
     pub(crate) fn listed(cluster: Arc<Cluster>, listing: QueueListing) -> Result<Self, QueueError> {
         let topic = TopicName::new(listing.topic.as_str())
             .map_err(|error| QueueError::Topic { topic: listing.topic.clone(), reason: error.to_string() })?;
-        Ok(Self { cluster, topic: Arc::new(topic), producer: Arc::default(), listing: Arc::new(listing) })
+        let limits = Arc::new(Mutex::new(TaskLimits::of(&listing)));
+        Ok(Self { cluster, topic: Arc::new(topic), producer: Arc::default(), limits, listing: Arc::new(listing) })
     }
 
     /// Creates the handle of a queue. Waits for the topic's metadata, which takes a moment if the topic is new.

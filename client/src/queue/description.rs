@@ -33,7 +33,7 @@ pub struct QueuePartition {
     /// The partition.
     pub partition: u32,
     /// The number of records that have not been delivered yet. This includes records that the leader has not read,
-    /// which may turn out to be delayed or filtered out.
+    /// which may turn out to be delayed or filtered out; see [`QueuePartition::ready`].
     pub undelivered: u64,
     /// Records that are ready for redelivery as soon as a consumer has room for them.
     pub available: u64,
@@ -135,6 +135,14 @@ impl Queue {
             self.cluster.call_once(Target::Broker(leader), 0, &QueuesClient::describe_queue, request)
         };
         try_join_all(leaders.into_iter().map(describe)).await
+    }
+}
+
+impl QueuePartition {
+    /// Returns the number of records that wait only for a consumer. It does not include [`QueuePartition::unread`].
+    #[must_use]
+    pub const fn ready(&self) -> u64 {
+        self.undelivered.saturating_sub(self.unread) + self.available
     }
 }
 

@@ -79,6 +79,45 @@ pub enum QueueError {
         /// The maximum delay.
         max: Duration,
     },
+    /// Retention would delete the task before it is due.
+    #[error(
+        "the task is delayed by {}, but it is kept for only {}; raise the queue's retention_hold_ms or the topic's \
+         retention_ms",
+        rounded(*.delay),
+        rounded(*.max)
+    )]
+    #[non_exhaustive]
+    DelayBeyondRetention {
+        /// The requested delay.
+        delay: Duration,
+        /// The topic's `retention_ms` plus the queue's `retention_hold_ms`.
+        max: Duration,
+    },
+    /// The queue's `ttl_ms`, which counts from the append, would end before the task is due.
+    #[error(
+        "the task is delayed by {}, but expires {} after it is submitted; raise the queue's ttl_ms",
+        rounded(*.delay),
+        rounded(*.ttl)
+    )]
+    #[non_exhaustive]
+    DelayBeyondTtl {
+        /// The requested delay.
+        delay: Duration,
+        /// The queue's `ttl_ms`.
+        ttl: Duration,
+    },
+    /// The task's own expiry time has passed, or is not after its delivery time.
+    #[error("the task would expire before it can be delivered; set a later expiry")]
+    ExpiredWhenDue,
+    /// A header that controls the delivery of the task has an invalid value.
+    #[error("header {header} must be {expected}")]
+    #[non_exhaustive]
+    InvalidHeader {
+        /// The name of the header.
+        header: &'static str,
+        /// A description of the valid values.
+        expected: &'static str,
+    },
     /// A rate is too low, or not a number.
     #[error("the rate must be a positive number of records per second, and at least one record per day")]
     InvalidRate,
@@ -141,11 +180,22 @@ impl QueueError {
             | Self::NoCommittedOffsets { .. }
             | Self::NothingUnroutable { .. }
             | Self::DelayTooLong { .. }
+            | Self::DelayBeyondRetention { .. }
+            | Self::DelayBeyondTtl { .. }
+            | Self::ExpiredWhenDue
+            | Self::InvalidHeader { .. }
             | Self::InvalidRate
             | Self::ForeignTask { .. }
             | Self::TaskFailed { .. } => false,
         }
     }
+}
+
+/// Formats a duration in the largest unit of which it has at least two.
+fn rounded(time: Duration) -> String {
+    let (seconds, units) = (time.as_secs_f64(), [(86_400.0, "days"), (3_600.0, "hours"), (60.0, "minutes")]);
+    let (size, unit) = units.into_iter().find(|(size, _)| seconds >= 2.0 * size).unwrap_or((1.0, "s"));
+    format!("{} {unit}", (seconds / size * 10.0).round() / 10.0)
 }
 
 /// Settling a record (for example accepting or rejecting it) failed, or its effect is unknown. The queue may deliver

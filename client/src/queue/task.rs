@@ -14,9 +14,6 @@ use super::records::change::RecordAction;
 use super::status::{RecordState, RecordStatus, TaskId, TaskStatus};
 use crate::{Delivery, ProducerBuilder, Record};
 
-/// The longest delay of a task. A queue would dead-letter a record with a longer delay.
-const DELAY_MAX: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
-
 /// The longest time that a single status request waits at the broker.
 const POLL_MAX: Duration = Duration::from_secs(10);
 
@@ -38,11 +35,11 @@ impl Queue {
     /// Other queues on the topic receive the record too. Concurrent calls share batches.
     ///
     /// # Errors
-    /// If the record is not stored, or its outcome is unknown.
+    /// If the record is not stored, or its outcome is unknown. A record that the queue could never deliver is not
+    /// stored: one that expires before it is due, is delayed beyond retention, or has an invalid delivery header. A
+    /// limit that was lowered after the queue was opened may be missed.
     pub async fn submit(&self, record: Record) -> Result<Task, QueueError> {
-        if let Some(delay) = record.delay().filter(|delay| *delay > DELAY_MAX) {
-            return Err(QueueError::DelayTooLong { delay, max: DELAY_MAX });
-        }
+        self.check_task(&record).await?;
         let stored = self.send(record).await?.await?;
         let partition = stored.partition.get();
         Ok(self.task_at(partition, stored.offset.ok_or(QueueError::UnknownOffset { partition })?.get()))
@@ -141,6 +138,7 @@ impl Task {
     }
 
     /// Cancels the task. Returns `false` if it had already ended. A running task is interrupted, but may still succeed.
+    /// For a duplicate, cancels the first record with the same message ID.
     ///
     /// # Errors
     /// See [`Task::status`].

@@ -5796,6 +5796,11 @@ pub struct ConsumeOpen {
     /// for settlements. The last record may exceed it. 0: 8 MiB. Capped at 32 MiB.
     #[prost(uint32, tag = "5")]
     pub bytes_max: u32,
+    /// Set by a member that may hold records without processing them, and renews its locks. A record then counts as started
+    /// only after a `renew` without `is_waiting`. If the member is lost or a lock expires, only a started record can have a
+    /// failed attempt. See `DeliveredRecord.is_suspect`.
+    #[prost(bool, tag = "6")]
+    pub reports_starts: bool,
 }
 /// Consecutive records with consecutive lock IDs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5894,7 +5899,11 @@ pub struct Reject {
 }
 /// The member is still processing the records.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Renew {}
+pub struct Renew {
+    /// The member has not started to process the records yet. See `ConsumeOpen.reports_starts`.
+    #[prost(bool, tag = "1")]
+    pub is_waiting: bool,
+}
 /// Leaves the queue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConsumeLeave {}
@@ -5945,6 +5954,10 @@ pub struct DeliveredRecord {
     /// The number of this delivery, from 1. Unlike `attempt`, it also counts deliveries that were released.
     #[prost(uint32, tag = "6")]
     pub delivery_count: u32,
+    /// The record may crash members: several were lost while they held it. A member with `reports_starts` renews the lock,
+    /// and waits for the answer, before it starts the record. Only then does another crash count as a failed attempt.
+    #[prost(bool, tag = "7")]
+    pub is_suspect: bool,
 }
 /// The answer to one `Settlements`. It is sent after a majority of the replicas has synced all outcomes that are not
 /// refused.
@@ -6025,6 +6038,10 @@ pub struct PutQueueResponse {
     /// The number of existing offsets before the start of a new queue.
     #[prost(uint64, tag = "3")]
     pub skipped: u64,
+    /// The longest delay that the queue's and the topic's retention allow, in milliseconds. A record with a longer delay
+    /// becomes a dead letter. Absent: the broker is older than 0.3.0.
+    #[prost(uint64, optional, tag = "4")]
+    pub delay_max_ms: ::core::option::Option<u64>,
 }
 /// Deletes a queue.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6106,7 +6123,8 @@ pub struct QueuePartition {
     /// The partition.
     #[prost(uint32, tag = "1")]
     pub partition: u32,
-    /// Records that were never delivered. Includes unread records that may turn out to be delayed or filtered out.
+    /// Records that were never delivered. Includes `unread`, so the records that are ready for a member are `undelivered`
+    /// minus `unread` plus `available`.
     #[prost(uint64, tag = "2")]
     pub undelivered: u64,
     /// Records that are delivered again as soon as a member has credit.
@@ -6130,7 +6148,8 @@ pub struct QueuePartition {
     /// Records that wait for an earlier record of their key.
     #[prost(uint64, tag = "9")]
     pub blocked: u64,
-    /// The part of `undelivered` that the leader has not read yet. The priority of these records has no effect yet.
+    /// The part of `undelivered` that the leader has not read yet. These records may turn out to be ready, delayed, blocked,
+    /// duplicates or filtered out. Their priority has no effect yet.
     #[prost(uint64, tag = "10")]
     pub unread: u64,
     /// Records that were accepted since the queue was created.
@@ -6273,6 +6292,9 @@ pub struct ChangeRecordsRequest {
     #[prost(uint32, tag = "2")]
     pub partition: u32,
     /// The records, at most 1,000. An offset at or above the high watermark fails the call with OFFSET_OUT_OF_RANGE.
+    ///
+    /// For a duplicate, every action but RECORD_ACTION_RESET changes the first record with its message ID. A duplicate that
+    /// the queue has not read yet is recognized only if it is the single record of the request.
     #[prost(uint64, repeated, tag = "3")]
     pub offsets: ::prost::alloc::vec::Vec<u64>,
     /// The change.
@@ -6282,7 +6304,7 @@ pub struct ChangeRecordsRequest {
 /// The changes are durable.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeRecordsResponse {
-    /// The offsets that the action has changed.
+    /// The requested offsets whose records the action has changed.
     #[prost(uint64, repeated, tag = "1")]
     pub changed: ::prost::alloc::vec::Vec<u64>,
     /// The offsets that cannot be reset because retention or compaction has removed their records.

@@ -10,6 +10,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use tidelog_proto::api::v1::QueuePartition;
 
+use crate::clock::now_ms;
 use crate::queues::Report;
 use crate::replicas::Node;
 
@@ -17,13 +18,18 @@ use crate::replicas::Node;
 /// a number.
 type Values = fn(&Report) -> Vec<(&'static str, u64)>;
 
+const RECORDS_HELP: &str = "Unsettled records in partitions led by this broker. The state `unread` counts the records \
+                            whose state the queue does not know yet.";
+
 /// The queue metrics. Each row has the name, the type, an optional label besides `queue`, the description, and the
 /// function that extracts the samples.
 const METRICS: [(&str, MetricType, Option<&str>, &str, Values); 7] = [
-    ("queue_records", Gauge, Some("state"), "Unsettled records in partitions led by this broker.", by_state),
+    ("queue_records", Gauge, Some("state"), RECORDS_HELP, by_state),
     ("queue_oldest_seconds", Gauge, None, "Age of the oldest unsettled record that is not delayed.", |report| {
         let ages_ms = report.described.partitions.iter().filter_map(|counts| counts.oldest_age_ms);
-        vec![("", ages_ms.max().unwrap_or(0) / 1000)]
+        // The report of an unchanged queue can be old.
+        let since_ms = u64::try_from(now_ms().saturating_sub(report.taken_ms)).unwrap_or(0);
+        vec![("", ages_ms.max().map_or(0, |age_ms| age_ms + since_ms) / 1000)]
     }),
     ("queue_members", Gauge, None, "Members connected to this broker.", |report| {
         vec![("", report.described.members.len() as u64)]
@@ -69,7 +75,8 @@ impl Collector for QueueMetrics {
 
 fn by_state(report: &Report) -> Vec<(&'static str, u64)> {
     vec![
-        ("available", sum(report, |counts| counts.undelivered + counts.available)),
+        ("available", sum(report, |counts| counts.undelivered - counts.unread + counts.available)),
+        ("unread", sum(report, |counts| counts.unread)),
         ("acquired", sum(report, |counts| counts.acquired)),
         ("delayed", sum(report, |counts| counts.delayed)),
         ("backoff", sum(report, |counts| counts.backoff)),

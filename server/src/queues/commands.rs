@@ -1,12 +1,14 @@
 //! The interface of a queue's task: its commands and reports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidelog_proto::api::v1;
 use tidelog_proto::group::GroupId;
-use tidelog_proto::ids::{Offset, PartitionId};
-use tokio::sync::{mpsc, oneshot, watch};
+use tidelog_proto::ids::{Offset, PartitionId, RaftIndex, TopicId};
+use tidelog_raft::metadata::{MetadataState, Queue};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::budget::Budget;
 use super::dispatcher::CleanUp;
@@ -43,6 +45,8 @@ pub(super) enum Command {
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     pub(crate) described: v1::DescribeQueueResponse,
+    /// When the ages in `described` were measured, in milliseconds since the Unix epoch.
+    pub(crate) taken_ms: i64,
     pub(crate) counters: Counters,
     pub(crate) findings: Vec<Finding>,
     /// Whether the queue's configs allow at least two deliveries a minute. Only then does a stall raise an alert.
@@ -67,9 +71,33 @@ pub(crate) struct Counters {
 pub(crate) struct QueueTasks {
     pub(super) running: watch::Sender<BTreeMap<GroupId, mpsc::Sender<Command>>>,
     pub(super) budget: Budget,
-    /// The latest report of each queue. The monitor refreshes the reports every few seconds; metrics and alerts read
-    /// them.
+    /// The latest report of each queue. The monitor refreshes outdated reports every few seconds; metrics and alerts
+    /// read them.
     pub(crate) reports: Mutex<BTreeMap<GroupId, Report>>,
+    /// The queues whose entry in `reports` is outdated.
+    pub(super) changed: Mutex<BTreeSet<GroupId>>,
+    /// Wakes the monitor when `changed` gets an entry.
+    pub(super) has_changed: Notify,
+    /// The queues of each topic, and the metadata version of that index.
+    by_topic: Mutex<(RaftIndex, BTreeMap<TopicId, Vec<Arc<Queue>>>)>,
+}
+
+impl QueueTasks {
+    /// Asks the monitor to refresh the report of a queue.
+    pub(super) fn mark_changed(&self, name: &GroupId) {
+        self.changed.lock().insert(name.clone());
+        self.has_changed.notify_one();
+    }
+
+    /// Returns the queues of a topic. Only the first call for a version of the metadata looks at all queues.
+    pub(super) fn of_topic(&self, metadata: &MetadataState, topic_id: TopicId) -> Vec<Arc<Queue>> {
+        let (version, by_topic) = &mut *self.by_topic.lock();
+        if std::mem::replace(version, metadata.metadata_version()) != metadata.metadata_version() {
+            by_topic.clear();
+            metadata.queues().for_each(|queue| by_topic.entry(queue.topic_id).or_default().push(Arc::clone(queue)));
+        }
+        by_topic.get(&topic_id).cloned().unwrap_or_default()
+    }
 }
 
 /// Returns the report of a task; `None` if the task has ended.
@@ -78,6 +106,7 @@ pub(super) async fn report(task: &mpsc::Sender<Command>, pool: &BlockingPool) ->
     task.send(Command::Report(reply)).await.ok()?;
     let mut report: Report = report.await.ok()?;
     let (oldest, now_ms) = (std::mem::take(&mut report.oldest), crate::clock::now_ms());
+    report.taken_ms = now_ms;
     if report.described.partitions.iter().all(|partition| partition.first_unsettled_offset >= partition.end_offset) {
         return Some(report);
     }

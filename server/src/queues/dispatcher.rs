@@ -24,6 +24,7 @@ use tokio::time::Instant;
 
 mod admission;
 mod changes;
+mod duplicates;
 mod keys;
 mod lanes;
 mod loaded;
@@ -31,6 +32,7 @@ mod locks;
 mod message_ids;
 mod operations;
 mod status;
+mod suspects;
 #[cfg(test)]
 mod tests;
 mod tracked;
@@ -41,6 +43,7 @@ use loaded::Loaded;
 pub(crate) use locks::{Outcome, Settled};
 use message_ids::MessageIds;
 pub(crate) use operations::{Changed, CleanUp, DeadRecord};
+use suspects::Suspects;
 use tracked::{Decision, Step, Tracked};
 pub(crate) use tracked::{Holder, Notice, Now, Ticket};
 
@@ -83,6 +86,7 @@ pub(crate) struct Dispatcher {
     position: Offset,
     records: BTreeMap<Offset, Tracked>,
     available: Lanes,
+    suspects: Suspects,
     loaded: Loaded,
     keys: Keys,
     message_ids: MessageIds,
@@ -148,6 +152,7 @@ impl Dispatcher {
             position: summary.frontier,
             records: BTreeMap::new(),
             available: Lanes::default(),
+            suspects: Suspects::default(),
             loaded: Loaded::default(),
             keys: Keys::default(),
             message_ids: state.message_ids.iter().copied().collect(),
@@ -267,7 +272,7 @@ impl Dispatcher {
         self.available.remove(offset, record);
         record.state.order = order;
         self.keys.activate(order);
-        if record.state.phase == RecordPhase::Available && !record.is_pending {
+        if record.state.phase == RecordPhase::Available && !record.is_pending && !self.suspects.is_waiting(offset) {
             self.available.insert(offset, record);
         }
     }
@@ -277,6 +282,7 @@ impl Dispatcher {
         let Some(record) = self.records.get_mut(&offset) else { return };
         record.is_pending = false;
         match record.state.phase {
+            RecordPhase::Available if record.is_suspect && !self.suspects.admit(offset) => {}
             RecordPhase::Available => self.available.insert(offset, record),
             // An earlier leader issued this lock. It expires unless the member reconnects and reports it in time.
             RecordPhase::Locked { .. } => {
@@ -296,6 +302,9 @@ impl Dispatcher {
 
     /// Removes a record from `available`, `timers` and `dead`, and takes it away from the member that holds it, if any.
     fn leave(&mut self, offset: Offset) -> Option<&mut Tracked> {
+        if let Some((next, record)) = self.suspects.remove(offset).and_then(|next| self.records.get_key_value(&next)) {
+            self.available.insert(*next, record);
+        }
         let record = self.records.get_mut(&offset)?;
         match record.state.phase {
             RecordPhase::Available => {

@@ -90,7 +90,8 @@ impl Members {
         }
         let older = other.and_then(|other| self.by_stream.remove(&other));
         older.iter().flat_map(|older| &older.answers).for_each(|answers| drop(answers.send(replaced())));
-        let holder = older.map_or_else(|| Holder::new(&open.member_id, &open.client_id), |older| older.holder);
+        let holder = older
+            .map_or_else(|| Holder::new(&open.member_id, &open.client_id, open.reports_starts), |older| older.holder);
         let member = Member {
             holder: Arc::clone(&holder),
             answers: Some(answers),

@@ -1,9 +1,9 @@
 //! Collects the reports of all queues for metrics and alerts.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::queue::DLQ_SUFFIX;
 
@@ -11,33 +11,49 @@ use super::commands::{Report, report};
 use crate::alerts::{AlertRule, Finding};
 use crate::replicas::Node;
 
-/// The longest interval between two reports.
+/// The longest interval between two reports of a queue that changes.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Periodically collects a fresh report from every queue. Sleeps while there are no queues.
+/// Periodically collects fresh reports from the queues that have changed. Sleeps while all queues are idle.
 pub(super) async fn run(node: &Arc<Node>) {
-    let mut running = node.queues.running.subscribe();
+    let queues = &node.queues;
     loop {
-        let (tasks, mut reports) = (running.borrow_and_update().clone(), BTreeMap::new());
-        for (name, task) in &tasks {
-            let Some(mut report) = report(task, &node.path.blocking).await else { continue };
-            let delivered_before = node.queues.reports.lock().get(name).map(|before| before.counters.delivered);
-            add_findings(name, &mut report, delivered_before, node.config.alert_queue_dead_letters);
-            reports.insert(name.clone(), report);
-        }
-        *node.queues.reports.lock() = reports;
-        if tasks.is_empty() {
-            running.changed().await.ok();
+        queues.has_changed.notified().await;
+        let changed = std::mem::take(&mut *queues.changed.lock());
+        for name in changed {
+            let task = queues.running.borrow().get(&name).cloned();
+            let fresh = OptionFuture::from(task.as_ref().map(|task| report(task, &node.path.blocking))).await;
+            let Some(mut report) = fresh.flatten() else {
+                queues.reports.lock().remove(&name);
+                continue;
+            };
+            let delivered_before = queues.reports.lock().get(&name).map(|before| before.counters.delivered);
+            add_findings(&name, &mut report, delivered_before, node.config.alert_queue_dead_letters);
+            // A stall begins, and another queue can end a shortage of memory, without any event in this queue.
+            if may_stall(&report) || report.findings.iter().any(|finding| finding.rule == AlertRule::QueueFull) {
+                queues.mark_changed(&name);
+            }
+            queues.reports.lock().insert(name, report);
         }
         tokio::time::sleep(INTERVAL.min(node.config.alert_after / 4)).await;
     }
 }
 
+/// Counts the records that are ready for a member, or unread.
+fn waiting(report: &Report) -> u64 {
+    report.described.partitions.iter().map(|counts| counts.undelivered + counts.available).sum()
+}
+
+/// Checks whether a queue is expected to deliver records soon.
+fn may_stall(report: &Report) -> bool {
+    waiting(report) > 0 && report.should_deliver && !report.described.members.is_empty()
+}
+
 /// Checks the alert rules that concern a queue as a whole.
 fn add_findings(name: &GroupId, report: &mut Report, delivered_before: Option<u64>, dead_letters_max: u64) {
-    let waiting: u64 = report.described.partitions.iter().map(|counts| counts.undelivered + counts.available).sum();
+    let waiting = waiting(report);
     let is_idle = delivered_before == Some(report.counters.delivered);
-    if waiting > 0 && is_idle && report.should_deliver && !report.described.members.is_empty() {
+    if is_idle && may_stall(report) {
         let message = format!("queue {name} has members and {waiting} waiting records, but delivers none");
         report.findings.push(Finding { rule: AlertRule::QueueStalled, group: Some(name.to_string()), message });
     }

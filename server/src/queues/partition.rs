@@ -51,6 +51,8 @@ pub(super) struct Activity {
     pub(super) is_reading: bool,
     /// Whether the task is waiting for new records.
     pub(super) is_watching: bool,
+    /// Whether the task is waiting for the high watermark to pass that of its last report.
+    pub(super) is_watching_end: bool,
     pub(super) is_copying: bool,
     /// Why the last attempt to write dead letters failed.
     pub(super) copy_error: Option<String>,

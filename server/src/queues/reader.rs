@@ -1,5 +1,6 @@
 //! Reads and decodes the records of a partition for a queue. All reads may block.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -97,6 +98,35 @@ impl RecordReader {
             found.push((offset, record));
         }
         Ok(found)
+    }
+
+    /// Returns the first record in `range` that is meant for the queue, has this message ID, and was appended at or
+    /// after `since_ms`. Reads only the records since that time.
+    pub(super) fn find_id(&self, range: Range<Offset>, hash: u128, since_ms: i64) -> Result<Option<Offset>, ReadError> {
+        let log = self.hosted.log().reader();
+        let (mut low, mut high) = (range.start.max(log.log_start_offset()).get(), range.end.get());
+        while low < high {
+            let middle = low.midpoint(high);
+            if log.append_time_ms(Offset::new(middle), range.end)?.is_none_or(|append_ms| append_ms >= since_ms) {
+                high = middle;
+            } else {
+                low = middle + 1;
+            }
+        }
+        let mut place = ReadPlace::at(Offset::new(low));
+        while place.offset() < range.end {
+            let from = place.offset();
+            let (records, next) = self.read_on(place, range.end, usize::MAX)?;
+            let has_id = |terms: &Terms| !terms.is_excluded && terms.message_id.is_some_and(|(other, _)| other == hash);
+            if let Some(found) = records.iter().find(|record| has_id(&record.terms)) {
+                return Ok(Some(Offset::new(found.content.offset)).filter(|offset| *offset < range.end));
+            }
+            if next.offset() <= from {
+                break;
+            }
+            place = next;
+        }
+        Ok(None)
     }
 
     /// Reads batches of records. Returns none if retention has deleted them.

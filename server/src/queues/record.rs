@@ -1,17 +1,16 @@
 //! A record as a queue sees it: its content, and what its headers mean for the delivery.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use siphasher::{sip, sip128};
 use tidelog_proto::api::v1;
 use tidelog_proto::batch::Record;
-use tidelog_proto::queue::{DELIVER_AT, DLQ_SOURCE, EXPIRES_AT, MESSAGE_ID, ONLY_FOR_QUEUE, PRIORITY, PRIORITY_MAX};
-use tidelog_raft::metadata::QueuePolicy;
+use tidelog_proto::queue::{
+    DELAY_MAX, DELIVER_AT, DLQ_SOURCE, EXPIRES_AT, MESSAGE_ID, ONLY_FOR_QUEUE, PRIORITY, PRIORITY_MAX, TIME_MS_MIN,
+};
+use tidelog_raft::metadata::{QueuePolicy, TopicSettings};
 use tidelog_raft::queues::{FailureCause, RecordOrder};
-
-/// The smallest timestamp that a header may contain (March 1973). A smaller number is probably a mistake, such as
-/// seconds or a duration. The limit is not enforced if the broker's own clock is before that date.
-const TIME_MS_MIN: i64 = 100_000_000_000;
 
 /// A record that was read for a queue.
 #[derive(Clone, Debug, Default)]
@@ -87,7 +86,17 @@ fn number<T: std::str::FromStr>(value: &[u8]) -> Option<T> {
     str::from_utf8(value).ok()?.trim().parse().ok()
 }
 
+/// Returns a topic's retention time; `None` if records are not deleted by age.
+pub(crate) fn retention_of(settings: &TopicSettings) -> Option<Duration> {
+    settings.retention_ms.filter(|_| settings.cleanup_policy.deletes()).map(Duration::from_millis)
+}
+
+/// Returns the longest delay that ends before retention deletes a record.
+pub(crate) fn delay_max(retention: Option<Duration>, policy: &QueuePolicy) -> Duration {
+    retention.map_or(DELAY_MAX, |retention| retention.saturating_add(policy.retention_hold).min(DELAY_MAX))
+}
+
 /// Converts a duration to milliseconds.
-pub(crate) fn millis(duration: std::time::Duration) -> i64 {
+pub(crate) fn millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }

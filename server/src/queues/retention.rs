@@ -5,6 +5,7 @@
 //! topic's `queue_hold_max_ms` ends every hold, even if the records cannot be copied.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,6 +34,8 @@ struct Needs {
     unsettled: Offset,
     failure: Option<RaftIndex>,
     result: Option<(Offset, RaftIndex)>,
+    /// Whether the queue has settled every record, and keeps no history that time or retention could end.
+    is_idle: bool,
 }
 
 /// One run of retention for one partition.
@@ -51,8 +54,7 @@ struct Run {
 /// each queue to evict records held for too long.
 pub(crate) async fn hold(node: &Node, group: &Group, config: &LogConfig, now_ms: i64) -> Hold {
     let (identity, metadata) = (group.identity(), node.metadata.state().borrow().clone());
-    let queues: Vec<Arc<Queue>> =
-        metadata.queues().filter(|queue| queue.topic_id == identity.topic_id).cloned().collect();
+    let queues = node.queues.of_topic(&metadata, identity.topic_id);
     remove_deleted(group, &queues, metadata.last_queue()).await;
     // Dead letters cannot be written to a full disk. Holding records would then never end, and would block every topic
     // on the broker.
@@ -75,8 +77,9 @@ async fn ask_queues(
     let is_disk_low = node.path.metrics.disk().is_some_and(|(free, _)| free / 2 < node.config.disk_reserve_bytes);
     let hold_max = holds::limit(node, node.metadata.state().borrow().topic(group.identity().topic_id)?);
     let needs = |queue: &Queue| {
-        let needs = group.look_at_queues(|queues| queues.get(queue.number).map(|state| Needs::of(state)));
-        needs.unwrap_or_else(|| Needs::of(&QueueState::new(queue.start(partition))))
+        let kept = group.reader().log_start_offset()..*group.high_watermark().borrow();
+        let needs = group.look_at_queues(|queues| queues.get(queue.number).map(|state| Needs::of(state, &kept)));
+        needs.unwrap_or_else(|| Needs::of(&QueueState::new(queue.start(partition)), &kept))
     };
     // Log entries applied after this read of the state may contain failures and results, so keep those entries too.
     let unseen = log.committed_end();
@@ -84,7 +87,10 @@ async fn ask_queues(
     let judge_all = move || {
         let wanted = log.retention_start(&config, now_ms).unwrap_or_default();
         let run = Run { log, config, wanted, now_ms, is_disk_low, hold_max };
-        let judged = asked.iter().map(|(queue, needs)| (run.judge(&queue.configs.policy(), *needs), needs.unsettled));
+        // An idle queue is not woken, unless retention has records to delete.
+        let has_work = run.wanted > run.log.log_start_offset();
+        let judged = asked.into_iter().filter(|(_, needs)| has_work || !needs.is_idle);
+        let judged = judged.map(|(queue, needs)| (run.judge(&queue.configs.policy(), needs), (queue, needs.unsettled)));
         (run.wanted, judged.collect::<Vec<_>>())
     };
     let (wanted, judged) = node.path.blocking.run(judge_all).await?;
@@ -93,7 +99,7 @@ async fn ask_queues(
         return Some(Hold { offset: Some(Offset::ZERO), index });
     }
     let mut start = judged.iter().filter_map(|((hold, ..), _)| hold.offset).fold(wanted, Offset::min);
-    for (queue, ((_, demands, is_holding_long), unsettled)) in queues.iter().zip(judged) {
+    for ((_, demands, is_holding_long), (queue, unsettled)) in judged {
         let task = node.queues.running.borrow().get(&queue.name).cloned()?;
         task.send(Command::CleanUp { partition, demands, is_holding_long }).await.ok()?;
         if start > group.reader().log_start_offset() && start <= unsettled {
@@ -106,7 +112,7 @@ async fn ask_queues(
             };
             task.send(Command::Visit(partition, Box::new(stop_resets))).await.ok()?;
             committed.await.ok()?;
-            start = start.min(needs(queue).unsettled);
+            start = start.min(needs(&queue).unsettled);
         }
     }
     Some(Hold { offset: Some(start), index })
@@ -130,11 +136,16 @@ async fn remove_deleted(group: &Group, existing: &[Arc<Queue>], last: QueueNumbe
 }
 
 impl Needs {
-    fn of(state: &QueueState) -> Self {
+    /// `kept` are the offsets that the log has.
+    fn of(state: &QueueState, kept: &Range<Offset>) -> Self {
         let summary = &state.summary;
         let firsts = [state.unsettled.keys().next().copied(), summary.delayed.first(), summary.blocked.first()];
+        let unsettled = firsts.into_iter().flatten().fold(summary.frontier, Offset::min);
+        let has_old_endings = summary.endings.first().is_some_and(|first| first < kept.start);
+        let has_history = has_old_endings || !summary.results.is_empty() || !state.message_ids.is_empty();
         Self {
-            unsettled: firsts.into_iter().flatten().fold(summary.frontier, Offset::min),
+            unsettled,
+            is_idle: unsettled >= kept.end && !has_history,
             failure: state.unsettled.values().filter_map(|record| record.last_failure).min(),
             result: summary.results.first().zip(summary.results.value_min().map(RaftIndex::new)),
         }

@@ -14,7 +14,7 @@ use tidelog_proto::ids::{LeaderEpoch, PartitionId, RaftIndex};
 use tidelog_raft::metadata::{MetadataState, Queue, QueuePolicy};
 use tidelog_raft::queues::QueueChange;
 use tidelog_raft::{ProduceError, TransferDelay};
-use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::commands::{Command, Counters};
@@ -63,6 +63,8 @@ enum Done {
     /// A wait has ended, and the queue should try to read again: new records have arrived, or memory may have been
     /// freed.
     Watched,
+    /// The partition has grown since the last report.
+    Grown,
     Read(NewRecords),
     Reloaded(FoundRecords),
     ReadFailed(ReadError),
@@ -95,6 +97,10 @@ struct QueueTask {
     last_generation: u64,
     /// Replicas on this broker whose leadership is watched.
     watched: BTreeSet<PartitionId>,
+    /// Whether a replica that is assigned to this broker may be missing from `watched`, because it is not open yet.
+    lacks_replica: bool,
+    /// The topic's `retention_ms`, if retention deletes its records.
+    retention: Option<Duration>,
     members: Members,
     /// When the task last had a member. Taking over a partition also resets it, as the earlier members are unknown.
     last_member: Instant,
@@ -110,6 +116,8 @@ struct QueueTask {
     turn: PartitionId,
     rate: RateLimit,
     counters: Counters,
+    /// Whether nothing has happened since the last report. Otherwise the monitor knows that it must ask again.
+    is_reported: bool,
 }
 
 impl QueueTask {
@@ -123,6 +131,8 @@ impl QueueTask {
             led: BTreeMap::new(),
             last_generation: 0,
             watched: BTreeSet::new(),
+            lacks_replica: false,
+            retention: None,
             members: Members::default(),
             last_member: Instant::now(),
             unanswered: BTreeMap::new(),
@@ -133,11 +143,12 @@ impl QueueTask {
             turn: PartitionId::new(0),
             rate: RateLimit::new(Instant::now()),
             counters: Counters::default(),
+            is_reported: false,
         }
     }
 
-    /// Runs until the supervisor aborts the task.
-    async fn run(mut self, mut commands: mpsc::Receiver<Command>) {
+    /// Runs until the supervisor aborts the task. `outdated` signals a change of the queue or its topic.
+    async fn run(mut self, mut commands: mpsc::Receiver<Command>, outdated: Arc<Notify>) {
         let mut reconciled = self.node.reconciled.subscribe();
         let (mut timer, mut is_armed) = (std::pin::pin!(sleep_until(Instant::now())), false);
         self.refresh();
@@ -150,10 +161,13 @@ impl QueueTask {
             }
             tokio::select! {
                 biased;
-                Ok(()) = self.metadata.changed() => self.refresh(),
+                () = outdated.notified() => self.refresh(),
                 // The replicas on this broker have changed.
-                Ok(()) = reconciled.changed() => self.refresh(),
-                () = &mut timer, if is_armed => is_armed = false,
+                Ok(()) = reconciled.changed(), if self.lacks_replica => self.refresh(),
+                () = &mut timer, if is_armed => {
+                    is_armed = false;
+                    self.mark_changed();
+                }
                 Some(event) = self.events.next() => self.on(event),
                 command = commands.recv() => match command {
                     Some(command) => self.handle(command),
@@ -174,6 +188,9 @@ impl QueueTask {
     }
 
     fn handle(&mut self, command: Command) {
+        if !matches!(command, Command::Report(_) | Command::CleanUp { .. }) {
+            self.mark_changed();
+        }
         match command {
             Command::Join(stream, open, answers) => self.join(stream, &open, answers),
             Command::Grant { stream, total, drains } => self.members.grant(stream, total, drains),
@@ -192,8 +209,12 @@ impl QueueTask {
                 let (is_full, high_watermark) = (led.share.records_free() == 0, led.end());
                 led.follow_log_start();
                 led.dispatcher.clean_up(CleanUp { is_abandoned, is_full, high_watermark, ..demands }, now());
-                led.activity.is_holding_long = is_holding_long;
                 led.waiters.prune();
+                // Any other effect needs a commit, whose result is an event.
+                let was_holding_long = std::mem::replace(&mut led.activity.is_holding_long, is_holding_long);
+                if was_holding_long != is_holding_long || is_full || led.share.is_nearly_full() {
+                    self.mark_changed();
+                }
             }
             Command::Visit(partition, visit) => {
                 let Some(led) = self.led.get_mut(&partition) else { return };
@@ -204,6 +225,7 @@ impl QueueTask {
     }
 
     fn on(&mut self, event: Event) {
+        self.mark_changed();
         match event {
             Event::Leadership(number) => self.follow(number),
             Event::Resume(number) => drop(self.update(number)),
@@ -212,6 +234,7 @@ impl QueueTask {
                 let Some(led) = self.led.get_mut(&number).filter(|led| led.generation == generation) else { return };
                 match done {
                     Done::Watched => led.activity.is_watching = false,
+                    Done::Grown => led.activity.is_watching_end = false,
                     Done::Read(read) => self.admit(number, read),
                     Done::Reloaded(records) => {
                         led.activity.is_reading = false;
@@ -233,7 +256,8 @@ impl QueueTask {
             self.last_member = now.instant;
         }
         while let Some(holder) = self.members.next_expired(now.instant) {
-            self.led.values_mut().for_each(|led| led.dispatcher.fail_all(&holder, now));
+            let held: usize = self.led.values().map(|led| led.dispatcher.held_by(&holder).len()).sum();
+            self.led.values_mut().for_each(|led| led.dispatcher.fail_all(&holder, held == 1, now));
         }
         let numbers: Vec<PartitionId> = self.led.keys().copied().collect();
         numbers.iter().for_each(|number| self.resume_waiters(*number, now));

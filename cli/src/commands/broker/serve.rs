@@ -137,7 +137,7 @@ async fn serve(
         broker = start => broker.map_err(|error| CommandError::Broker(Box::new(error)))?,
     };
     let (address, http_address) = (broker.address(), broker.http_address());
-    broker.set_pages(Arc::new(Console::new(&config, address, broker.local_link(), broker.metrics())));
+    broker.set_pages(Arc::new(Console::new(&config, address, broker.local_link(), broker.latency_metrics())));
     tracing::info!(node_id, %address, %http_address, "broker started");
     let mut output = Output::new(options.output);
     let scheme = if config.tls == TlsMode::Required { "https" } else { "http" };

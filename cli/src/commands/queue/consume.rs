@@ -1,6 +1,7 @@
 //! `tidelog queue consume`.
 
 mod exec;
+mod guard;
 mod intake;
 mod process;
 
@@ -12,10 +13,10 @@ use futures_util::FutureExt as _;
 use tidelog_client::Job;
 
 use self::exec::Exec;
+use self::guard::Guard;
 use self::intake::Intake;
-use self::process::ProcessGroups;
 use super::policy::config;
-use crate::error::CommandError;
+use crate::error::{CommandError, QueueCommandError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::records::format_parts::FormatParts;
@@ -37,7 +38,8 @@ const WRITTEN_TOGETHER: usize = 1_000;
 /// error is stored as the failure reason.
 ///
 /// If a record is cancelled or its lock is lost, your command gets SIGTERM, and SIGKILL 5 seconds later. If tidelog
-/// itself gets SIGINT or SIGTERM, it lets running commands finish; a second signal kills them.
+/// itself gets SIGINT, SIGTERM or SIGHUP, it lets running commands finish; a second SIGINT or SIGTERM kills them. If
+/// tidelog is killed or crashes, running commands get SIGKILL. All signals go to the command's process group.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Exit codes of the command:
   0           accept: the record is processed
@@ -94,23 +96,12 @@ fn record_count() -> RangedU64ValueParser<usize> {
 
 impl Consume {
     pub(crate) fn run(self, options: Options) -> Result<Outcome, CommandError> {
-        let groups = ProcessGroups::default();
-        let started = groups.clone();
-        let ended = running::run_in_order(move |interrupt| async move {
-            self.consume(options.output, &started, interrupt).await.map(|()| Outcome::Done)
-        });
-        // A second signal can leave --exec commands running. Kill them, because their record locks are no longer
-        // renewed.
-        groups.kill_all();
-        ended
+        running::run_in_order(move |interrupt| async move {
+            self.consume(options.output, interrupt).await.map(|()| Outcome::Done)
+        })
     }
 
-    async fn consume(
-        &self,
-        output: OutputFormat,
-        groups: &ProcessGroups,
-        mut interrupt: Interrupt,
-    ) -> Result<(), CommandError> {
+    async fn consume(&self, output: OutputFormat, mut interrupt: Interrupt) -> Result<(), CommandError> {
         let format = output_record(self.format.as_ref().filter(|_| self.exec.is_none()), false, output)?;
         let queue = tokio::select! {
             () = interrupt.asked() => return Ok(()),
@@ -119,16 +110,18 @@ impl Consume {
         if config(queue.listing(), "paused") == "true" {
             note(format_args!("the queue is paused; to resume it, run: tidelog queue resume {}", self.queue));
         }
+        let guard =
+            self.exec.as_ref().map(|_| Guard::start(self.jobs)).transpose().map_err(QueueCommandError::NoShell)?;
         let consumer = queue.consumer().client_id(&self.client_id).prefetch(self.prefetch()).build();
-        let mut intake = Intake::new(consumer, interrupt, self.count, self.idle_timeout, self.rate);
-        let ended = if let Some(command) = &self.exec {
+        let mut intake = Intake::new(consumer, interrupt, self.count, self.idle_timeout, self.rate)?;
+        let ended = if let Some((command, guard)) = self.exec.as_ref().zip(guard.as_ref()) {
             let exec = Exec {
                 queue: &self.queue,
                 command,
                 input: self.format.clone().map(OutputRecord::Format),
                 stores_result: self.result,
                 is_json: output == OutputFormat::Json,
-                groups,
+                guard,
             };
             exec.run(&mut intake, self.jobs, &mut Output::new(output)).await
         } else {

@@ -83,9 +83,18 @@ fn heading(queue: &Summary) -> Vec<String> {
     lines
 }
 
-fn partitions_table(partitions: &[QueuePartition]) -> Table<8> {
-    let mut table =
-        Table::new(&["PARTITION", "READY", "ACQUIRED", "DELAYED", "BACKOFF", "BLOCKED", "ACCEPTED", "OLDEST"]);
+fn partitions_table(partitions: &[QueuePartition]) -> Table<9> {
+    let mut table = Table::new(&[
+        "PARTITION",
+        "READY",
+        "UNREAD",
+        "ACQUIRED",
+        "DELAYED",
+        "BACKOFF",
+        "BLOCKED",
+        "ACCEPTED",
+        "OLDEST",
+    ]);
     for partition in partitions {
         let object = json!({
             "type": "partition",
@@ -115,6 +124,7 @@ fn partitions_table(partitions: &[QueuePartition]) -> Table<8> {
         let cells = [
             partition.partition.to_string(),
             ready(partition).to_string(),
+            partition.unread.to_string(),
             partition.acquired.to_string(),
             partition.delayed.to_string(),
             partition.backoff.to_string(),

@@ -23,8 +23,9 @@ impl List {
         let queues = Queues::list(&client).await?;
         let listed = if self.all { queues.listings.iter().collect() } else { queues.sources() };
         let summaries = queues.summaries(&listed, LOOKUP_TIMEOUT).await;
-        let mut table =
-            Table::new(&["QUEUE", "TOPIC", "STATE", "MEMBERS", "READY", "ACQUIRED", "WAITING", "DEAD", "OLDEST"]);
+        let mut table = Table::new(&[
+            "QUEUE", "TOPIC", "STATE", "MEMBERS", "READY", "UNREAD", "ACQUIRED", "WAITING", "DEAD", "OLDEST",
+        ]);
         for queue in &summaries {
             let cells = [
                 queue.listing.name.clone(),
@@ -32,6 +33,7 @@ impl List {
                 queue.state().to_owned(),
                 or_dash(queue.member_count()),
                 or_dash(queue.sum(ready)),
+                or_dash(queue.sum(|partition| partition.unread)),
                 or_dash(queue.sum(|partition| partition.acquired)),
                 or_dash(queue.sum(waiting)),
                 or_dash(queue.dead_letters),
@@ -56,6 +58,7 @@ pub(super) fn object(queue: &Summary) -> Value {
         "state": queue.state(),
         "member_count": queue.member_count(),
         "ready": queue.sum(ready),
+        "unread": queue.sum(|partition| partition.unread),
         "acquired": queue.sum(|partition| partition.acquired),
         "delayed": queue.sum(|partition| partition.delayed),
         "backoff": queue.sum(|partition| partition.backoff),

@@ -48,7 +48,8 @@ pub(crate) struct Submit {
 /// The flags that control the delivery of a task.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Delivery {
-    /// Delay the delivery of the task by this long, such as 5m.
+    /// Delay the delivery of the task by this long, such as 5m. The delay must be below the queue's ttl_ms, and within
+    /// the topic's retention_ms plus the queue's retention_hold_ms: 14 days by default.
     #[arg(long, value_name = "TIME", value_parser = values::seconds)]
     pub(crate) delay: Option<Duration>,
     /// Deliver the task at this time, such as 18:00, 'tomorrow 06:30' or 2027-03-01T06:30:00Z.

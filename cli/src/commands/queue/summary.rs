@@ -116,7 +116,7 @@ impl Summary {
 
 /// Counts the records that can be delivered as soon as a member asks for them.
 pub(crate) const fn ready(partition: &QueuePartition) -> u64 {
-    partition.undelivered + partition.available
+    partition.ready()
 }
 
 /// Counts the records that are delayed, waiting for a retry, or blocked by an earlier record with the same key.
@@ -124,7 +124,7 @@ pub(crate) const fn waiting(partition: &QueuePartition) -> u64 {
     partition.delayed + partition.backoff + partition.blocked
 }
 
-/// Counts the records that members still have to process.
+/// Counts the records that members may still have to process, including the unread ones.
 pub(crate) const fn unsettled(partition: &QueuePartition) -> u64 {
-    ready(partition) + waiting(partition) + partition.acquired
+    ready(partition) + partition.unread + waiting(partition) + partition.acquired
 }

@@ -25,8 +25,8 @@ pub(crate) struct Status {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Cancel {
-    /// IDs of the tasks: QUEUE/PARTITION/OFFSET. The command fails if a task has already ended in a state other than
-    /// `cancelled`.
+    /// IDs of the tasks: QUEUE/PARTITION/OFFSET. The ID of a duplicate means the first task with its message ID. The
+    /// command fails if a task has already ended in a state other than `cancelled`.
     #[arg(required = true, value_name = "TASK")]
     tasks: Vec<TaskId>,
     #[command(flatten)]
@@ -62,22 +62,31 @@ impl Status {
 impl Cancel {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let client = self.connection.connect().await?;
-        let mut ended = 0;
+        let (mut ended, mut unchanged) = (0, None);
         for id in &self.tasks {
             let task = client.queue(&id.queue).open().await?.task(id)?;
             let changed = task.cancel().await?;
             let found = task.status().await?;
             let state = found.status.state;
             ended += u64::from(state.is_final() && state != RecordState::Cancelled);
+            if !changed && !state.is_final() {
+                unchanged.get_or_insert_with(|| sentence(id, &found.status));
+            }
             let text = match state {
-                RecordState::Acquired => format!("task {id} is being cancelled: its member is asked to stop"),
+                RecordState::Acquired if changed => {
+                    format!("task {id} is being cancelled: its member is asked to stop")
+                }
                 _ => sentence(id, &found.status),
             };
             let mut object = object(id, &found);
             object["changed"] = changed.into();
             output.line(text, || object)?;
         }
-        if ended == 0 { Ok(()) } else { Err(QueueCommandError::NotCancelled { count: ended }.into()) }
+        match unchanged {
+            Some(status) => Err(QueueCommandError::CancelIgnored { status }.into()),
+            None if ended > 0 => Err(QueueCommandError::NotCancelled { count: ended }.into()),
+            None => Ok(()),
+        }
     }
 }
 

@@ -35,6 +35,11 @@ impl QueueSample {
         Some(Self { time_ms, unsettled: queue.sum(unsettled)?, produced, accepted })
     }
 
+    /// Returns the same counts for a later time.
+    pub(super) const fn repeated(self, time_ms: i64) -> Self {
+        Self { time_ms, ..self }
+    }
+
     /// Computes the rates and the backlog trend since the sample `before`. Returns `None` if no time has passed, or if
     /// the counters were reset because the queue was recreated.
     pub(super) fn since(&self, before: &Self) -> Option<Flow> {

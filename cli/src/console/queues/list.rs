@@ -13,10 +13,11 @@ use crate::console::view::{ANSWER_TIMEOUT, Shown, View};
 /// The maximum number of queues that are listed. It is limited because each queue costs extra requests.
 const QUEUES_MAX: usize = 200;
 
-const COLUMNS: [Column; 13] = [
+const COLUMNS: [Column; 14] = [
     text("Queue"),
     text("Topic"),
     numbers("Ready"),
+    numbers("Unread"),
     numbers("Acquired"),
     numbers("Delayed"),
     numbers("Backoff"),
@@ -53,7 +54,8 @@ pub(super) async fn show(view: View<'_>, queues: &Queues<'_>) -> Shown {
             }
             @if !summaries.is_empty() {
                 p.hint {
-                    "Rates and the trend of the backlog cover the last minute. In/s counts all records of the topic."
+                    "Rates and the trend of the backlog cover the last minute. In/s counts all records of the topic. "
+                    "Unread records may turn out to be ready, delayed, blocked or filtered out."
                 }
             }
         }
@@ -73,6 +75,7 @@ fn row(view: View<'_>, queue: &Summary) -> Vec<Markup> {
         },
         html! { a href={ "/topics/" (topic) } { (topic) } },
         known(queue.sum(ready)),
+        known(queue.sum(|partition| partition.unread)),
         known(queue.sum(|partition| partition.acquired)),
         known(queue.sum(|partition| partition.delayed)),
         known(queue.sum(|partition| partition.backoff)),

@@ -74,6 +74,7 @@ fn head(queue: &Summary) -> Markup {
         }
         dl.numbers {
             (tile("Ready", "available", ready))
+            div { dt { "Unread" } dd { (known(queue.sum(|partition| partition.unread))) } }
             (tile("Acquired", "acquired", |partition| partition.acquired))
             (tile("Delayed", "delayed", |partition| partition.delayed))
             (tile("Backoff", "backoff", |partition| partition.backoff))
@@ -106,6 +107,7 @@ fn partitions(partitions: &[QueuePartition]) -> Markup {
         vec![
             html! { @if partition.is_full { span.problem.word { "full" } " " } (partition.partition) },
             number(ready(partition)),
+            number(partition.unread),
             number(partition.acquired),
             number(partition.delayed),
             number(partition.backoff),
@@ -120,6 +122,7 @@ fn partitions(partitions: &[QueuePartition]) -> Markup {
     let columns = [
         numbers("Partition"),
         numbers("Ready"),
+        numbers("Unread"),
         numbers("Acquired"),
         numbers("Delayed"),
         numbers("Backoff"),

@@ -83,3 +83,37 @@ fn a_cancellation_stops_a_command_and_a_signal_lets_it_finish() {
     });
     assert_eq!(lines.next(), None);
 }
+
+#[test]
+fn cancelling_a_duplicate_cancels_its_original_even_if_neither_is_read() {
+    let broker = Broker::with_queue("", "-c unsettled_max=10");
+    let submit = |id: &str| broker.done(&format!("queue submit emails -v pay --message-id {id} --delay 1h"));
+    let (first, again, early) = (submit("read"), submit("read"), submit("early"));
+    poll("the duplicate is dropped", || broker.done("queue describe emails").contains("deduplicated").then_some(()));
+    // The queue stops reading within these records.
+    broker.produce("orders", "filler\n".repeat(20));
+    let other = submit("other");
+    for (original, duplicate) in [(first, again), (early, submit("early")), (submit("unread"), submit("unread"))] {
+        assert_eq!(broker.column(&format!("queue cancel {duplicate}"), "task", "changed"), [true], "{duplicate}");
+        assert_eq!(broker.task(&original)["state"], "cancelled", "{duplicate}");
+    }
+    assert_eq!(broker.task(&other)["state"], "delayed");
+}
+
+#[test]
+fn a_task_that_can_never_run_is_rejected() {
+    let broker = Broker::with_queue("", "--priority");
+    broker.done("queue create brief --topic orders --ttl 1m");
+    for (arguments, message) in [
+        ("emails --delay 30d", "kept for only 14 days; raise the queue's retention_hold_ms"),
+        ("brief --delay 1h", "raise the queue's ttl_ms"),
+        ("brief -H tidelog-deliver-at:4000000000000 --wait", "the maximum is 3650"),
+        ("emails --at 2020-01-01T00:00:00Z --ttl 1h", "would expire"),
+        ("emails -H tidelog-deliver-at:1800000000", "must be a time in milliseconds"),
+        ("emails -H tidelog-priority:high", "must be a number from 0 to 9"),
+    ] {
+        broker.refuses(&format!("queue submit {arguments} -v remind"), message);
+    }
+    let id = broker.done("queue submit emails -v remind --delay 13d");
+    assert!(id.trim() == "emails/0/0" && broker.task(&id)["state"] == "delayed");
+}

@@ -47,6 +47,7 @@ struct Delivered {
     lock_ms: u32,
     attempt: u32,
     delivery_count: u32,
+    is_suspect: bool,
     /// The `STARTED`, `CANCELLED` and `REVOKED` bits, which are never cleared. They share one atomic, so that the
     /// application and the background task agree on whether the job was started before it was interrupted.
     flags: AtomicU8,
@@ -55,10 +56,11 @@ struct Delivered {
 
 impl JobContext {
     pub(crate) fn new(topic: &Arc<TopicName>, delivered: v1::DeliveredRecord) -> Self {
-        let v1::DeliveredRecord { partition, record, lock_id, lock_ms, attempt, delivery_count } = delivered;
+        let v1::DeliveredRecord { partition, record, lock_id, lock_ms, attempt, delivery_count, is_suspect } =
+            delivered;
         let record = ConsumedRecord::plain(topic, partition, record.unwrap_or_default());
         let (flags, interrupted) = (AtomicU8::new(0), Notify::new());
-        Self(Arc::new(Delivered { record, lock_id, lock_ms, attempt, delivery_count, flags, interrupted }))
+        Self(Arc::new(Delivered { record, lock_id, lock_ms, attempt, delivery_count, is_suspect, flags, interrupted }))
     }
 
     /// Returns the record.
@@ -94,7 +96,7 @@ impl JobContext {
         Duration::from_millis(self.0.lock_ms.into())
     }
 
-    /// Returns the number of this attempt, starting at 1. Only failed attempts and expired locks increase it.
+    /// Returns the number of this attempt, starting at 1. Only failed attempts increase it.
     #[must_use]
     pub fn attempt(&self) -> u32 {
         self.0.attempt
@@ -137,6 +139,15 @@ impl JobContext {
 
     pub(crate) fn is_revoked(&self) -> bool {
         self.interruption() == Some(Interruption::Revoked)
+    }
+
+    /// Checks whether the queue suspects the record of crashing its members.
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.0.is_suspect
+    }
+
+    pub(crate) fn is_started(&self) -> bool {
+        self.0.flags.load(Ordering::SeqCst) & STARTED != 0
     }
 
     /// Marks the job as started by the application. Returns `false` if the job was already interrupted.

@@ -15,7 +15,9 @@ const REASON_BYTES_MAX: usize = 256;
 
 pub(crate) const ACCEPT: Outcome = Outcome::Accept(v1::Accept { result: None });
 pub(crate) const RELEASE: Outcome = Outcome::Release(v1::Release {});
-pub(crate) const RENEW: Outcome = Outcome::Renew(v1::Renew {});
+pub(crate) const RENEW: Outcome = Outcome::Renew(v1::Renew { is_waiting: false });
+/// Renews the lock of a record that the application has not started yet.
+pub(crate) const RENEW_WAITING: Outcome = Outcome::Renew(v1::Renew { is_waiting: true });
 
 /// Why processing a record failed. Any error can be converted into a `Failure`; the record is then retried.
 #[derive(Clone, Debug, PartialEq, Eq)]

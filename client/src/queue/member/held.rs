@@ -12,7 +12,7 @@ use super::command::{Reply, Settlement};
 use crate::BrokerError;
 use crate::queue::error::SettleError;
 use crate::queue::job::context::{DeliveryId, Interruption, JobContext};
-use crate::queue::job::outcome::{ACCEPT, RELEASE, RENEW};
+use crate::queue::job::outcome::{ACCEPT, RELEASE, RENEW, RENEW_WAITING};
 
 /// The maximum number of records in one settlement message: half of what brokers accept.
 const MESSAGE_RECORDS_MAX: usize = 5_000;
@@ -203,7 +203,8 @@ impl Held {
         let accepted = self.sent.values().flatten().filter(|sent| matches!(sent.outcome, Outcome::Accept(_)));
         let all = jobs.chain(self.unsent.iter().chain(accepted).map(|settlement| settlement.id));
         let ids: BTreeSet<DeliveryId> = all.filter(|id| includes(id.partition)).collect();
-        ids.into_iter().map(|id| Settlement { id, outcome: RENEW, reply: Reply::None }).collect()
+        let outcome = |id| if self.jobs.get(&id).is_some_and(|job| !job.is_started()) { RENEW_WAITING } else { RENEW };
+        ids.into_iter().map(|id| Settlement { id, outcome: outcome(id), reply: Reply::None }).collect()
     }
 
     fn message(&mut self, settlements: &[Settlement]) -> v1::Settlements {

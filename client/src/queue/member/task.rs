@@ -250,7 +250,9 @@ impl MemberTask {
     }
 
     fn open_stream(&mut self, broker: BrokerId, address: Arc<str>) {
-        let MemberSettings { member_id, client_id, bytes_max, .. } = self.settings.clone();
+        let MemberSettings { member_id, client_id, prefetch, bytes_max, auto_renew } = self.settings.clone();
+        // Renewals say which records are started. With a prefetch of 1, no record waits behind another.
+        let reports_starts = auto_renew && prefetch > 1;
         let (queue, acquired) = (self.queue.name().to_owned(), self.held.acquired());
         // The request that opens the stream reports the held locks, but the broker does not answer it. Renew the locks
         // as well, because the answer to a renewal shows which of them were lost while disconnected.
@@ -259,7 +261,8 @@ impl MemberTask {
                 self.held.renew(run.partition);
             }
         }
-        self.streams.open(broker, address, v1::ConsumeOpen { queue, member_id, client_id, acquired, bytes_max });
+        let open = v1::ConsumeOpen { queue, member_id, client_id, acquired, bytes_max, reports_starts };
+        self.streams.open(broker, address, open);
         self.credits.open(broker);
     }
 

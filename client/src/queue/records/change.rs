@@ -13,6 +13,9 @@ use crate::queue::status::RecordState;
 use crate::{ConsumedRecord, Position};
 
 /// An administrative change to the delivery state of records. The caller need not hold the records' locks.
+///
+/// For a record that the queue has dropped as a duplicate, every action but `Reset` changes the first record with the
+/// same message ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
 pub enum RecordAction {

@@ -70,8 +70,8 @@ const fn word(words: &'static [&'static str]) -> QueueConfigKind {
 pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
     key("attempts_max", limit(1, 1_000), "5",
         "Number of failed attempts after which a record becomes a dead letter. An attempt fails when the member asks \
-         for a retry, the lock expires, or the member is lost. After 100 releases of a record, a release counts as a \
-         retry. A rejected record becomes a dead letter at once."),
+         for a retry, the lock expires, or the member is lost, unless another record may have been the cause. After \
+         100 releases of a record, a release counts as a retry. A rejected record becomes a dead letter at once."),
     key("backoff_max_ms", number(0, DAY_MS), "600000",
         "Maximum delay before a failed record is delivered again."),
     key("backoff_ms", number(0, DAY_MS), "1000",
@@ -105,7 +105,7 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
         "How long unsettled records are kept beyond the topic's `retention_ms`; 0 lets retention delete them. The \
          topic's `queue_hold_max_ms` limits it."),
     key("ttl_ms", limit(SECOND_MS, 3_650 * DAY_MS), "none",
-        "Time from the append of a record until it expires."),
+        "Time from the append of a record until it expires. It includes the delay of the record."),
     key("unsettled_max", number(10, 100_000), "50000",
         "The queue stops reading a partition when this many of its records are in progress: available, acquired, \
          waiting for a retry, or being copied to the dead-letter topic. Delayed records and dead letters count only \

@@ -2,21 +2,23 @@
 //! by key, delays and expiry.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tidelog_proto::ids::Offset;
 use tidelog_proto::queue::PRIORITY_MAX;
 use tidelog_raft::queues::{Delay, Ending, FailureCause, MessageId, RecordPhase, UnsettledRecord};
 
 use super::{Decision, Dispatcher, Now, Step};
-use crate::queues::record::{QueuedRecord, Terms, millis};
+use crate::queues::record::{QueuedRecord, Terms, delay_max, millis};
 
-/// A queue with members keeps reading the log until this many records are available for delivery.
+/// A queue keeps reading the log until this many records are available for delivery. It does so without members too, so
+/// that its counts by state are exact up to this backlog.
 const READ_AHEAD: usize = 1024;
 
-/// Maximum number of records per read: the first value if the queue has members, the second if it has none. Without
-/// members, the queue reads only to find expired and delayed records.
-const READ_RECORDS: (usize, usize) = (4096, 64);
+/// Maximum number of records per read.
+const READ_RECORDS: usize = 4096;
+
+/// How many delayed records may become available although the queue's state is at its size limit.
+const WOKEN_WHEN_FULL: usize = 64;
 
 /// The dispatcher stops reading the log while this many updates are uncommitted, which bounds its memory.
 const STEPS_MAX: usize = 4096;
@@ -27,9 +29,6 @@ const UNPASSED_MAX: u64 = 16_384;
 
 /// Maximum number of records whose content is reloaded from the log in one read.
 const RELOAD_MAX: usize = 256;
-
-/// The longest allowed delivery delay. It applies even if the topic keeps its records forever.
-const DELAY_MAX: Duration = Duration::from_secs(3_650 * 24 * 60 * 60);
 
 /// Why a record cannot be delivered now.
 enum Obstacle {
@@ -43,7 +42,7 @@ impl Dispatcher {
     /// available, or if a limit is reached.
     pub(crate) fn wanted(&self, has_members: bool) -> usize {
         let is_short = self.available.len() < READ_AHEAD && !self.loaded.is_full();
-        let reads_ahead = self.policy.has_priority || (has_members && is_short);
+        let reads_ahead = self.policy.has_priority || is_short;
         let is_busy = self.steps.len() >= STEPS_MAX || self.has_overdue || self.seek.is_some();
         if is_busy || !(reads_ahead || self.available.len() == 0) {
             return 0;
@@ -51,7 +50,7 @@ impl Dispatcher {
         // The queue may have to pass many delayed, blocked or filtered records before it finds a deliverable one. Use
         // large reads then, even without members.
         let is_scanning = !self.steps.is_empty() || self.policy.filter.is_some();
-        let batch = if has_members || is_scanning { READ_RECORDS.0 } else { READ_RECORDS.1 };
+        let batch = if has_members || is_scanning { READ_RECORDS } else { READ_AHEAD };
         // If enough records are available, wait until there is room for many more. Even a read of one record decodes a
         // whole batch.
         let room_min = if self.available.len() < READ_AHEAD { 0 } else { READ_AHEAD / 4 };
@@ -136,6 +135,13 @@ impl Dispatcher {
         offsets
     }
 
+    /// Frees the cached content of all records except the next one, whose expiry the dispatcher watches.
+    pub(crate) fn unload(&mut self) {
+        let next = self.available.next().and_then(|offset| self.loaded.take(offset));
+        self.loaded.clear();
+        next.into_iter().for_each(|record| self.loaded.offer(*record));
+    }
+
     /// Caches the content of records that were reloaded from the log. An entry is `None` if the log no longer has the
     /// record.
     pub(crate) fn load(&mut self, records: Vec<(Offset, Option<QueuedRecord>)>) {
@@ -176,7 +182,7 @@ impl Dispatcher {
         // Wake a few records even if the queue's state is at its size limit, because only deliveries can shrink the
         // state.
         let room =
-            if may_grow { self.room() } else { READ_RECORDS.1.saturating_sub(self.records.len()).min(self.room()) };
+            if may_grow { self.room() } else { WOKEN_WHEN_FULL.saturating_sub(self.records.len()).min(self.room()) };
         let is_short = self.policy.has_priority || self.available.len() < READ_AHEAD;
         if !self.has_overdue || !is_short || room == 0 {
             return;
@@ -214,8 +220,7 @@ impl Dispatcher {
             return Some(Obstacle::Dead(FailureCause::Retention, None));
         }
         let due_ms = terms.deliver_ms.filter(|due_ms| *due_ms > now.ms)?;
-        let kept = self.retention.map_or(DELAY_MAX, |retention| retention.saturating_add(self.policy.retention_hold));
-        if due_ms - now.ms > millis(kept.min(DELAY_MAX)) {
+        if due_ms - now.ms > millis(delay_max(self.retention, &self.policy)) {
             let reason = "the delay is longer than retention_ms plus retention_hold_ms, or than 10 years";
             return Some(Obstacle::Dead(FailureCause::Retention, Some(reason.into())));
         }

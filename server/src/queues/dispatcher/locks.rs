@@ -15,7 +15,7 @@ use crate::queues::record::{QueuedRecord, millis};
 
 /// How many times a record can be released before further releases count as failed attempts. The limit keeps a record
 /// from being redelivered forever.
-const RELEASES_FREE: u32 = 100;
+pub(super) const RELEASES_FREE: u32 = 100;
 
 /// How long a commit may take before deliveries stop. A leader that cannot commit may have been replaced.
 const COMMIT_OVERDUE: Duration = Duration::from_millis(500);
@@ -143,6 +143,9 @@ impl Dispatcher {
             Outcome::Reject { reason } if held_ms.is_none() => self.kill(offset, FailureCause::Rejected, reason),
             Outcome::Reject { reason } => self.fail(offset, FailureCause::Rejected, (member(), reason), None, now),
         }
+        if held_ms.is_some() {
+            self.clear_suspicion(offset);
+        }
         Settled::Pending { held_ms }
     }
 
@@ -152,13 +155,6 @@ impl Dispatcher {
             .into_iter()
             .filter(|offset| !kept.contains(offset))
             .for_each(|offset| self.release(offset));
-    }
-
-    /// Handles a member that did not reconnect in time: counts a failed attempt for each record that it holds.
-    pub(crate) fn fail_all(&mut self, holder: &Holder, now: Now) {
-        for offset in self.held_by(holder) {
-            self.fail(offset, FailureCause::MemberLost, (Some(Arc::clone(&holder.member_id)), None), None, now);
-        }
     }
 
     /// Prepares a leadership transfer: pauses deliveries until `until` and commits all locks, so that the next leader
@@ -180,9 +176,9 @@ impl Dispatcher {
             if let RecordPhase::Waiting { .. } = record.state.phase {
                 record.state.phase = RecordPhase::Available;
                 self.enter(offset, now);
-            } else if let Some(member) = record.member_id().cloned() {
+            } else if record.lease.is_some() {
                 self.notify(offset, false);
-                self.fail(offset, FailureCause::Timeout, (Some(member), None), None, now);
+                self.end_unreported(offset, FailureCause::Timeout, true, now);
             } else {
                 // This lock comes from an earlier leader, and no member has claimed it in time. Release the record,
                 // because a failover must not count as a failed attempt.
@@ -259,7 +255,8 @@ impl Dispatcher {
         self.commit_lock(offset);
     }
 
-    fn held_by(&self, holder: &Holder) -> Vec<Offset> {
+    /// Lists the records that a member holds.
+    pub(crate) fn held_by(&self, holder: &Holder) -> Vec<Offset> {
         let held = self.records.iter().filter(|(_, record)| record.member_id() == Some(&holder.member_id));
         held.map(|(offset, _)| *offset).collect()
     }
@@ -275,14 +272,14 @@ impl Dispatcher {
         Some(state)
     }
 
-    fn release(&mut self, offset: Offset) {
+    pub(super) fn release(&mut self, offset: Offset) {
         let Some(state) = self.unless_cancelled(offset) else { return };
         let (phase, releases) = (RecordPhase::Available, state.releases.saturating_add(1));
         self.decide(offset, Decision::Keep(UnsettledRecord { phase, releases, ..state }, None));
     }
 
     /// Counts a failed attempt. The record is delivered again after a delay, or is dead if it has no attempts left.
-    fn fail(
+    pub(super) fn fail(
         &mut self,
         offset: Offset,
         cause: FailureCause,

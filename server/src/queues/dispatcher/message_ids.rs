@@ -37,6 +37,12 @@ impl MessageIds {
         first
     }
 
+    /// Returns the registered message ID with this hash.
+    pub(super) fn find(&self, hash: u128) -> Option<MessageId> {
+        let place = self.recent.binary_search_by_key(self.by_hash.get(&hash)?, |id| id.offset).ok()?;
+        self.recent.get(place).copied()
+    }
+
     /// Forgets the IDs of records appended before `time_ms`. Also forgets the oldest IDs in excess of `IDS_MAX`.
     pub(super) fn forget_before(&mut self, time_ms: i64) {
         self.forget(time_ms, IDS_MAX);

@@ -146,6 +146,7 @@ impl Dispatcher {
     pub(super) fn restart(&mut self, offset: Offset) {
         // Assign a fresh lock ID that no member holds, so that late outcomes of earlier deliveries are rejected.
         self.last_lock += 1;
+        self.clear_suspicion(offset);
         let state = UnsettledRecord { lock_id: self.last_lock, ..UnsettledRecord::default() };
         self.decide(offset, Decision::Keep(state, None));
     }

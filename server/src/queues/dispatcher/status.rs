@@ -84,12 +84,6 @@ impl Dispatcher {
         self.committed.results.get(offset).map(RaftIndex::new)
     }
 
-    /// If the record at `offset` was dropped as a duplicate, returns the offset of the original.
-    pub(crate) fn original(&self, offset: Offset) -> Option<Offset> {
-        let Ending::Duplicate { distance } = self.committed.ending(offset)? else { return None };
-        offset.get().checked_sub(distance).map(Offset::new).filter(|original| *original < offset)
-    }
-
     /// Checks whether a record is a dead letter that holds back later records with the same key.
     pub(crate) fn is_blocking(&self, offset: Offset) -> bool {
         self.records.get(&offset).is_some_and(|record| record.state.phase == RecordPhase::Blocking)

@@ -9,3 +9,4 @@ mod operators;
 mod order;
 mod schedule;
 mod settlement;
+mod suspects;

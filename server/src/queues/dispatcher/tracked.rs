@@ -39,13 +39,16 @@ pub(crate) struct Ticket(pub(super) u64);
 pub(crate) struct Holder {
     pub(crate) member_id: Arc<str>,
     pub(crate) client_id: String,
+    /// Whether the member reports when it starts a record. Otherwise a record counts as started once it is delivered.
+    reports_starts: bool,
     /// The total size of the records that the member holds. Atomic because each partition's dispatcher updates it.
     bytes: AtomicUsize,
 }
 
 impl Holder {
-    pub(crate) fn new(member_id: &str, client_id: &str) -> Arc<Self> {
-        Arc::new(Self { member_id: member_id.into(), client_id: client_id.to_owned(), bytes: AtomicUsize::new(0) })
+    pub(crate) fn new(member_id: &str, client_id: &str, reports_starts: bool) -> Arc<Self> {
+        let (member_id, client_id) = (member_id.into(), client_id.to_owned());
+        Arc::new(Self { member_id, client_id, reports_starts, bytes: AtomicUsize::new(0) })
     }
 
     /// Returns the size of the records that the member holds.
@@ -62,12 +65,14 @@ pub(super) struct Lease {
     bytes: usize,
     /// No renewal extends the lock beyond this time.
     pub(super) renewable_until: Instant,
+    /// Whether the member has started to process the record, as far as the leader knows.
+    pub(super) is_started: bool,
 }
 
 impl Lease {
     pub(super) fn new(holder: &Arc<Holder>, bytes: usize, renewable_until: Instant) -> Self {
         holder.bytes.fetch_add(bytes, Ordering::Relaxed);
-        Self { holder: Arc::clone(holder), bytes, renewable_until }
+        Self { holder: Arc::clone(holder), bytes, renewable_until, is_started: !holder.reports_starts }
     }
 }
 
@@ -93,6 +98,10 @@ pub(super) struct Tracked {
     /// The record's current state. An uncommitted decision is not reflected here yet.
     pub(super) state: UnsettledRecord,
     pub(super) is_pending: bool,
+    /// How many deliveries have ended without an outcome, and without counting as a failed attempt.
+    pub(super) losses: u8,
+    /// Whether `losses` has reached the number at which the record may be crashing its members.
+    pub(super) is_suspect: bool,
     /// The sort key for delivery, lowest first. For a delayed record it is the due time. All other records have the
     /// maximum value, so a delayed record goes first once it is due.
     pub(super) rank: i64,
@@ -105,7 +114,7 @@ pub(super) struct Tracked {
 
 impl Tracked {
     pub(super) const fn new(state: UnsettledRecord) -> Self {
-        Self { state, is_pending: false, rank: i64::MAX, timer: None, lease: None }
+        Self { state, is_pending: false, losses: 0, is_suspect: false, rank: i64::MAX, timer: None, lease: None }
     }
 
     pub(super) fn member_id(&self) -> Option<&Arc<str>> {

@@ -30,6 +30,7 @@ use crate::admin::describe;
 use crate::admin::topics::create::create;
 use crate::fetch::list_offsets::list_offsets;
 use crate::queues::commands::Command;
+use crate::queues::record::{delay_max, retention_of};
 use crate::queues::{holds, owner};
 use crate::replicas::Node;
 use crate::reply_error::{overloaded, status};
@@ -137,7 +138,12 @@ pub(super) async fn put_queue(
         propose(node, permit, &MetadataCommand::PutQueue(command)).await?;
     }
     let queue = existing(node, &described).await?;
-    Ok(v1::PutQueueResponse { queue: Some(listing(&node.metadata.state().borrow(), &queue)), created, skipped })
+    let retention = retention_of(&topic.configs.settings(&node.config.topic));
+    let mut policy = queue.configs.policy();
+    policy.retention_hold = holds::within(policy.retention_hold, holds::limit(node, &topic));
+    let delay_max_ms = u64::try_from(delay_max(retention, &policy).as_millis()).ok();
+    let queue = Some(listing(&node.metadata.state().borrow(), &queue));
+    Ok(v1::PutQueueResponse { queue, created, skipped, delay_max_ms })
 }
 
 /// Creates the dead-letter queue of a queue. Its unsettled records are the dead letters of that queue.

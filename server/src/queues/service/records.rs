@@ -1,5 +1,6 @@
 //! `ListRecords`, `ChangeRecords`, `SeekQueue` and `AwaitRecord`: calls about the records of one partition.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,7 +51,7 @@ pub(super) async fn list(
     let filter = (!request.filter.is_empty()).then(|| request.filter.parse::<Filter>()).transpose();
     let filter = filter.map_err(|error| invalid_request(error.to_string(), Some("filter".to_owned())))?;
     let states = request.states.iter().map(|state| RecordState::try_from(*state).ok().filter(|_| *state != 0));
-    let states: Option<std::collections::BTreeSet<RecordState>> = states.collect();
+    let states: Option<BTreeSet<RecordState>> = states.collect();
     let states =
         states.ok_or_else(|| invalid_request("a state is unknown to this broker", Some("states".to_owned())))?;
     let states: Arc<[RecordState]> = states.into_iter().collect();
@@ -106,34 +107,56 @@ pub(super) async fn change(
     offsets.dedup();
     offsets.last().map_or(Ok(()), |last| check_below(*last, end, end))?;
     let (mut left, mut response) = (queue.terms(offsets).await?, v1::ChangeRecordsResponse::default());
+    // A reset is the way to deliver a duplicate itself. Every other action on a duplicate means the original.
+    let follows_duplicates = action != RecordAction::Reset;
+    if let ([(offset, Some(terms))], true) = (&left[..], follows_duplicates) {
+        queue.recognize_duplicate(*offset, terms).await?;
+    }
+    // For each record in `left`, the requested offsets that mean it.
+    let mut asked: BTreeMap<Offset, Vec<u64>> = left.iter().map(|(offset, _)| (*offset, vec![offset.get()])).collect();
     while !left.is_empty() {
         let apply = move |led: &mut LedPartition| {
             let may_grow = led.share.records_free() > 0;
             let apply_one = |(offset, terms): (Offset, Option<Terms>)| {
                 let kept = terms.as_ref().filter(|_| offset >= led.retained_from);
-                (led.dispatcher.change(offset, action, kept, may_grow), offset, terms)
+                let changed = led.dispatcher.change(offset, action, kept, may_grow);
+                (changed, offset, terms, led.dispatcher.original(offset).filter(|_| follows_duplicates))
             };
             let outcomes: Vec<_> = left.into_iter().map(apply_one).collect();
             let later = outcomes.iter().find(|(changed, ..)| *changed == Changed::Later);
-            let waits = [Some(led.commit()), later.map(|(_, offset, _)| led.watch(*offset))];
+            let waits = [Some(led.commit()), later.map(|(_, offset, ..)| led.watch(*offset))];
             (outcomes, waits)
         };
         let (outcomes, waits) = queue.visit(apply).await?;
         for wait in waits.into_iter().flatten() {
             wait.await.map_err(|_| queue.not_leader())?;
         }
+        let (mut before, mut originals) = (std::mem::take(&mut asked), Vec::new());
         left = Vec::new();
-        for (changed, offset, terms) in outcomes {
-            match changed {
-                Changed::Yes => response.changed.push(offset.get()),
-                Changed::No => {}
-                Changed::Missing => response.missing.push(offset.get()),
-                Changed::Later => left.push((offset, terms)),
-                Changed::Full => {
+        for (changed, offset, terms, original) in outcomes {
+            let requested = before.remove(&offset).unwrap_or_default();
+            match (changed, original) {
+                (Changed::Yes, _) => response.changed.extend(requested),
+                (Changed::No, None) => {}
+                // An original precedes its duplicates, so it is already listed if it must be retried.
+                (Changed::No, Some(original)) => {
+                    originals.extend((!asked.contains_key(&original)).then_some(original));
+                    asked.entry(original).or_default().extend(requested);
+                }
+                (Changed::Missing, _) => response.missing.extend(requested),
+                (Changed::Later, _) => {
+                    asked.insert(offset, requested);
+                    left.push((offset, terms));
+                }
+                (Changed::Full, _) => {
                     let message = format!("the queue has too many unsettled records to change offset {offset}");
                     return Err(status(&v1::Error::new(ErrorCode::QueueStateFull, message)));
                 }
             }
+        }
+        if !originals.is_empty() {
+            left.extend(queue.terms(originals).await?);
+            left.sort_unstable_by_key(|(offset, _)| *offset);
         }
     }
     response.changed.sort_unstable();
@@ -281,6 +304,23 @@ impl<'a> LedQueue<'a> {
             Ok(all)
         };
         self.read(read_all).await
+    }
+
+    /// Checks whether a record that the queue has not read yet is a duplicate, and if so drops it now.
+    async fn recognize_duplicate(&self, offset: Offset, terms: &Terms) -> Result<(), Status> {
+        let Some((hash, append_ms)) = terms.message_id.filter(|_| !terms.is_excluded) else { return Ok(()) };
+        let look = move |led: &mut LedPartition| {
+            let since_ms = append_ms.saturating_sub(millis(led.reader.policy.dedup_window));
+            let (position, known) = (led.dispatcher.position(), led.dispatcher.first_with_id(hash, since_ms));
+            led.dispatcher.is_untouched(offset).then_some((position, known, since_ms))
+        };
+        let original = match self.visit(look).await? {
+            None => None,
+            Some((_, Some(known), _)) => Some(known),
+            Some((from, None, since_ms)) => self.read(move |log| log.find_id(from..offset, hash, since_ms)).await?,
+        };
+        let Some(original) = original else { return Ok(()) };
+        self.visit(move |led| led.dispatcher.drop_duplicate(offset, original)).await
     }
 
     fn not_leader(&self) -> Status {

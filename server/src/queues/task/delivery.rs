@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tidelog_proto::api::v1;
-use tidelog_proto::ids::PartitionId;
+use tidelog_proto::ids::{Offset, PartitionId};
 use tokio::time::Instant;
 
 use super::QueueTask;
@@ -47,9 +47,18 @@ impl QueueTask {
                         observe_wait(&self.node.path.metrics, &record, now);
                     }
                     let (partition, lock_id, bytes) = (number.get(), state.lock_id, record.bytes);
+                    let is_suspect = led.dispatcher.is_suspect(Offset::new(record.content.offset));
                     let record = Some(record.content);
                     member.deliver(
-                        v1::DeliveredRecord { partition, record, lock_id, lock_ms, attempt, delivery_count },
+                        v1::DeliveredRecord {
+                            partition,
+                            record,
+                            lock_id,
+                            lock_ms,
+                            attempt,
+                            delivery_count,
+                            is_suspect,
+                        },
                         bytes,
                     );
                 }

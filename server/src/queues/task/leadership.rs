@@ -12,10 +12,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{Done, Event, QueueTask, RETRY};
-use crate::partitions::hosted::HostedPartition;
 use crate::queues::dispatcher::{Dispatcher, Takeover};
 use crate::queues::partition::{Activity, LedPartition, Waiter, Waiters, now};
 use crate::queues::reader::RecordReader;
+use crate::queues::record::retention_of;
 use crate::replicas::open_partition::OpenPartition;
 
 /// How long deliveries pause for a planned leadership transfer. If this broker still leads after that time, the
@@ -25,26 +25,31 @@ const TRANSFER_PAUSE: Duration = Duration::from_secs(4);
 impl QueueTask {
     /// Applies the current configs, and watches every local replica of the topic for leader changes.
     pub(super) fn refresh(&mut self) {
-        let metadata = self.metadata.borrow_and_update().clone();
+        self.mark_changed();
+        let metadata = self.metadata.borrow().clone();
         let queue = metadata.queue(&self.queue.name).filter(|queue| queue.number == self.queue.number);
         if let Some(queue) = queue.filter(|queue| queue.configs != self.queue.configs) {
             (self.queue, self.policy) = (Arc::clone(queue), Arc::new(queue.configs.policy()));
         }
+        let topic = metadata.topic(self.queue.topic_id);
+        self.retention = topic.and_then(|topic| retention_of(&topic.configs.settings(&self.node.config.topic)));
         for led in self.led.values_mut() {
             led.reader.policy = Arc::clone(&self.policy);
-            led.dispatcher.configure(Arc::clone(&self.policy), retention(&led.reader.hosted));
+            led.dispatcher.configure(Arc::clone(&self.policy), self.retention);
         }
-        let count = metadata.topic(self.queue.topic_id).map_or(0, |topic| topic.partition_count());
+        let count = topic.map_or(0, |topic| topic.partition_count());
         if std::mem::replace(&mut self.partition_count, count) != count {
             // The topic has new partitions. Notify the members, because they may have to connect to the brokers that
             // lead these partitions.
             self.members.announce_leadership();
         }
-        for number in (0..count).map(PartitionId::new) {
-            let is_here = self.node.partitions().contains_key(&self.identity(number));
-            if is_here && self.watched.insert(number) {
-                self.follow(number);
+        self.lacks_replica = false;
+        for (identity, partition) in topic.into_iter().flat_map(|topic| topic.partitions()) {
+            let is_open = self.node.partitions().contains_key(&identity);
+            if is_open && self.watched.insert(identity.partition) {
+                self.follow(identity.partition);
             }
+            self.lacks_replica |= !is_open && partition.replica_on(self.node.config.node_id).is_some();
         }
     }
 
@@ -58,6 +63,7 @@ impl QueueTask {
         let (Some(now), Some(open)) = (self.update(number), open) else {
             // The replica was closed. If this broker opens it again, `refresh` starts a new watch.
             self.watched.remove(&number);
+            self.lacks_replica = true;
             return;
         };
         let mut leadership = open.group.leadership();
@@ -102,7 +108,7 @@ impl QueueTask {
         let takeover =
             Takeover { queue, epoch, last_lock, delivered_end, jitter_seed: self.node.host.environment().random_u64() };
         let mut dispatcher = Dispatcher::new(takeover, &state, Arc::clone(&self.policy), now());
-        dispatcher.configure(Arc::clone(&self.policy), retention(&open.hosted));
+        dispatcher.configure(Arc::clone(&self.policy), self.retention);
         if let Some((_, until)) =
             self.handed_over.get(&number).filter(|(of, until)| *of == epoch && *until > Instant::now())
         {
@@ -170,10 +176,4 @@ impl QueueTask {
         };
         self.events.push(settled.boxed());
     }
-}
-
-/// Returns the topic's retention time; `None` if records are not deleted by age.
-fn retention(hosted: &HostedPartition) -> Option<Duration> {
-    let settings = hosted.settings();
-    settings.retention_ms.filter(|_| settings.cleanup_policy.deletes()).map(Duration::from_millis)
 }

@@ -65,6 +65,9 @@ impl QueueTask {
         records.truncate(free);
         *self.counters.settled.entry("skipped").or_default() +=
             led.dispatcher.admit(records, led.place.offset(), now());
+        if self.members.is_empty() {
+            led.dispatcher.unload();
+        }
         led.share.set(led.dispatcher.bytes());
     }
 

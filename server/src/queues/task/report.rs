@@ -3,13 +3,22 @@
 use std::collections::BTreeMap;
 
 use tidelog_proto::api::v1;
+use tidelog_proto::ids::PartitionId;
 
-use super::QueueTask;
+use super::{Done, QueueTask};
 use crate::alerts::{AlertRule, Finding};
 use crate::queues::commands::Report;
 use crate::queues::dispatcher::Now;
 
 impl QueueTask {
+    /// Notes that the last report is outdated.
+    pub(super) fn mark_changed(&mut self) {
+        if std::mem::take(&mut self.is_reported) {
+            self.node.queues.mark_changed(&self.queue.name);
+        }
+    }
+
+    /// Describes the queue, and arranges for the monitor to learn of the next change.
     pub(super) fn report(&mut self, now: Now) -> Report {
         let is_slow = self.policy.rate.is_some_and(|rate| rate * 30.0 < f64::from(self.partition_count));
         let should_deliver = !self.policy.is_paused && !is_slow;
@@ -42,6 +51,8 @@ impl QueueTask {
             if let Some(error) = &led.activity.copy_error {
                 find(AlertRule::QueueDeadLettersStuck, &format!("dead letters cannot be written: {error}"));
             }
+            // Retention does not wake an idle queue to say that the hold has ended.
+            led.activity.is_holding_long &= counts.first_unsettled_offset < counts.end_offset;
             if led.activity.is_holding_long {
                 find(
                     AlertRule::QueueRetention,
@@ -52,6 +63,21 @@ impl QueueTask {
             report.oldest.push((led.reader.clone(), led.dispatcher.oldest()));
         }
         report.described.members = members.into_values().collect();
+        self.is_reported = true;
+        self.watch_ends(&report);
         report
+    }
+
+    /// Waits for records beyond those in a report. A queue that has read enough would not notice them otherwise.
+    fn watch_ends(&mut self, report: &Report) {
+        for counts in &report.described.partitions {
+            let (number, reported) = (PartitionId::new(counts.partition), counts.end_offset);
+            let Some(led) = self.led.get_mut(&number).filter(|led| !led.activity.is_watching_end) else { continue };
+            led.activity.is_watching_end = true;
+            let mut high_watermark = led.high_watermark.clone();
+            self.start(number, async move {
+                high_watermark.wait_for(|end| end.get() > reported).await.is_ok().then_some(Done::Grown)
+            });
+        }
     }
 }

@@ -116,7 +116,12 @@ impl QueueTask {
         for (offset, lock_id) in records {
             let settled = match outcome.clone() {
                 Some(outcome) => led.dispatcher.settle(Offset::new(offset), lock_id, &unanswered.holder, outcome, now),
-                None if led.dispatcher.renew(Offset::new(offset), lock_id, &unanswered.holder, now) => Settled::Already,
+                None if led.dispatcher.renew(Offset::new(offset), lock_id, &unanswered.holder, now) => {
+                    if !matches!(item.outcome, Some(v1::settlement::Outcome::Renew(v1::Renew { is_waiting: true }))) {
+                        led.dispatcher.note_start(Offset::new(offset));
+                    }
+                    Settled::Already
+                }
                 None => {
                     let record = v1::RevokedRecord { partition, offset, lock_id };
                     self.members.tell(unanswered.stream, |outgoing| outgoing.revoked.push(record));

@@ -51,6 +51,8 @@ fn is_lost(queue: &Queue<'_>, first: &Delivery<'_>, second: &Delivery<'_>) -> bo
         // A new leader releases a record if no member reports holding its lock. That does not count as a failure.
         _ if first.event.epoch != second.event.epoch && queue.timely_settlement(first).is_none() => false,
         Some(verb) => verb == Verb::Retry,
+        // The queue releases the records of a lost member if it cannot tell which of them caused the crash.
+        None if member.has_crashed && second.event.delivery_count > first.event.delivery_count => false,
         None => second.received.ms >= queue.locked_until_ms(first),
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use tidelog_client::{Partitioning, Record, RecordAction, RecordState};
+use tidelog_client::{Partitioning, QueueError, Record, RecordAction, RecordState};
 
 use super::steps::{HOUR, accept, letters, next, open, produce, reaches, start, submit, total, until};
 use crate::running::{PATIENCE, Running};
@@ -27,7 +27,10 @@ async fn a_delayed_record_waits_for_its_time_or_a_reset() {
 async fn an_expired_record_is_a_dead_letter_or_dropped() {
     let (_running, client, queue) = start(&[]).await;
     let dropping = open(&client, "dropping", &[("on_expiry", "drop")]).await;
-    submit(&queue, Record::task("stale").expires_at(1_000_000_000_000)).await;
+    // `Queue::submit` rejects tasks that can only expire.
+    let producer = client.producer().build().await.unwrap();
+    let send = async |record: Record| producer.send(record).await.unwrap().await.unwrap();
+    send(Record::to("orders").value("stale").expires_at(1_000_000_000_000)).await;
     submit(&queue, Record::task("fresh").expires_in(HOUR)).await;
     for queue in [&queue, &dropping] {
         assert_eq!(accept(&mut queue.consumer().build(), 1).await, ["fresh"]);
@@ -36,9 +39,41 @@ async fn an_expired_record_is_a_dead_letter_or_dropped() {
     assert_eq!((total(&dropping, |it| it.expired).await, total(&dropping, |it| it.dead_letters).await), (1, 0));
 
     let short = open(&client, "short", &[("ttl_ms", "1s")]).await;
-    submit(&short, Record::task("due too late").deliver_in(Duration::from_millis(1500))).await;
+    send(Record::to("orders").value("due too late").deliver_in(Duration::from_millis(1500))).await;
     let _consumer = short.consumer().build();
     assert_eq!(letters(&short, 1).await[0].cause, "expired");
+}
+
+#[tokio::test]
+async fn a_task_is_judged_by_the_current_configs_before_it_is_rejected() {
+    let (_running, client, queue) = start(&[("ttl_ms", "1h")]).await;
+    let task = |days: u32| queue.submit(Record::task("remind").deliver_in(HOUR * 24 * days));
+    assert!(matches!(task(10).await, Err(QueueError::DelayBeyondTtl { ttl: HOUR, .. })));
+    open(&client, "emails", &[("ttl_ms", "none")]).await;
+    reaches(&task(10).await.unwrap(), RecordState::Delayed).await;
+    assert!(matches!(task(30).await, Err(QueueError::DelayBeyondRetention { max, .. }) if max == HOUR * 24 * 14));
+    open(&client, "emails", &[("retention_hold_ms", "30d")]).await;
+    task(30).await.unwrap();
+    until("both tasks are delayed", async || total(&queue, |it| it.delayed).await == 2).await;
+}
+
+#[tokio::test]
+async fn an_action_on_a_duplicate_changes_its_original() {
+    let (_running, _client, queue) = start(&[]).await;
+    let original = submit(&queue, Record::task("a").message_id("m")).await;
+    for _ in 0..2 {
+        submit(&queue, Record::task("a").message_id("m")).await;
+    }
+    until("the duplicates are dropped", async || total(&queue, |it| it.duplicates).await == 2).await;
+    for (action, state) in [
+        (RecordAction::DeadLetter, RecordState::Dead),
+        (RecordAction::Redrive, RecordState::Available),
+        (RecordAction::Settle, RecordState::Done),
+    ] {
+        assert_eq!(queue.change_records(0, &[1, 2], action).await.unwrap().changed, [1, 2]);
+        reaches(&original, state).await;
+    }
+    assert!(queue.change_records(0, &[1], RecordAction::Cancel).await.unwrap().changed.is_empty());
 }
 
 #[tokio::test]

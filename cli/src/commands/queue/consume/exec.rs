@@ -12,8 +12,9 @@ use tidelog_client::{Interruption, Job, SettleError, TaskId};
 use tidelog_proto::queue::RESULT_BYTES_MAX;
 use tokio::process::Command;
 
+use super::guard::Guard;
 use super::intake::Intake;
-use super::process::{Exit, ProcessGroups};
+use super::process::{self, Exit};
 use crate::commands::queue::task::task_id;
 use crate::error::{CommandError, QueueCommandError};
 use crate::records::output_format::OutputRecord;
@@ -40,7 +41,7 @@ pub(super) struct Exec<'a> {
     pub(super) input: Option<OutputRecord>,
     pub(super) stores_result: bool,
     pub(super) is_json: bool,
-    pub(super) groups: &'a ProcessGroups,
+    pub(super) guard: &'a Guard,
 }
 
 /// What happens to a record after the `--exec` command has run for it.
@@ -97,7 +98,7 @@ impl Exec<'_> {
         let mut formatted = Vec::new();
         self.input.iter().for_each(|format| format.write(job.record(), &mut formatted));
         let input = if self.input.is_some() { &formatted } else { job.value() };
-        let ended = self.groups.run(self.command(&task, &job), input, job.interrupted()).await;
+        let ended = process::run(self.guard, self.command(&task, &job), input, job.interrupted()).await;
         let (verdict, reason) = match (&ended, job.interruption()) {
             (Ok(Some(exit)), _) => judge(exit),
             (Ok(None), Some(Interruption::Cancelled)) => (Verdict::Cancelled, "the command was stopped".to_owned()),
@@ -118,9 +119,8 @@ impl Exec<'_> {
     fn command(&self, task: &TaskId, job: &Job) -> Command {
         let record = job.record();
         let key = record.key.as_deref().unwrap_or_default();
-        let mut command = Command::new("sh");
+        let mut command = process::shell(self.command);
         command
-            .args(["-c", self.command])
             .env("TIDELOG_QUEUE", self.queue)
             .env("TIDELOG_TASK", task.to_string())
             .env("TIDELOG_TOPIC", record.topic.as_str())

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tidelog_client::{Job, QueueConsumer};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::error::CommandError;
@@ -16,6 +18,8 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(10);
 pub(super) struct Intake {
     consumer: QueueConsumer,
     interrupt: Interrupt,
+    /// SIGHUP, which ends the intake like an interrupt; `None` if the process ignores it.
+    hangups: Option<Signal>,
     /// How many more records `--count` allows; `None` for no limit.
     left: Option<u64>,
     idle_timeout: Option<Duration>,
@@ -32,9 +36,11 @@ impl Intake {
         count: Option<u64>,
         idle_timeout: Option<Duration>,
         rate: Option<f64>,
-    ) -> Self {
+    ) -> Result<Self, CommandError> {
         let interval = rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(rate.recip()));
-        Self { consumer, interrupt, left: count, idle_timeout, interval, due: Instant::now() }
+        let hangups =
+            heeds_hangups().then(|| signal(SignalKind::hangup())).transpose().map_err(CommandError::Runtime)?;
+        Ok(Self { consumer, interrupt, hangups, left: count, idle_timeout, interval, due: Instant::now() })
     }
 
     /// Waits for the next record; `None` once the command must end. The idle timeout applies only if `is_idle`.
@@ -64,6 +70,7 @@ impl Intake {
         let job = tokio::select! {
             biased;
             () = self.interrupt.asked() => None,
+            Some(_) = OptionFuture::from(self.hangups.as_mut().map(Signal::recv)) => None,
             job = next => job,
         };
         self.left = self.left.map(|left| left - 1);
@@ -75,4 +82,13 @@ impl Intake {
     pub(super) async fn close(self) {
         self.consumer.close().await;
     }
+}
+
+/// Checks that the process was not started with SIGHUP ignored, as by `nohup`. A handler would undo that. Returns
+/// `false` if the system does not say.
+fn heeds_hangups() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    // The lowest bit stands for signal 1, which is SIGHUP.
+    ignored.is_some_and(|ignored| ignored & 1 == 0)
 }

@@ -3,7 +3,6 @@
 
 use std::io::{self, Write as _};
 use std::process::{ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::maybe_done;
@@ -12,6 +11,8 @@ use tidelog_proto::queue::RESULT_BYTES_MAX;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 use tokio::time::timeout;
+
+use super::guard::Guard;
 
 /// The time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,10 +23,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The buffer size for reading a pipe. This many bytes are also kept from the end of a command's standard error.
 const READ_BYTES: usize = 4096;
-
-/// The process groups of the running commands. Shared with the thread that handles signals.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ProcessGroups(Arc<Mutex<Vec<Pid>>>);
 
 /// The result of a command that exited without being stopped by tidelog.
 #[derive(Debug)]
@@ -38,67 +35,73 @@ pub(super) struct Exit {
     pub(super) last_error: Option<String>,
 }
 
-impl ProcessGroups {
-    /// Runs a command with `input` on its standard input, and forwards its standard error. If `stop` completes first,
-    /// terminates the command, waits for it to exit, and returns `None`.
-    pub(super) async fn run(&self, mut command: Command, input: &[u8], stop: impl Future) -> io::Result<Option<Exit>> {
-        let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).process_group(0).spawn()?;
-        let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
-        let group = group.ok_or_else(|| io::Error::other("the process has no ID"))?;
-        self.groups().push(group);
-        let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
-        let (mut result, mut errors) = (Vec::new(), Vec::new());
-        let status = {
-            let pipes = maybe_done(async {
-                // Ignore write errors, because a command is allowed to exit without reading its input.
-                let feed = async { stdin?.write_all(input).await.ok() };
-                let keep = |bytes: &[u8]| result.extend(bytes.iter().take(RESULT_BYTES_MAX + 1 - result.len()));
-                let forward = |bytes: &[u8]| {
-                    drop(io::stderr().write_all(bytes));
-                    errors.extend_from_slice(bytes);
-                    errors.drain(..errors.len().saturating_sub(READ_BYTES));
-                };
-                tokio::join!(feed, read(stdout, keep), read(stderr, forward));
-            });
-            tokio::pin!(pipes);
-            let status = tokio::select! {
-                biased;
-                status = child.wait() => Some(status),
-                _ = stop => None,
-                never = async { pipes.as_mut().await; std::future::pending().await } => never,
+/// Returns a command that runs `script` in a shell, for [`run`]. The shell first waits for a line of input, so that the
+/// script never runs before the guard knows its process group.
+pub(super) fn shell(script: &str) -> Command {
+    let mut command = Command::new("sh");
+    command.args(["-c", r#"read -r _ && exec sh -c "$0""#, script]);
+    command
+}
+
+/// Runs a command with `input` on its standard input, and forwards its standard error. If `stop` completes first,
+/// terminates the command, waits for it to exit, and returns `None`.
+pub(super) async fn run(
+    guard: &Guard,
+    mut command: Command,
+    input: &[u8],
+    stop: impl Future,
+) -> io::Result<Option<Exit>> {
+    let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).process_group(0).spawn()?;
+    let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+    let group = group.ok_or_else(|| io::Error::other("the process has no ID"))?;
+    let watch = guard.watch(group)?;
+    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let (mut result, mut errors) = (Vec::new(), Vec::new());
+    let status = {
+        let pipes = maybe_done(async {
+            // Ignore write errors, because a command is allowed to exit without reading its input.
+            let feed = async {
+                let mut stdin = stdin?;
+                stdin.write_all(b"\n").await.ok()?;
+                stdin.write_all(input).await.ok()
             };
-            if status.is_some() {
-                _ = timeout(DRAIN_TIMEOUT, pipes).await;
-            } else {
-                signal(group, Signal::TERM);
-                // The shell may exit before its children do. The children keep the pipes open, so also wait for the
-                // pipes to close.
-                drop(
-                    timeout(STOP_TIMEOUT, async {
-                        pipes.await;
-                        child.wait().await
-                    })
-                    .await,
-                );
-                signal(group, Signal::KILL);
-                drop(child.wait().await);
-            }
-            status
+            let keep = |bytes: &[u8]| result.extend(bytes.iter().take(RESULT_BYTES_MAX + 1 - result.len()));
+            let forward = |bytes: &[u8]| {
+                drop(io::stderr().write_all(bytes));
+                errors.extend_from_slice(bytes);
+                errors.drain(..errors.len().saturating_sub(READ_BYTES));
+            };
+            tokio::join!(feed, read(stdout, keep), read(stderr, forward));
+        });
+        tokio::pin!(pipes);
+        let status = tokio::select! {
+            biased;
+            status = child.wait() => Some(status),
+            _ = stop => None,
+            never = async { pipes.as_mut().await; std::future::pending().await } => never,
         };
-        self.groups().retain(|other| *other != group);
-        let errors = String::from_utf8_lossy(&errors);
-        let last_error = errors.rsplit(['\n', '\r']).map(str::trim).find(|line| !line.is_empty()).map(str::to_owned);
-        Ok(status.transpose()?.map(|status| Exit { status, stdout: result, last_error }))
-    }
-
-    /// Kills the commands that still run.
-    pub(super) fn kill_all(&self) {
-        self.groups().iter().for_each(|group| signal(*group, Signal::KILL));
-    }
-
-    fn groups(&self) -> MutexGuard<'_, Vec<Pid>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+        if status.is_some() {
+            _ = timeout(DRAIN_TIMEOUT, pipes).await;
+        } else {
+            signal(group, Signal::TERM);
+            // The shell may exit before its children do. The children keep the pipes open, so also wait for the
+            // pipes to close.
+            drop(
+                timeout(STOP_TIMEOUT, async {
+                    pipes.await;
+                    child.wait().await
+                })
+                .await,
+            );
+            signal(group, Signal::KILL);
+            drop(child.wait().await);
+        }
+        status
+    };
+    drop(watch);
+    let errors = String::from_utf8_lossy(&errors);
+    let last_error = errors.rsplit(['\n', '\r']).map(str::trim).find(|line| !line.is_empty()).map(str::to_owned);
+    Ok(status.transpose()?.map(|status| Exit { status, stdout: result, last_error }))
 }
 
 fn signal(group: Pid, signal: Signal) {

@@ -86,7 +86,7 @@ impl Leader {
             log: BTreeMap::new(),
             log_start: 0,
             log_end: 0,
-            members: ["a", "b", "c"].map(|member| Holder::new(member, "test")),
+            members: ["a", "b", "c"].map(|member| Holder::new(member, "test", false)),
             now,
             in_flight: None,
             index: RaftIndex::new(0),
@@ -254,6 +254,12 @@ impl Leader {
             offsets.push(delivery.offset);
         }
         offsets
+    }
+
+    /// Ends the deliveries of a member that did not reconnect.
+    pub(super) fn lose(&mut self, member: usize) {
+        let holds_one = self.dispatcher.held_by(&self.members[member]).len() == 1;
+        self.dispatcher.fail_all(&self.members[member], holds_one, self.now);
     }
 
     pub(super) fn renew(&mut self, delivery: Delivery) -> bool {

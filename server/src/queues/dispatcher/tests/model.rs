@@ -9,7 +9,7 @@
 //! | Q1 | A durably settled record is not delivered again, except after a seek or a reset. |
 //! | Q2 | A record is only settled by a valid outcome, an operator, or a named policy. |
 //! | Q3 | A record has one valid lock, which ends on time. |
-//! | Q4 | Attempts count the failures, and stay within their limit. |
+//! | Q4 | Attempts count the record's own failures, and stay within their limit. Suspects are delivered one by one. |
 //! | Q5 | The records of a key are delivered one by one, in order. |
 //! | Q6 | Every dead letter is written once, with its cause. |
 //! | Q7 | No record is delivered before its time, or after its expiry. |
@@ -74,6 +74,9 @@ struct Entry {
     is_duplicate: bool,
     fate: Fate,
     attempts: u32,
+    /// How often the current leader has released the record because its member was lost.
+    losses: u32,
+    is_suspect: bool,
     backoff_ms: Option<RangeInclusive<i64>>,
     is_reset: bool,
     is_cancelled: bool,
@@ -241,6 +244,10 @@ impl Model {
         let (Settled::Pending { held_ms }, Delivery { offset, lock_id, .. }) = (settled, delivery) else {
             return;
         };
+        if held_ms.is_some() {
+            let entry = &mut self.entries[place(offset)];
+            (entry.losses, entry.is_suspect) = (0, false);
+        }
         match outcome {
             Outcome::Accept { .. } => self.expect(offset, Effect::Become(Fate::Accepted)),
             Outcome::Release => self.expect(offset, Effect::Release { lock_id }),
@@ -252,12 +259,21 @@ impl Model {
 
     pub(super) fn end_member(&mut self, member: usize, is_lost: bool) {
         let held = self.held(|lock| lock.delivery.member == member);
-        let Leader { dispatcher, members, now, .. } = &mut self.leader;
         if is_lost {
-            dispatcher.fail_all(&members[member], *now);
-            held.into_iter().for_each(|delivery| self.fail(delivery, FailureCause::MemberLost, None));
+            self.leader.lose(member);
+            let losses_max = self.policy().attempts_max.map_or(3, |max| 3.min(max - 1));
+            for delivery in &held {
+                let entry = &mut self.entries[place(delivery.offset)];
+                if held.len() == 1 || entry.is_suspect {
+                    self.fail(*delivery, FailureCause::MemberLost, None);
+                } else {
+                    entry.losses += 1;
+                    entry.is_suspect = entry.losses >= losses_max;
+                    self.expect(delivery.offset, Effect::Release { lock_id: delivery.lock_id });
+                }
+            }
         } else {
-            dispatcher.release_all(&members[member], &BTreeSet::new());
+            self.leader.dispatcher.release_all(&self.leader.members[member], &BTreeSet::new());
             held.into_iter().for_each(|held| self.expect(held.offset, Effect::Release { lock_id: held.lock_id }));
         }
     }
@@ -320,6 +336,7 @@ impl Model {
         }
         self.may_pause_until = self.leader.now.instant + Duration::from_millis(250);
         for entry in &mut self.entries {
+            (entry.losses, entry.is_suspect) = (0, false);
             entry.reserved_until = entry.lock.take().map(|_| self.may_pause_until);
         }
         // An action that was never acknowledged may still have taken effect as part of an earlier commit. Take such

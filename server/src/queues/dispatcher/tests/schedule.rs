@@ -6,7 +6,7 @@ use tidelog_proto::api::v1::RecordState;
 use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT};
 use tidelog_raft::queues::FailureCause;
 
-use super::leader::{ACCEPT, Leader, RETRY, START_MS, at, policy};
+use super::leader::{ACCEPT, Leader, RECORD_BYTES, RETRY, START_MS, at, policy};
 use crate::queues::record::{QueuedRecord, Terms};
 
 #[test]
@@ -46,12 +46,23 @@ fn a_full_state_still_delivers_its_delayed_records() {
 fn a_queue_without_members_reads_on_when_its_records_have_expired() {
     let mut leader = Leader::new("ttl_ms=1s on_expiry=drop", &[""; 3]);
     leader.read(2);
-    assert_eq!(leader.dispatcher.wanted(false), 0);
+    leader.dispatcher.unload();
     assert_eq!(leader.dispatcher.next_due(leader.now), Some(leader.now.instant + Duration::from_secs(1)));
     leader.advance(1000);
     leader.step();
-    assert_eq!(leader.commit().unwrap().1, [0, 1]);
-    assert!(leader.dispatcher.wanted(false) > 0);
+    assert_eq!(leader.run(), [0, 1, 2]);
+}
+
+#[test]
+fn a_queue_without_members_reads_a_bounded_backlog_and_keeps_no_contents() {
+    let mut leader = Leader::new("", &[""; 5000]);
+    while leader.dispatcher.wanted(false) > 0 {
+        leader.read(leader.dispatcher.wanted(false));
+    }
+    let cached = leader.dispatcher.bytes().1;
+    leader.dispatcher.unload();
+    assert!(leader.dispatcher.bytes().1 <= cached - 1023 * RECORD_BYTES);
+    assert_eq!((leader.counts().undelivered, leader.counts().unread), (5000, 5000 - 1024));
 }
 
 #[test]

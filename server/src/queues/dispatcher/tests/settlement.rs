@@ -137,7 +137,7 @@ fn a_record_that_crashes_its_members_exhausts_its_attempts() {
     let mut leader = Leader::new("attempts_max=2", &[""]);
     for (member, attempt) in [(0, 1), (1, 2)] {
         assert_eq!(leader.deliver(member).unwrap().attempt, attempt);
-        leader.dispatcher.fail_all(&leader.members[member], leader.now);
+        leader.lose(member);
         leader.pass(1000);
     }
     assert_eq!(leader.copy_dead(), [(0, FailureCause::MemberLost)]);

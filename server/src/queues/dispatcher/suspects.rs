@@ -1,0 +1,97 @@
+//! Finds the record that crashes members, without charging the other records that these members hold.
+//!
+//! If a member is lost or stops renewing, any of its records may be the cause, and it may not have started some of
+//! them. So the records are released, and no attempt is counted. A record that was released this way several times is a
+//! *suspect*. A partition delivers one suspect at a time, and a further loss counts against that suspect.
+//!
+//! Suspicion is not replicated. A new leader starts again, and `RELEASES_FREE` bounds the repetitions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tidelog_proto::ids::Offset;
+use tidelog_raft::queues::FailureCause;
+
+use super::locks::RELEASES_FREE;
+use super::{Dispatcher, Holder, Now};
+
+/// The most losses that make a record a suspect. Members also crash for unrelated reasons, and one such crash should
+/// not make their records wait for each other.
+const LOSSES_MAX: u32 = 3;
+
+/// The suspects that are due for delivery.
+#[derive(Debug, Default)]
+pub(super) struct Suspects {
+    /// The one suspect that is in the lanes, or locked.
+    current: Option<Offset>,
+    /// The available suspects that wait for `current`. Empty if there is no current one.
+    waiting: BTreeSet<Offset>,
+}
+
+impl Suspects {
+    /// Adds an available suspect. Returns `false` if it must wait for another one.
+    pub(super) fn admit(&mut self, offset: Offset) -> bool {
+        let is_current = *self.current.get_or_insert(offset) == offset;
+        self.waiting.extend((!is_current).then_some(offset));
+        is_current
+    }
+
+    pub(super) fn is_waiting(&self, offset: Offset) -> bool {
+        self.waiting.contains(&offset)
+    }
+
+    /// Removes a record, if it is listed. Returns the suspect that takes its turn.
+    pub(super) fn remove(&mut self, offset: Offset) -> Option<Offset> {
+        if self.current != Some(offset) {
+            self.waiting.remove(&offset);
+            return None;
+        }
+        self.current = self.waiting.pop_first();
+        self.current
+    }
+}
+
+impl Dispatcher {
+    /// Checks whether a record is a suspect.
+    pub(crate) fn is_suspect(&self, offset: Offset) -> bool {
+        self.suspects.current == Some(offset) || self.suspects.is_waiting(offset)
+    }
+
+    /// Notes that the member that holds a record has started to process it.
+    pub(crate) fn note_start(&mut self, offset: Offset) {
+        if let Some(lease) = self.records.get_mut(&offset).and_then(|record| record.lease.as_mut()) {
+            lease.is_started = true;
+        }
+    }
+
+    /// Forgets the losses of a record, because a member has survived it or an operator has reset it.
+    pub(super) fn clear_suspicion(&mut self, offset: Offset) {
+        self.records.entry(offset).and_modify(|record| (record.losses, record.is_suspect) = (0, false));
+    }
+
+    /// Ends the deliveries of a member that did not reconnect in time. `holds_one` says that the member holds a single
+    /// record in all partitions that this broker leads.
+    pub(crate) fn fail_all(&mut self, holder: &Holder, holds_one: bool, now: Now) {
+        // Judge all records first: ending the delivery of one suspect changes which one is current.
+        let judged = self.held_by(holder).into_iter().map(|offset| (offset, holds_one || self.is_suspect(offset)));
+        for (offset, is_singled_out) in judged.collect::<Vec<_>>() {
+            self.end_unreported(offset, FailureCause::MemberLost, is_singled_out, now);
+        }
+    }
+
+    /// Ends a delivery whose member has reported no outcome. Counts a failed attempt only if the member has started the
+    /// record, and the failure `is_singled_out`: it belongs to this record rather than to any of several.
+    pub(super) fn end_unreported(&mut self, offset: Offset, cause: FailureCause, is_singled_out: bool, now: Now) {
+        let Some(record) = self.records.get_mut(&offset) else { return };
+        let Some(lease) = &record.lease else { return };
+        if (lease.is_started && is_singled_out) || record.state.releases >= RELEASES_FREE {
+            let member = Arc::clone(&lease.holder.member_id);
+            return self.fail(offset, cause, (Some(member), None), None, now);
+        }
+        record.losses = record.losses.saturating_add(1);
+        // A queue that allows few attempts allows few uncounted ones too.
+        let losses_max = self.policy.attempts_max.map_or(LOSSES_MAX, |max| LOSSES_MAX.min(max.saturating_sub(1)));
+        record.is_suspect |= u32::from(record.losses) >= losses_max;
+        self.release(offset);
+    }
+}
