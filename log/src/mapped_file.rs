@@ -101,7 +101,7 @@ impl Mapping for MappedFile {
         // `buffer`, which is exclusively borrowed and cannot overlap a read-only mapping. No reference to the source is
         // created, so a concurrent write through the page cache yields old or new bytes, not undefined behaviour.
         tolerating_sigbus((source.addr(), len), || unsafe {
-            ptr::copy_nonoverlapping(source, buffer.as_mut_ptr(), len)
+            ptr::copy_nonoverlapping(source, buffer.as_mut_ptr(), len);
         });
         Ok(())
     }

@@ -131,7 +131,7 @@ impl Admin {
                 UserChange::RemoveCertificate(name) => request.remove_certificate_names.push(name),
                 UserChange::AddJwt(subject) => request.add_certificate_names.push(format!("{JWT_PREFIX}{subject}")),
                 UserChange::RemoveJwt(subject) => {
-                    request.remove_certificate_names.push(format!("{JWT_PREFIX}{subject}"))
+                    request.remove_certificate_names.push(format!("{JWT_PREFIX}{subject}"));
                 }
                 UserChange::EndSessions => request.end_sessions = true,
             }

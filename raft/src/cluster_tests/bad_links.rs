@@ -41,7 +41,7 @@ fn relay(target: Address, link: Link) -> Address {
 }
 
 fn pipe(mut from: TcpStream, mut to: TcpStream, link: Link) {
-    let (sender, arriving) = mpsc::channel::<(Instant, Vec<u8>)>();
+    let (sender, arriving) = mpsc::sync_channel::<(Instant, Vec<u8>)>(1024);
     thread::spawn(move || {
         let (mut buffer, mut is_stalled) = (vec![0; 65_536], false);
         while let Ok(len @ 1..) = from.read(&mut buffer) {

@@ -94,7 +94,7 @@ pub(crate) async fn compute_lags(node: &Node) {
                 // If the lag of one partition is unknown, the total is unknown too.
                 PartitionLag::Unknown => result.is_known = false,
                 PartitionLag::BeyondEnd => {
-                    (result.is_known, result.beyond_end) = (false, result.beyond_end.or(Some(partition)))
+                    (result.is_known, result.beyond_end) = (false, result.beyond_end.or(Some(partition)));
                 }
             }
         }
