@@ -36,9 +36,8 @@ pub(crate) enum ClusterCommand {
   tidelog cluster health --exit-when-healthy --timeout 60")]
     Health(Health),
     /// Check that every partition and the metadata stay writable if a broker stops. If not, exit with code 10.
-    #[command(after_help = "Examples:
-  tidelog cluster ok-to-stop 3
-  tidelog cluster ok-to-stop 3 --timeout 600 && systemctl restart tidelog")]
+    #[command(after_help = "Example, before broker 3 is restarted:
+  tidelog cluster ok-to-stop 3 --timeout 600")]
     OkToStop(OkToStop),
     /// List the brokers of the cluster and their state.
     Members(Connection),

@@ -81,6 +81,10 @@ async fn replicas_that_stop_are_reported_and_reopen_once_the_disk_works() {
         let stopped = || troubles(broker.node()).iter().filter(|it| !it.is_led && !it.out_of_sync.is_empty()).count();
         until("the partition and the metadata are reported", async || stopped() >= 2).await;
 
+        let metrics = broker.metrics()();
+        assert!(metrics.contains("tidelog_replicas_offline 1\n"), "{metrics}");
+        assert!(metrics.contains(&format!("tidelog_replicas_stopped_total {}\n", 2 * sequence)), "{metrics}");
+
         disk.clear_faults();
         let offset = Some(Offset::new(sequence.into()));
         until("the record is stored once", async || append(&broker, sequence).await == offset).await;

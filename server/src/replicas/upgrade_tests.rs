@@ -57,7 +57,7 @@ async fn cluster_keeps_its_version_until_it_is_upgraded() {
     let broker = start(dir.path()).await;
     let endpoint = Endpoint::from_shared(format!("http://{}", broker.address())).unwrap();
     let mut admin = AdminClient::new(endpoint.connect().await.unwrap());
-    assert_eq!(versions(&mut admin).await, (1, 2));
+    assert_eq!(versions(&mut admin).await, (1, 3));
     // Brokers of the first release may hold replicas of the topic, so its metadata must not use newer fields.
     let topic = v1::NewTopic { name: "t".to_owned(), ..Default::default() };
     let request = v1::CreateTopicsRequest { topics: vec![topic], validate_only: false };

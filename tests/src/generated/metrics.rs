@@ -18,7 +18,7 @@ use super::{cell, check, dashboard};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Metrics that this test does not change reliably. They have their own tests.
-const BY_CHANCE: [&str; 18] = [
+const BY_CHANCE: [&str; 20] = [
     "tidelog_access_refused",
     "tidelog_alerts_delivered",
     "tidelog_alerts_left_out",
@@ -32,6 +32,8 @@ const BY_CHANCE: [&str; 18] = [
     "tidelog_groups_lag_unknown",
     "tidelog_produce_in_flight_bytes",
     "tidelog_producer_states_evicted",
+    "tidelog_replicas_offline",
+    "tidelog_replicas_stopped",
     "tidelog_segment_mapping_evictions",
     "tidelog_spans_dropped",
     "tidelog_spans_exported",

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::command::{BatchReply, Reply, Settlement};
 use super::held::Held;
-use crate::queue::job::outcome::{ACCEPT, RELEASE, RENEW, accept};
+use crate::queue::job::outcome::{ACCEPT, RELEASE, RENEW, RENEW_WAITING, accept};
 use crate::{BrokerId, ErrorCode, Interruption, JobContext, SettleError, TopicName};
 
 const OLD: BrokerId = BrokerId::new(1);
@@ -73,6 +73,8 @@ fn a_new_leader_receives_the_locks_and_then_the_unanswered_outcomes() {
     let (mut held, jobs) = holding(2);
     let mut accepted = settle(&mut held, &jobs[0], ACCEPT);
     let first = flush(&mut held, OLD);
+    assert_eq!(runs(&held.announce()), [(0, 1, RENEW), (1, 1, RENEW_WAITING)], "the second job has not started");
+    assert!(jobs[1].start());
     assert_eq!(runs(&held.announce()), [(0, 2, RENEW)]);
     assert_eq!(held.answered(OLD, answer(&first[0], Some(ErrorCode::NotLeader))).len(), 1);
     assert_eq!(runs(&flush(&mut held, NEW)), [(0, 2, RENEW), (0, 1, ACCEPT)]);
