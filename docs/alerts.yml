@@ -50,6 +50,13 @@ groups:
         annotations:
           summary: "{{ $value }} partitions led by {{ $labels.instance }} are under-replicated"
           action: "start the broker that is down, or replace it"
+      - alert: TidelogReplicasOffline
+        expr: tidelog_replicas_offline > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} replicas on {{ $labels.instance }} have stopped or cannot write"
+          action: "see the broker's log for the failing system call; the broker reopens them once that works"
       - alert: TidelogGroupBehind
         expr: tidelog_group_lag_seconds > 300
         for: 5m

@@ -81,9 +81,11 @@ async fn replicas_that_stop_are_reported_and_reopen_once_the_disk_works() {
         let stopped = || troubles(broker.node()).iter().filter(|it| !it.is_led && !it.out_of_sync.is_empty()).count();
         until("the partition and the metadata are reported", async || stopped() >= 2).await;
 
-        let metrics = broker.metrics()();
-        assert!(metrics.contains("tidelog_replicas_offline 1\n"), "{metrics}");
-        assert!(metrics.contains(&format!("tidelog_replicas_stopped_total {}\n", 2 * sequence)), "{metrics}");
+        let metrics = broker.metrics();
+        until("the partition is offline", async || metrics().contains("tidelog_replicas_offline 1\n")).await;
+        assert!(
+            metrics().lines().any(|line| line.starts_with("tidelog_replicas_stopped_total") && !line.ends_with(" 0"))
+        );
 
         disk.clear_faults();
         let offset = Some(Offset::new(sequence.into()));

@@ -17,7 +17,10 @@ const PANEL_HEIGHT: usize = 8;
 /// The rows of the dashboard: a title, and the name prefixes of the metrics in that row. The last row takes all
 /// remaining metrics.
 const ROWS: [(&str, &[&str]); 7] = [
-    ("Is all well?", &["alerts_", "partitions", "replica_", "elections_", "metadata_", "group_lag", "disk_"]),
+    (
+        "Is all well?",
+        &["alerts_", "partitions", "replica_", "replicas_", "elections_", "metadata_", "group_lag", "disk_"],
+    ),
     ("Producers", &["produce_"]),
     ("Consumers", &["fetch_", "group"]),
     ("Queues", &["queue_"]),
