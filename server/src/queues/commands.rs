@@ -79,8 +79,10 @@ pub(crate) struct QueueTasks {
     /// Wakes the monitor when `changed` gets an entry.
     pub(super) has_changed: Notify,
     /// The queues of each topic, and the metadata version of that index.
-    by_topic: Mutex<(RaftIndex, BTreeMap<TopicId, Vec<Arc<Queue>>>)>,
+    by_topic: Mutex<(RaftIndex, QueuesByTopic)>,
 }
+
+type QueuesByTopic = BTreeMap<TopicId, Vec<Arc<Queue>>>;
 
 impl QueueTasks {
     /// Asks the monitor to refresh the report of a queue.
