@@ -60,6 +60,8 @@ struct Member {
     /// The thread that collects the member's output until its process exits.
     noting: JoinHandle<()>,
     paused_until: Option<Instant>,
+    /// Whether the member was paused for longer than its session lasts.
+    was_removed: bool,
 }
 
 impl Member {
@@ -77,7 +79,7 @@ impl Member {
                 seen.lock().unwrap().entry(partition).or_default().push(arrival);
             }
         });
-        Self { number, process, arrivals, noting, paused_until: None }
+        Self { number, process, arrivals, noting, paused_until: None, was_removed: false }
     }
 
     fn wake_if_due(&mut self) {
@@ -90,6 +92,7 @@ impl Member {
         tell(&format!("member {} is paused for {time:?}", self.number));
         self.process.signal(Signal::STOP);
         self.paused_until = Some(Instant::now() + time);
+        self.was_removed |= time == LONG_PAUSE;
     }
 
     fn leave(mut self) {
@@ -101,7 +104,9 @@ impl Member {
         let has_read = || self.arrivals.lock().unwrap().values().flatten().any(|seen| seen.member == self.number);
         // A process that is still starting has no signal handler yet, so the signal kills it.
         let was_starting = ended == 128 + Signal::INT.as_raw() && !has_read();
-        assert!(ended == 0 || was_starting, "member {} ends with {ended}", self.number);
+        // A member that leaves before it notices its removal reports that its last commit failed.
+        let could_not_commit = ended == 1 && self.was_removed;
+        assert!(ended == 0 || was_starting || could_not_commit, "member {} ends with {ended}", self.number);
     }
 }
 
@@ -118,6 +123,8 @@ struct Observed {
     owners: BTreeMap<u32, Vec<Owner>>,
     /// The time of the last observation.
     looked: Option<Instant>,
+    /// When brokers were killed.
+    kills: Vec<Range<Instant>>,
 }
 
 impl Observed {
@@ -138,11 +145,11 @@ impl Observed {
         }
     }
 
-    /// Checks whether a partition kept the same owner between the arrivals of two records.
+    /// Checks whether a partition kept its owner between the arrivals of two records, and no broker failed.
     fn stays(&self, partition: u32, from: &Arrival, to: &Arrival) -> bool {
         // Check the observed owners too: in between, another member may have owned the partition and been killed before
         // it read a record.
-        let mut changes = self.owners[&partition].iter().map(|(_, between)| between);
+        let mut changes = self.owners[&partition].iter().map(|(_, between)| between).chain(&self.kills);
         let is_within = |between: &Range<Instant>| from.at < between.end && between.start < to.at;
         from.member == to.member && from.offset + 1 == to.offset && !changes.any(is_within)
     }
@@ -190,7 +197,10 @@ async fn group_reads_every_record_across_joins_leaves_and_crashes() {
                     cluster.wait_until_healthy();
                     let broker = random.u32(1..=3);
                     tell(&format!("broker {broker} is killed"));
+                    let killed_at = Instant::now();
                     cluster.done(&format!("dev kill {broker}"));
+                    // Records that were fetched before may still arrive for a moment.
+                    observed.kills.push(killed_at..Instant::now() + Duration::from_secs(1));
                     down = Some(broker);
                 }
             },
