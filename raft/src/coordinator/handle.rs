@@ -2,10 +2,12 @@
 
 use std::fmt;
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_proto::error_code::ErrorCode;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::time::sleep;
 
 use crate::consensus::apply_result::Outcome;
 use crate::consensus::entry::Proposal;
@@ -27,6 +29,9 @@ const ENTRY_BYTES: usize = 256 * 1024;
 /// command falls as the load rises.
 const ENTRIES_MAX: usize = 2;
 
+/// How often a caller that waits for a change checks that this replica can still commit it.
+const LEADERSHIP_CHECK: Duration = Duration::from_millis(500);
+
 /// This replica's view of the consumer groups of one coordinator. Only the leader can change them. Clones share the
 /// same groups.
 #[derive(Clone)]
@@ -34,6 +39,7 @@ pub struct Coordinator {
     groups: SharedGroups,
     raft: RaftHandle,
     leadership: watch::Receiver<Leadership>,
+    is_cut_off: watch::Receiver<bool>,
     commands: mpsc::Sender<Waiting>,
 }
 
@@ -50,7 +56,7 @@ impl Coordinator {
         let (commands, waiting) = mpsc::channel(WAITING_MAX);
         let (raft, leadership) = (replica.raft.clone(), replica.leadership.clone());
         tokio::spawn(propose_together(raft.clone(), leadership.clone(), waiting));
-        Self { groups, raft, leadership, commands }
+        Self { groups, raft, leadership, is_cut_off: replica.is_cut_off.subscribe(), commands }
     }
 
     /// Calls `look` with the current consumer groups. The state machine is blocked meanwhile, so `look` must return
@@ -88,8 +94,26 @@ impl Coordinator {
         }
         let (outcome, done) = oneshot::channel();
         let stopped = CoordinateError::Log(ProduceError::Stopped);
-        self.commands.send(Waiting { command, outcome }).await.map_err(|_| stopped.clone())?;
-        done.await.unwrap_or(Err(stopped))
+        let applied = async {
+            self.commands.send(Waiting { command, outcome }).await.ok()?;
+            done.await.ok()
+        };
+        tokio::select! {
+            biased;
+            outcome = applied => outcome.unwrap_or(Err(stopped)),
+            () = self.deposed() => Err(stopped),
+        }
+    }
+
+    /// Waits until this replica has lost its majority or its leadership. It may not learn the fate of its entries
+    /// before the links are back, and members must find the new coordinator before their sessions expire.
+    async fn deposed(&self) {
+        loop {
+            sleep(LEADERSHIP_CHECK).await;
+            if *self.is_cut_off.borrow() || !self.leadership.borrow().is_serving {
+                return;
+            }
+        }
     }
 }
 

@@ -403,7 +403,7 @@ pub(crate) fn coordinate_error(error: &CoordinateError) -> v1::Error {
     match error {
         CoordinateError::Log(ProduceError::Stopped) => v1::Error::new(
             ErrorCode::RequestTimedOut,
-            "the coordinator stopped; whether the change took effect is unknown",
+            "the coordinator stopped or lost its leadership; whether the change took effect is unknown",
         ),
         error => v1::Error::new(error.code(), error.to_string()),
     }

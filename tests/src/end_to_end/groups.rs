@@ -13,6 +13,7 @@ use tidelog_client::{
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::groups_client::GroupsClient;
 use tidelog_prove::until;
+use tidelog_server::TestCluster;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -264,6 +265,44 @@ async fn new_topics_and_partitions_are_read_from_their_first_record() {
     running.stop().await;
 }
 
+/// Returns the first request of a member that reads `orders`.
+fn subscribe(group: &str) -> v1::JoinRequest {
+    let subscription = v1::MemberSubscription {
+        group_id: group.to_owned(),
+        member_id: "member".to_owned(),
+        topics: vec!["orders".to_owned()],
+        session_timeout_ms: 60_000,
+        rebalance_timeout_ms: 60_000,
+        ..Default::default()
+    };
+    v1::JoinRequest { step: Some(v1::join_request::Step::Subscribe(subscription)) }
+}
+
+/// Regression test: a member waited for its commit until the links were back, and lost its session meanwhile.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_coordinator_that_is_cut_off_ends_the_stream_of_a_member_that_waits_for_a_change() {
+    let cluster = TestCluster::start(3).await.unwrap();
+    let client = Client::connect(cluster.bootstrap()).await.unwrap();
+    create(&client, "orders", 1).await;
+    let consumer = member(&client, "billing").build().await.unwrap();
+    let group = until("the group exists", async || client.admin().describe_group("billing").await.ok()).await;
+    let coordinator = group.coordinator.get();
+    consumer.close().await.unwrap();
+    let address = format!("http://{}", cluster.broker(coordinator).unwrap().address());
+    let channel = Channel::from_shared(address).unwrap().connect().await.unwrap();
+    let (send, leave) = oneshot::channel();
+    let requests = stream::iter([subscribe("billing")]).chain(stream::once(async { leave.await.unwrap() }));
+    let mut events = GroupsClient::new(channel).join(requests.chain(stream::pending())).await.unwrap().into_inner();
+    timeout(PATIENCE, events.message()).await.unwrap().expect("the member is assigned");
+
+    cluster.cut_off(coordinator);
+    send.send(v1::JoinRequest { step: Some(v1::join_request::Step::Leave(v1::MemberLeave {})) }).unwrap();
+    let ended = async { while events.message().await.is_ok_and(|event| event.is_some()) {} };
+    timeout(PATIENCE, ended).await.expect("the stream ends while the coordinator is cut off");
+    cluster.heal();
+    cluster.stop().await.unwrap();
+}
+
 /// Regression test: a group that subscribed before its topic existed started at the end of the topic, and missed the
 /// records that were produced before the assignment.
 #[tokio::test]
@@ -273,16 +312,7 @@ async fn a_group_that_waits_for_its_topic_reads_it_from_the_first_record() {
     assert!(client.admin().describe_group("early").await.is_err());
     let address = format!("http://{}", running.broker.address());
     let channel = Channel::from_shared(address).unwrap().connect().await.unwrap();
-    let subscription = v1::MemberSubscription {
-        group_id: "early".to_owned(),
-        member_id: "member".to_owned(),
-        topics: vec!["orders".to_owned()],
-        session_timeout_ms: 60_000,
-        rebalance_timeout_ms: 60_000,
-        ..Default::default()
-    };
-    let request = v1::JoinRequest { step: Some(v1::join_request::Step::Subscribe(subscription)) };
-    let requests = stream::iter([request]).chain(stream::pending());
+    let requests = stream::iter([subscribe("early")]).chain(stream::pending());
     let mut events = GroupsClient::new(channel).join(requests).await.unwrap().into_inner();
     let mut assigned = async || loop {
         let event = timeout(PATIENCE, events.message()).await.unwrap().unwrap().unwrap().event;
