@@ -56,7 +56,7 @@ pub(crate) use self::address_book::AddressBook;
 use self::connector::is_refused;
 pub use self::connector::{Connector, Found, KnownBroker, PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES};
 pub use self::discovery::Stranger;
-pub(crate) use self::groups::{Groups, Open};
+pub(crate) use self::groups::{GroupQueue, Groups, Open};
 pub(crate) use self::network::GroupNetwork;
 pub use self::service::{PeerService, Untrusted};
 use crate::metadata::MetadataState;
@@ -239,6 +239,20 @@ impl Peers {
     /// Checks whether another broker is up, and the stream that carries entries to it is open.
     pub(crate) fn reaches(&self, broker: BrokerId) -> bool {
         self.is_up(broker) && self.0.links.lock().get(&broker).is_some_and(|link| link.bulk.is_open())
+    }
+
+    /// Returns the other brokers that are up, each with whether entries can be sent to it.
+    #[must_use]
+    pub fn reachable(&self) -> Vec<(BrokerId, bool)> {
+        let up = self.others().into_iter().filter(|broker| self.is_up(*broker));
+        up.map(|broker| (broker, self.reaches(broker))).collect()
+    }
+
+    /// Removes and returns the groups whose replica on this broker was appended to, or changed its role or state. A
+    /// replica that is appended to appears once a second.
+    #[must_use]
+    pub fn take_active(&self) -> BTreeSet<LogIdentity> {
+        self.groups().active.take()
     }
 
     /// Returns how far each other broker's wall clock is ahead of the local one, in milliseconds; negative if it is

@@ -12,6 +12,7 @@
 //! - `maintenance`: checkpoints, and detection of stalled disks
 //! - `clean_up`: retention, compaction, and the limit on the state of idempotent producers
 //! - `scrub`: verifies sealed segments
+//! - `status`: the health and the size of each replica, kept current while it is in use
 //! - `health`: under-replicated and offline partitions, for metrics and alerts
 
 pub(crate) mod append;
@@ -30,6 +31,7 @@ mod reconcile;
 mod reconcile_tests;
 mod routing;
 mod scrub;
+pub(crate) mod status;
 #[cfg(test)]
 mod upgrade_tests;
 

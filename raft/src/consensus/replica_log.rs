@@ -1,6 +1,6 @@
 //! A replica's log, plus the state that the log store, the state machine and the replica's handles share.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,6 +17,10 @@ use crate::consensus::repair_state::SegmentRepair;
 use crate::consensus::type_config::LogId;
 use crate::partition::fence::Fence;
 use crate::partition::high_watermark::Partition;
+use crate::peers::GroupQueue;
+
+/// How often a log that is appended to reports its activity.
+const ACTIVITY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The shared state of a log: written by the log store, applied by the state machine, read by the replica's handles.
 #[derive(Debug)]
@@ -47,6 +51,8 @@ pub(crate) struct ReplicaLog {
     flushing: watch::Sender<Flushing>,
     /// The newest term whose first entry has been applied. The state machine updates it.
     pub(crate) begun_term: watch::Sender<Option<RaftTerm>>,
+    /// Where the log reports that it is in use. Set when the replica is open.
+    pub(crate) active: OnceLock<Arc<GroupQueue>>,
 }
 
 /// How far a log is appended, and how far it is flushed to disk.
@@ -60,6 +66,8 @@ struct Flushing {
     since: Instant,
     /// An append failed: no more entries will be flushed.
     has_failed: bool,
+    /// When an append was last reported as activity.
+    reported: Option<Instant>,
 }
 
 impl Flushing {
@@ -78,7 +86,8 @@ impl ReplicaLog {
         tail_budget: Arc<TailBudget>,
     ) -> Arc<Self> {
         let end = reader.end_index().get();
-        let flushing = Flushing { appended_end: end, flushed_end: end, since: Instant::now(), has_failed: false };
+        let since = Instant::now();
+        let flushing = Flushing { appended_end: end, flushed_end: end, since, has_failed: false, reported: None };
         Arc::new(Self {
             identity,
             reader,
@@ -94,7 +103,13 @@ impl ReplicaLog {
             installed: Mutex::default(),
             flushing: watch::Sender::new(flushing),
             begun_term: watch::Sender::new(None),
+            active: OnceLock::new(),
         })
+    }
+
+    /// Reports that the health or the size of the replica may have changed.
+    pub(crate) fn note_activity(&self) {
+        self.active.get().inspect(|active| active.add(self.identity));
     }
 
     /// Records the first index after a snapshot, and the record offset at that index.
@@ -132,8 +147,13 @@ impl ReplicaLog {
     /// Records that the entries below `end_index` were appended and are not flushed yet.
     pub(crate) fn note_append(&self, end_index: u64) {
         self.flushing.send_if_modified(|flushing| {
+            let now = Instant::now();
             if flushing.flushed_end == flushing.appended_end {
-                flushing.since = Instant::now();
+                flushing.since = now;
+            }
+            if flushing.reported.is_none_or(|reported| now - reported >= ACTIVITY_INTERVAL) {
+                flushing.reported = Some(now);
+                self.note_activity();
             }
             flushing.appended_end = end_index;
             // Return `false` to wake no subscriber: subscribers wait for flushes, not for appends.
@@ -156,6 +176,7 @@ impl ReplicaLog {
             (flushing.appended_end, flushing.flushed_end) = (end_index, end_index);
             flushing.since = Instant::now();
         });
+        self.note_activity();
     }
 
     /// Records that an append failed permanently.

@@ -94,6 +94,7 @@ impl Detector {
         }
         let (mut claims, mut heartbeats) = (Vec::new(), Vec::new());
         for group in groups {
+            peers.groups().active.add(group);
             let open = all.get(&group).filter(|open| !open.progress.has_stopped());
             match open {
                 Some(open) if has_leader_role(open) => {

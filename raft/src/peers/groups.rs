@@ -27,6 +27,8 @@ pub(crate) struct Groups {
     pub(crate) changed: Arc<GroupQueue>,
     /// The partitions whose replica has stopped after an error.
     pub(crate) stopped: Arc<GroupQueue>,
+    /// The groups whose health or size may have changed.
+    pub(crate) active: Arc<GroupQueue>,
 }
 
 /// A set of groups that wait for one task.
@@ -102,11 +104,12 @@ impl Open {
 
 impl Groups {
     pub(crate) fn new() -> Self {
-        let (changed, stopped) = Default::default();
-        Self { open: watch::Sender::new(BTreeMap::new()), lost: Mutex::default(), changed, stopped }
+        let (changed, stopped, active) = Default::default();
+        Self { open: watch::Sender::new(BTreeMap::new()), lost: Mutex::default(), changed, stopped, active }
     }
 
     pub(crate) fn add(&self, group: LogIdentity, opened: Open) {
+        opened.log.active.get_or_init(|| Arc::clone(&self.active));
         self.open.send_modify(|open| drop(open.insert(group, opened)));
         self.changed.add(group);
     }

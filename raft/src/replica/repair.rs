@@ -58,6 +58,7 @@ async fn repair_with_retries(log: Arc<ReplicaLog>, peers: Peers, damaged: RaftIn
         delay = (delay * 2).min(RETRY.1);
     };
     log.repair.set(health);
+    log.note_activity();
 }
 
 /// Makes one attempt to repair the damaged segment. Returns the broker that supplied the last missing entries.

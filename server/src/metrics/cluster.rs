@@ -10,13 +10,13 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
-use tidelog_proto::ids::BrokerId;
-use tidelog_raft::ReplicatedLog as _;
+use tidelog_proto::ids::{BrokerId, TopicId};
 
 use crate::consumer_groups::lag::group_count;
 use crate::metrics::queues::QueueMetrics;
 use crate::metrics::{Label, Metrics, NAMES_MAX, OTHER_TOPICS};
 use crate::replicas::Node;
+use crate::replicas::status::{self, Status};
 
 /// Registers the metrics of a node.
 pub(crate) fn register(metrics: &Metrics, node: &Arc<Node>) {
@@ -107,7 +107,7 @@ fn storage_gauges(node: &Node, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resu
     let evicted = "Mappings dropped to keep within segment_mappings_max and segment_mapped_bytes_max.";
     let counter = encoder.encode_descriptor("segment_mapping_evictions", evicted, None, MetricType::Counter)?;
     ConstCounter::new(cache.evictions()).encode(counter)?;
-    let producers: usize = node.partitions().values().map(|partition| partition.group.producer_count()).sum();
+    let producers: usize = status::look(node, |all| all.values().map(|status| status.producer_count).sum());
     let states = "States of idempotent producers on this broker: one for each producer and replica that it wrote to";
     gauge(encoder, "producer_states", states, producers as u64)
 }
@@ -139,26 +139,26 @@ impl Replicas {
         let (mut leaders, mut followers, mut unled, mut under_replicated) = (0, 0, 0, 0);
         let (mut behind, mut log_bytes) = (BTreeMap::<BrokerId, u64>::new(), BTreeMap::new());
         let mut offline = node.offline.lock().len() as u64;
-        let open: Vec<_> = node.partitions().iter().map(|(identity, open)| (*identity, Arc::clone(open))).collect();
-        for (identity, partition) in open {
-            let (health, is_led_here) = (partition.group.health(), partition.group.leadership().borrow().is_serving);
-            match (health.is_led, is_led_here) {
-                (false, _) => unled += 1,
-                (true, true) => leaders += 1,
-                (true, false) => followers += 1,
+        let mut topic_bytes = BTreeMap::<TopicId, u64>::new();
+        status::look(node, |statuses| {
+            for (identity, Status { health, is_serving, entries_behind, log_bytes, .. }) in statuses {
+                match (health.is_led, is_serving) {
+                    (false, _) => unled += 1,
+                    (true, true) => leaders += 1,
+                    (true, false) => followers += 1,
+                }
+                under_replicated += u64::from(*is_serving && !health.out_of_sync.is_empty());
+                offline += u64::from(health.out_of_sync.contains(&node.config.node_id));
+                for (broker, entries) in entries_behind {
+                    let most = behind.entry(*broker).or_default();
+                    *most = *entries.max(most);
+                }
+                *topic_bytes.entry(identity.topic_id).or_default() += log_bytes;
             }
-            under_replicated += u64::from(is_led_here && !health.out_of_sync.is_empty());
-            offline += u64::from(health.out_of_sync.contains(&node.config.node_id));
-            for (replica, entries) in partition.group.entries_behind() {
-                let most = behind.entry(replica.broker()).or_default();
-                *most = entries.max(*most);
-            }
-            if let Some(topic) = state.topic(identity.topic_id) {
-                let bytes = partition.log_bytes();
-                let name = topic.name.to_string();
-                let has_place = log_bytes.contains_key(&name) || log_bytes.len() < NAMES_MAX;
-                *log_bytes.entry(if has_place { name } else { OTHER_TOPICS.to_owned() }).or_default() += bytes;
-            }
+        });
+        for (topic, bytes) in topic_bytes.into_iter().filter_map(|(id, bytes)| Some((state.topic(id)?, bytes))) {
+            let name = if log_bytes.len() < NAMES_MAX { topic.name.as_str() } else { OTHER_TOPICS };
+            *log_bytes.entry(name).or_default() += bytes;
         }
         let role = |role: &str, count| (Label("role", role.to_owned()), count);
         Self {
@@ -166,7 +166,7 @@ impl Replicas {
             under_replicated,
             offline,
             entries_behind: behind.into_iter().map(|(id, most)| (Label("to", id.to_string()), most)).collect(),
-            log_bytes: log_bytes.into_iter().map(|(name, bytes)| (Label("topic", name), bytes)).collect(),
+            log_bytes: log_bytes.into_iter().map(|(name, bytes)| (Label("topic", name.to_owned()), bytes)).collect(),
         }
     }
 }

@@ -116,6 +116,9 @@ async fn compact(node: &Node, time_ms: &watch::Sender<i64>) {
 fn note_outcome(node: &Node, partition: &OpenPartition, outcome: Result<(), CleanUpError>) {
     let (segments, bytes) = partition.group.reader().take_freed();
     node.path.metrics.cleaned(segments, bytes);
+    if bytes > 0 {
+        node.statuses.note(partition.group.identity());
+    }
     if let Err(error) = outcome {
         node.path.metrics.cleanups_failed.inc();
         tracing::warn!(partition = %partition.group.identity(), %error, "retention or compaction failed, will retry");

@@ -1,12 +1,10 @@
 //! Health of the partitions on this broker, shared by `cluster health`, metrics and alerts.
 
-use std::sync::Arc;
-
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::{GroupHealth, METADATA_LOG};
 
-use super::Node;
+use super::{Node, status};
 
 /// A group that has no leader or is under-replicated, as far as this broker knows.
 pub(crate) struct Trouble {
@@ -19,12 +17,14 @@ pub(crate) struct Trouble {
 
 /// Returns the groups in trouble that have a replica on this broker. The metadata group comes first.
 pub(crate) fn troubles(node: &Node) -> Vec<Trouble> {
-    let trouble = |identity, GroupHealth { is_led, out_of_sync, .. }| {
-        (!is_led || !out_of_sync.is_empty()).then_some(Trouble { identity, is_led, out_of_sync })
+    let trouble = |identity, GroupHealth { is_led, out_of_sync, .. }: &GroupHealth| {
+        let trouble = || Trouble { identity, is_led: *is_led, out_of_sync: out_of_sync.clone() };
+        (!is_led || !out_of_sync.is_empty()).then(trouble)
     };
-    let mut troubles = Vec::from_iter(trouble(METADATA_LOG, node.metadata.health()));
-    let open: Vec<_> = node.partitions().iter().map(|(identity, open)| (*identity, Arc::clone(open))).collect();
-    troubles.extend(open.into_iter().filter_map(|(identity, open)| trouble(identity, open.group.health())));
+    let mut troubles = Vec::from_iter(trouble(METADATA_LOG, &node.metadata.health()));
+    status::look(node, |statuses| {
+        troubles.extend(statuses.iter().filter_map(|(identity, status)| trouble(*identity, &status.health)));
+    });
     let offline = node.offline.lock().clone();
     troubles.extend(offline.into_iter().map(|identity| Trouble {
         identity,

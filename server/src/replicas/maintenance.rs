@@ -8,7 +8,7 @@ use tidelog_raft::ReplicatedLog as _;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep};
 
 use super::open_partition::OpenPartition;
-use super::{Node, clean_up};
+use super::{Node, clean_up, status};
 use crate::replicas::rebuild::replace;
 
 /// The interval between two checkpoints.
@@ -49,7 +49,7 @@ pub(super) fn ticks() -> Interval {
 
 /// Starts to rebuild damaged replicas: this broker's own, and those that its followers have reported.
 async fn replace_lost(node: &Node) {
-    if node.partitions().values().any(|partition| partition.group.is_lost()) {
+    if status::active(node).iter().any(|partition| partition.group.is_lost()) {
         node.reconcile_again.notify_one();
     }
     for (identity, replica) in node.peers().take_lost() {
@@ -79,9 +79,9 @@ pub(crate) async fn watch_disk(node: Arc<Node>) {
 /// Returns how long the most delayed write has been stalled; `None` if none is. Considers the running Raft groups that
 /// this broker leads, including the metadata group.
 pub(crate) fn stalled_for(node: &Node) -> Option<Duration> {
-    let open = node.partitions();
+    let open = status::active(node);
     let is_led = |open: &OpenPartition| open.group.leadership().borrow().is_serving;
-    let led = open.values().filter_map(|open| open.group.stalled_for().filter(|_| is_led(open)));
+    let led = open.iter().filter_map(|open| open.group.stalled_for().filter(|_| is_led(open)));
     let metadata = node.metadata.stalled_for().filter(|_| node.metadata.leadership().borrow().is_serving);
     led.chain(metadata).max()
 }

@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 use super::missing_replicas::GrowingTopics;
 use super::open_partition::OpenPartition;
 use super::routing::{self, Routing};
+use super::status::Statuses;
 use crate::admin::producer_ids::ProducerIds;
 use crate::alerts::AlertBook;
 use crate::clock::now_ms;
@@ -56,6 +57,7 @@ pub struct Node {
     /// task.
     pub(crate) offline: Mutex<BTreeSet<LogIdentity>>,
     pub(super) routing: Routing,
+    pub(super) statuses: Statuses,
     /// The reconciling task has finished opening and closing replicas up to this metadata version.
     pub(crate) reconciled: watch::Sender<RaftIndex>,
     /// Whether a partition failed to open for lack of file descriptors. Changed only by the reconciling task.
@@ -105,6 +107,7 @@ impl Node {
             partitions: Mutex::default(),
             offline: Mutex::default(),
             routing: Routing::default(),
+            statuses: Statuses::default(),
             reconciled: watch::Sender::new(RaftIndex::ZERO),
             lacks_descriptors: AtomicBool::new(false),
             reconcile_again: Notify::new(),

@@ -218,7 +218,10 @@ async fn close(node: &Node, state: &MetadataState, partitions: Vec<Arc<OpenParti
         return;
     }
     // Update the partition table first, so that new requests cannot find the replicas that are being closed.
-    partitions.iter().for_each(|partition| node.routing.note(partition.group.identity()));
+    for identity in partitions.iter().map(|partition| partition.group.identity()) {
+        node.routing.note(identity);
+        node.statuses.note(identity);
+    }
     routing::update(node);
     let ending = partitions.into_iter().map(|partition| async move {
         let group = &partition.group;
@@ -309,6 +312,7 @@ async fn open_one(node: Arc<Node>, identity: LogIdentity, wanted: WantedReplica)
             let partition = OpenPartition { group, hosted, coordination, has_others: AtomicBool::new(has_others) };
             node.partitions().insert(identity, Arc::new(partition));
             node.routing.note(identity);
+            node.statuses.note(identity);
             if node.offline.lock().remove(&identity) {
                 tracing::info!(partition = %identity, "replica reopened");
             }

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 
 use super::health::troubles;
+use super::status;
 use crate::Broker;
 use crate::broker::platform::Platform;
 use crate::config::Settings;
@@ -105,4 +106,24 @@ async fn creating_a_topic_leaves_the_others_in_the_table_untouched() {
     let after = broker.topology();
     assert!(after.partition(&named("other"), PartitionId::new(0)).is_ok());
     assert!(Arc::ptr_eq(before.topic(&named("t")).unwrap(), after.topic(&named("t")).unwrap()));
+}
+
+/// Regression: health, alerts and metrics examined every replica, so idle partitions cost processor time.
+#[tokio::test]
+async fn only_replicas_in_use_are_examined() {
+    let (broker, mut admin) = start(&SimulatedEnvironment::new(1)).await;
+    assert!(create(&mut admin, "t").await && create(&mut admin, "idle").await);
+    let node = broker.node();
+    let log_bytes = || status::look(node, |statuses| statuses.values().map(|status| status.log_bytes).sum::<u64>());
+    until("all replicas are idle", async || {
+        sleep(Duration::from_millis(1100)).await;
+        status::age(node);
+        status::active(node).is_empty()
+    })
+    .await;
+    let before = log_bytes();
+
+    assert_eq!(append(&broker, 0).await, Some(Offset::ZERO));
+    assert_eq!(status::active(node).len(), 1);
+    assert!(log_bytes() > before);
 }

@@ -9,7 +9,7 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::METADATA_GROUP_NAME;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::ClusterVersion;
-use tidelog_raft::{Election, METADATA_LOG, ReplicatedLog};
+use tidelog_raft::{Election, METADATA_LOG};
 use tonic::Status;
 
 use crate::access::Access;
@@ -19,8 +19,8 @@ use crate::admin::describe;
 use crate::admin::replicas::sizes;
 use crate::alerts::Alert;
 use crate::broker::open_files;
-use crate::replicas::Node;
 use crate::replicas::health::{Trouble, troubles};
+use crate::replicas::{Node, status};
 use crate::reply_error;
 
 /// The maximum number of under-replicated or leaderless partitions that a response lists.
@@ -48,9 +48,11 @@ pub(crate) async fn describe_broker(
     _: &Permit<DescribeCluster>,
     request: v1::DescribeBrokerRequest,
 ) -> Result<v1::DescribeBrokerResponse, Status> {
-    let open: Vec<_> = node.partitions().values().cloned().collect();
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-    let leads = open.iter().filter(|partition| partition.group.leadership().borrow().is_serving).count();
+    let (replicas, leads, log_bytes) = status::look(node, |statuses| {
+        let leads = statuses.values().filter(|status| status.is_serving).count();
+        (statuses.len(), leads, statuses.values().map(|status| status.log_bytes).sum())
+    });
     let environment = Arc::clone(node.host.environment());
     let dir = node.host.path().to_owned();
     let space = tidelog_raft::blocking(move || {
@@ -74,13 +76,13 @@ pub(crate) async fn describe_broker(
         }),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         started_ms: node.started_ms,
-        replica_count: count(open.len()),
+        replica_count: count(replicas),
         leader_count: count(leads),
         data_dir: Some(v1::DataDirDescription {
             total_bytes,
             free_bytes,
             reserve_bytes: node.config.disk_reserve_bytes,
-            log_bytes: open.iter().map(|partition| partition.log_bytes()).sum(),
+            log_bytes,
         }),
         alerts,
         alerts_left_out,
