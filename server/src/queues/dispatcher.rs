@@ -106,6 +106,9 @@ pub(crate) struct Dispatcher {
     /// The lock IDs that earlier dispatchers may have issued, except those invalidated by a seek.
     earlier_locks: std::ops::RangeInclusive<u64>,
     last_lock: u64,
+    /// The newest locks whose records were delivered again. A settled record keeps no lock ID, so only this tells a
+    /// late outcome from a repeated one.
+    superseded: BTreeSet<u64>,
     /// The locks that are not committed yet, as (delivery time, offset, lock ID), oldest first. Entries are removed
     /// lazily, so some of these locks have already ended.
     volatile: VecDeque<(Instant, Offset, u64)>,
@@ -164,6 +167,7 @@ impl Dispatcher {
             notices: Vec::new(),
             earlier_locks,
             last_lock,
+            superseded: BTreeSet::new(),
             volatile: VecDeque::new(),
             steps: VecDeque::new(),
             done: Ticket::default(),

@@ -17,6 +17,9 @@ use crate::queues::record::{QueuedRecord, millis};
 /// from being redelivered forever.
 pub(super) const RELEASES_FREE: u32 = 100;
 
+/// How many locks of records that were delivered again are remembered.
+const SUPERSEDED_MAX: usize = 1000;
+
 /// How long a commit may take before deliveries stop. A leader that cannot commit may have been replaced.
 const COMMIT_OVERDUE: Duration = Duration::from_millis(500);
 
@@ -58,7 +61,10 @@ impl Dispatcher {
         self.available.remove(offset, record);
         self.available.count_delivery();
         self.last_lock += 1;
-        record.state.lock_id = self.last_lock;
+        let earlier_lock = std::mem::replace(&mut record.state.lock_id, self.last_lock);
+        if earlier_lock != 0 && self.superseded.insert(earlier_lock) && self.superseded.len() > SUPERSEDED_MAX {
+            self.superseded.pop_first();
+        }
         record.state.phase = RecordPhase::Locked { since_ms: now.ms, is_cancelled: false };
         record.lease = Some(Lease::new(holder, content.bytes, now.instant + self.policy.lock_max));
         // The lock's expiry timer is registered only when the lock is committed. Most records are settled sooner and
@@ -111,7 +117,8 @@ impl Dispatcher {
                 Some(ending) => ending == Ending::Accepted || !is_accept,
                 None => offset < self.position && !self.is_parked(offset),
             };
-            return if was_issued && is_settled { Settled::Already } else { Settled::Refused };
+            let is_repeated = was_issued && is_settled && !self.superseded.contains(&lock_id);
+            return if is_repeated { Settled::Already } else { Settled::Refused };
         };
         if record.is_pending {
             return Settled::Later;

@@ -198,6 +198,16 @@ fn a_repeated_accept_waits_for_the_commit_and_then_succeeds() {
     assert_eq!((leader.settle(delivery, ACCEPT), leader.counts().accepted), (Settled::Already, 1));
 }
 
+/// Regression: the first member got a confirmation, although the second one had settled the record.
+#[test]
+fn a_late_outcome_is_refused_after_another_delivery_has_settled_the_record() {
+    let mut leader = Leader::new("", &[""]);
+    let late = leader.process(Outcome::Release);
+    let second = leader.process(ACCEPT);
+    assert_eq!([ACCEPT, REJECT].map(|outcome| leader.settle(late, outcome)), [Settled::Refused; 2]);
+    assert_eq!(leader.settle(second, ACCEPT), Settled::Already);
+}
+
 #[test]
 fn a_repeated_failure_counts_once() {
     let mut leader = Leader::new("", &[""]);
