@@ -94,6 +94,7 @@ pub use queue::{
     QUEUE_CONFIGS, Queue, QueueConfigError, QueueConfigKey, QueueConfigKind, QueueConfigs, QueueOwner, QueuePolicy,
     canonical_queue_config,
 };
+pub use shared_map::SharedMap;
 pub use state::MetadataState;
 pub use stored::StoredError;
 pub use stored::command::COMMAND_BYTES_MAX;

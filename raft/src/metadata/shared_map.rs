@@ -10,7 +10,7 @@ type Chunk<K, V> = Arc<Vec<(K, V)>>;
 
 /// A sorted map, stored in shared chunks. No chunk is empty, and the keys rise within and across chunks.
 #[derive(Clone, Debug)]
-pub(super) struct SharedMap<K, V> {
+pub struct SharedMap<K, V> {
     chunks: Vec<Chunk<K, V>>,
     len: usize,
 }
@@ -28,7 +28,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         self.get(key).is_some()
     }
 
-    pub(super) fn get(&self, key: &K) -> Option<&V> {
+    /// Returns the value of a key.
+    pub fn get(&self, key: &K) -> Option<&V> {
         let (chunk, place) = self.find(key);
         place.ok().map(|place| &self.chunks[chunk][place].1)
     }
@@ -38,7 +39,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         place.ok().map(|place| &mut Arc::make_mut(&mut self.chunks[chunk])[place].1)
     }
 
-    pub(super) fn insert(&mut self, key: K, value: V) {
+    /// Adds an entry, or replaces the value of its key.
+    pub fn insert(&mut self, key: K, value: V) {
         let (chunk, place) = self.find(&key);
         if self.chunks.is_empty() {
             self.chunks.push(Arc::default());
@@ -57,7 +59,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         }
     }
 
-    pub(super) fn remove(&mut self, key: &K) {
+    /// Removes the entry of a key, if there is one.
+    pub fn remove(&mut self, key: &K) {
         let (chunk, Ok(place)) = self.find(key) else { return };
         Arc::make_mut(&mut self.chunks[chunk]).remove(place);
         self.len -= 1;
@@ -97,7 +100,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
 
     /// Lists the entries that are not in a chunk shared with `other`: those that `other` lacks or has with another
     /// value, and their neighbours.
-    pub(super) fn unshared<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a (K, V)> {
+    pub fn unshared<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a (K, V)> {
         let mut others = other.chunks.iter().peekable();
         let is_unshared = move |chunk: &&Chunk<K, V>| {
             while others.next_if(|other| !Arc::ptr_eq(other, chunk) && other[0].0 < chunk[0].0).is_some() {}

@@ -8,6 +8,7 @@ use tidelog_proto::api::TopicSelector;
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicId, TopicName};
 use tidelog_proto::text::Counted;
 use tidelog_raft::Leadership;
+use tidelog_raft::metadata::SharedMap;
 
 use crate::partitions::hosted::HostedPartition;
 
@@ -18,12 +19,12 @@ pub struct PartitionTable {
     current: ArcSwap<ClusterSnapshot>,
 }
 
-/// An immutable snapshot of all topics and brokers.
+/// An immutable snapshot of all topics and brokers. Clones share the topics that they do not change.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterSnapshot {
-    topics: HashMap<TopicId, Arc<Topic>>,
+    topics: SharedMap<TopicId, Arc<Topic>>,
     /// Topic IDs by name. Invariant: as many entries as `topics`.
-    ids: HashMap<TopicName, TopicId>,
+    ids: SharedMap<TopicName, TopicId>,
     addresses: HashMap<BrokerId, Arc<str>>,
 }
 
@@ -65,8 +66,7 @@ impl PartitionTable {
     pub fn replace(&self, next: ClusterSnapshot) {
         let next = Arc::new(next);
         let old = self.current.swap(Arc::clone(&next));
-        #[expect(clippy::iter_over_hash_type, reason = "partitions are removed independently of each other")]
-        for old in old.topics.values() {
+        for (_, old) in old.topics.unshared(&next.topics) {
             let new = next.topics.get(&old.id);
             if new.is_some_and(|new| Arc::ptr_eq(new, old)) {
                 continue;
@@ -85,17 +85,19 @@ impl PartitionTable {
 impl ClusterSnapshot {
     /// Adds a topic, or replaces the one with the same ID. If two topics share a name, the last one added wins.
     pub fn put_topic(&mut self, topic: Arc<Topic>) {
-        self.remove_topic(topic.id);
-        if let Some(older) = self.ids.insert(topic.name.clone(), topic.id) {
-            self.topics.remove(&older);
+        let named = self.ids.get(&topic.name).copied();
+        if named != Some(topic.id) {
+            named.into_iter().chain([topic.id]).for_each(|id| self.remove_topic(id));
+            self.ids.insert(topic.name.clone(), topic.id);
         }
         self.topics.insert(topic.id, topic);
     }
 
     /// Removes the topic with this ID, if it exists.
     pub fn remove_topic(&mut self, id: TopicId) {
-        if let Some(topic) = self.topics.remove(&id) {
+        if let Some(topic) = self.topics.get(&id) {
             self.ids.remove(&topic.name);
+            self.topics.remove(&id);
         }
     }
 
