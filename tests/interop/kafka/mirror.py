@@ -7,11 +7,12 @@ that a later change of a config arrives.
 import subprocess
 import sys
 import time
+from contextlib import closing, suppress
 
 from cluster import KAFKA, Brokers, java, python, start_kafka, until
 
 try:
-    from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaException, Producer, TopicPartition
+    from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
     from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 except ImportError:
     sys.exit(subprocess.call([python("confluent-kafka==2.16.2"), *sys.argv]))
@@ -72,17 +73,19 @@ def fill(address, admin):
         producer.produce(topic, f"{topic} {number}", key=str(number))
     assert producer.flush(300) == 0
     for topic in groups:
-        # The first commits fail, until Kafka has loaded its coordinators.
-        until(f"the group of {topic} exists", lambda: commit(admin, topic))
+        with member(address, topic) as consumer:
+            # The first commits fail, until Kafka has loaded its coordinators.
+            until(f"the group of {topic} exists", lambda: commit(consumer, topic))
 
 
-def commit(admin, topic):
-    offsets = ConsumerGroupTopicPartitions(f"g-{topic}", [TopicPartition(topic, 0, COMMITTED)])
-    try:
-        results(admin.alter_consumer_group_offsets([offsets]))
-    except KafkaException:
-        return False
-    return has_offsets(admin, topic)
+def member(address, topic):
+    """The admin client of librdkafka 2.16 crashes while a coordinator loads, so consumers handle the offsets."""
+    return closing(Consumer({"bootstrap.servers": address, "group.id": f"g-{topic}", "enable.auto.commit": False}))
+
+
+def commit(consumer, topic):
+    with suppress(KafkaException):
+        return not consumer.commit(offsets=[TopicPartition(topic, 0, COMMITTED)], asynchronous=False)[0].error
 
 
 def check_records(address):
@@ -108,13 +111,10 @@ def has_configs(admin, wanted):
     )
 
 
-def has_offsets(admin, topic):
-    try:
-        found = results(admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(f"g-{topic}")]))
-    except KafkaException:
-        return False
-    # MirrorMaker keeps few translations, so it may choose an earlier offset.
-    return [0 < it.offset <= COMMITTED for it in found[f"g-{topic}"].topic_partitions] == [True]
+def lacks_offset(address, topic):
+    with member(address, topic) as consumer:
+        # MirrorMaker keeps few translations, so it may choose an earlier offset.
+        return not 0 < consumer.committed([TopicPartition(topic, 0)], timeout=120)[0].offset <= COMMITTED
 
 
 def wait(what, holds):
@@ -139,7 +139,7 @@ with Brokers(sys.argv[1], 1) as cluster:
     wait(f"{count} topics", lambda: set(topics) <= set(target.list_topics(timeout=120).topics))
     check_records(cluster.bootstrap)
     wait("configs", lambda: has_configs(target, lambda topic: {**topics[topic][0], **topics[topic][1]}))
-    wait(f"offsets of {len(groups)} groups", lambda: all(has_offsets(target, topic) for topic in groups))
+    wait(f"offsets of {len(groups)} groups", lambda: not any(lacks_offset(cluster.bootstrap, it) for it in groups))
     change = [ConfigEntry("retention.ms", "2592000000", incremental_operation=AlterConfigOpType.SET)]
     results(
         source.incremental_alter_configs([ConfigResource("topic", it, incremental_configs=change) for it in topics])
