@@ -7,8 +7,8 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} partitions on {{ $labels.instance }} have no leader: nothing can be written to them"
-          action: "tidelog cluster health names them; start the brokers that are down"
+          summary: "{{ $value }} partitions on {{ $labels.instance }} have no leader that this broker reaches"
+          action: "tidelog cluster health names those that reject writes; start the brokers that are down"
       - alert: TidelogBrokerDown
         expr: up{job="tidelog"} == 0
         for: 1m

@@ -17,8 +17,8 @@ pub(crate) mod users;
 use std::sync::Arc;
 
 pub use cluster::{
-    Alert, BrokerDescription, BrokerRemoval, BrokerStatus, ClusterDescription, ClusterUpgrade, DataDirStatus, Election,
-    Traffic, TroubledPartition,
+    Alert, BrokerDescription, BrokerRemoval, BrokerStatus, ClusterDescription, ClusterUpgrade, DataDirStatus,
+    DiskCheck, Election, Traffic, TroubledPartition,
 };
 pub use configs::{ConfigChange, ConfigEntry, ConfigSource};
 pub use error::{AdminError, Subject};

@@ -63,10 +63,10 @@ pub use admin::offset_check::OffsetCheck;
 pub use admin::users::{NewPassword, RoleListing, UserChange, UserList, UserListing};
 pub use admin::{
     Admin, AdminError, Alert, BrokerDescription, BrokerRemoval, BrokerStatus, CheckedOffset, ClusterDescription,
-    ClusterUpgrade, CommittedOffset, ConfigChange, ConfigEntry, ConfigSource, CreatedTopic, DataDirStatus, Election,
-    GroupDescription, GroupLag, GroupListing, GroupMember, GroupPartition, Lag, ListedOffset, NewTopic, OffsetSpec,
-    PartitionDescription, ReaderPlace, ReplicaDescription, Subject, TopicDescription, TopicListing, Traffic,
-    TroubledPartition,
+    ClusterUpgrade, CommittedOffset, ConfigChange, ConfigEntry, ConfigSource, CreatedTopic, DataDirStatus, DiskCheck,
+    Election, GroupDescription, GroupLag, GroupListing, GroupMember, GroupPartition, Lag, ListedOffset, NewTopic,
+    OffsetSpec, PartitionDescription, ReaderPlace, ReplicaDescription, Subject, TopicDescription, TopicListing,
+    Traffic, TroubledPartition,
 };
 pub use client::{Client, ClientBuilder};
 pub use connection::backoff::Backoff;

@@ -17,7 +17,7 @@ use crate::index::header::SegmentSummary;
 use crate::index::lookup::{cursor_at_index, cursor_at_offset, cursor_at_timestamp, position_of_index};
 use crate::segment::continuity::FrameMeta;
 use crate::segment::cursor::FrameCursor;
-use crate::view::{CommittedEnd, DamageListener, LogView, SharedLog};
+use crate::view::{CommittedEnd, DamageListener, LogView, PoisonListener, SharedLog};
 
 /// Reads one partition's log. Clones share all state.
 ///
@@ -123,6 +123,12 @@ impl LogReader {
     /// `listen` runs on the reading thread and must not block. Only the first listener is kept.
     pub fn on_damage(&self, listen: impl Fn(&Damage) + Send + Sync + 'static) {
         self.shared.listener.get_or_init(|| DamageListener(Box::new(listen)));
+    }
+
+    /// Registers `listen` to be called with the cause when a failed write or sync poisons the log, even if no request
+    /// waits for that write. `listen` runs on the writing thread and must not block. Only the first listener is kept.
+    pub fn on_poison(&self, listen: impl Fn(String) + Send + Sync + 'static) {
+        self.shared.poison_listener.get_or_init(|| PoisonListener(Box::new(listen)));
     }
 
     /// Reports damage to the listener of [`LogReader::on_damage`]. Use it for damage found outside of a reader, for

@@ -95,6 +95,8 @@ pub(crate) struct SharedLog {
     pub(crate) moving: Mutex<()>,
     /// The callback to which readers report damage. Set once.
     pub(crate) listener: OnceLock<DamageListener>,
+    /// The callback to which the writer reports that it is poisoned. Set once.
+    pub(crate) poison_listener: OnceLock<PoisonListener>,
     /// The segments and bytes that the writer has freed since `LogReader::take_freed`.
     pub(crate) freed: Mutex<(u64, u64)>,
 }
@@ -105,6 +107,15 @@ pub(crate) struct DamageListener(pub(crate) Box<dyn Fn(&Damage) + Send + Sync>);
 impl fmt::Debug for DamageListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("DamageListener").finish()
+    }
+}
+
+/// A callback that receives the cause for which a log is poisoned.
+pub(crate) struct PoisonListener(pub(crate) Box<dyn Fn(String) + Send + Sync>);
+
+impl fmt::Debug for PoisonListener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("PoisonListener").finish()
     }
 }
 

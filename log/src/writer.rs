@@ -113,6 +113,7 @@ impl LogWriter {
             stable: ArcSwap::from_pointee(stable),
             moving: Mutex::new(()),
             listener: OnceLock::new(),
+            poison_listener: OnceLock::new(),
             freed: Mutex::default(),
         });
         Self {
@@ -247,7 +248,14 @@ impl LogWriter {
     /// Makes every later write fail. Called after an error that the writer did not see itself, such as a failed
     /// `syncfs`.
     pub fn poison(&mut self) {
-        self.poisoned = true;
+        self.poison_for(&"a write or sync of the file system failed");
+    }
+
+    fn poison_for(&mut self, cause: &dyn ToString) {
+        let is_new = !std::mem::replace(&mut self.poisoned, true);
+        if let Some(listener) = self.shared.poison_listener.get().filter(|_| is_new) {
+            listener.0(cause.to_string());
+        }
     }
 
     /// Swaps the writer's buffer with `staging`, so that one thread can share a single buffer among its logs.
@@ -261,7 +269,7 @@ impl LogWriter {
 
     pub(crate) fn poison_on_error<T>(&mut self, outcome: io::Result<T>) -> Result<T, WriteError> {
         outcome.map_err(|error| {
-            self.poisoned = true;
+            self.poison_for(&error);
             WriteError::Io { dir: self.context.dir.clone(), error }
         })
     }

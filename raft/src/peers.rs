@@ -236,6 +236,23 @@ impl Peers {
         self.0.liveness.heard().is_up(broker)
     }
 
+    /// Checks whether another broker has fallen silent or refuses connections.
+    #[must_use]
+    pub fn is_down(&self, broker: BrokerId) -> bool {
+        self.0.liveness.heard().is_down(broker)
+    }
+
+    /// Checks whether another broker rejects records for lack of disk space.
+    #[must_use]
+    pub fn is_full(&self, broker: BrokerId) -> bool {
+        self.0.liveness.heard().is_full(broker)
+    }
+
+    /// Sets whether this broker rejects records for lack of disk space. Others then prefer other leaders.
+    pub fn set_full(&self, is_full: bool) {
+        self.0.liveness.is_full.store(is_full, Ordering::Relaxed);
+    }
+
     /// Checks whether another broker is up, and the stream that carries entries to it is open.
     pub(crate) fn reaches(&self, broker: BrokerId) -> bool {
         self.is_up(broker) && self.0.links.lock().get(&broker).is_some_and(|link| link.bulk.is_open())

@@ -12,11 +12,13 @@
 //! - `maintenance`: checkpoints, and detection of stalled disks
 //! - `clean_up`: retention, compaction, and the limit on the state of idempotent producers
 //! - `scrub`: verifies sealed segments
+//! - `disk_check`: checks on request that the disk works
 //! - `status`: the health and the size of each replica, kept current while it is in use
 //! - `health`: under-replicated and offline partitions, for metrics and alerts
 
 pub(crate) mod append;
 mod clean_up;
+pub(crate) mod disk_check;
 pub(crate) mod health;
 mod lifecycle;
 pub(crate) mod maintenance;

@@ -52,7 +52,7 @@ pub(crate) enum ClusterCommand {
   tidelog cluster remove 4")]
     Remove(Broker),
     /// Prepare the cluster for restarting a broker with an empty data directory. After the restart, the broker copies
-    /// its replicas from the other brokers.
+    /// its replicas from the other brokers. From cluster version 3 on, a restart with the old directory cancels this.
     #[command(after_help = "Example, after the disk of broker 2 was replaced:
   tidelog cluster replace 2
   tidelog serve --node-id 2 --data-dir NEW --join BROKER1:7420")]
@@ -108,9 +108,9 @@ impl ClusterCommand {
             Self::Replace(broker) => running::run(broker.replace(options)),
             Self::TransferLeader(transfer) => running::run(transfer.run(options)),
             Self::Reassign(reassign) => running::run_moves(async move || reassign.run(options).await),
-            Self::Rebalance(connection) => {
-                running::run_moves(async move || leaders::rebalance(&connection.admin().await?, options).await)
-            }
+            Self::Rebalance(connection) => running::run_moves(async move || {
+                leaders::rebalance(&connection.admin().await?, options, leaders::Offline::Report).await
+            }),
             Self::Recover(recover) => running::run(recover.run(options)),
             Self::Upgrade(connection) => running::run(upgrade::finalize(connection, options)),
             Self::Access(command) => command.run(options),

@@ -76,3 +76,50 @@ fn broker_is_ok_to_stop_only_while_the_others_are_a_majority_in_sync() {
     cluster.done("dev heal");
     assert_eq!(cluster.json("cluster ok-to-stop 1 --timeout 60", "ok-to-stop")[0]["ok"], true);
 }
+
+/// Regression: replicas were placed on a broker that was down, so that moves never ended and new topics had no leader.
+#[test]
+fn no_replica_goes_to_a_broker_that_is_down() {
+    let cluster = DevCluster::up(4);
+    cluster.done("dev kill 4");
+    poll("the loss is seen", || cluster.run("cluster health").stdout.contains("broker 4 is not in sync").then_some(()));
+    cluster.done("topic create t -p 8 -r 3");
+    cluster.done("topic create lone -p 8 -r 1");
+    cluster.done("cluster add 1");
+    for topic in ["t", "lone"] {
+        for partition in cluster.json(&format!("topic describe {topic}"), "partition") {
+            assert!(!partition["replicas"].as_array().unwrap().contains(&4.into()), "{partition}");
+        }
+    }
+    cluster.refuses("cluster remove 3", "only brokers that are down could take some replicas: 4");
+
+    let replaced = cluster.run("cluster replace 2");
+    assert!(replaced.stderr.contains("broker 2 has the only replica of lone/"), "{replaced:?}");
+    assert!(replaced.stderr.contains("cancels the replacement"), "{replaced:?}");
+    for command in ["dev restart 4", "dev kill 2", "dev restart 2"] {
+        cluster.done(command);
+    }
+    cluster.wait_until_healthy();
+}
+
+/// Regression: a broker with a full disk kept its leaderships, and counted as in sync for `ok-to-stop`.
+#[test]
+fn a_broker_with_a_full_disk_hands_over_its_leaderships() {
+    const RESERVE_MAX: u64 = 1 << 40;
+    let cluster = DevCluster::up(3);
+    let disk = rustix::fs::statvfs(cluster.home.path()).unwrap();
+    if disk.f_bavail * disk.f_frsize >= RESERVE_MAX {
+        return eprintln!("SKIPPED: more space is free than the largest reserve");
+    }
+    cluster.done("topic create t -p 3 -r 3");
+    Shell::with(&format!("disk_reserve_bytes={RESERVE_MAX}")).in_home(cluster.home.path()).done("dev restart 2");
+    // The broker accepts a leadership until the others know of its disk.
+    cluster.run("cluster transfer-leader t/0 2");
+    poll("broker 2 leads nothing", || {
+        let partitions = cluster.json("topic describe t", "partition");
+        partitions.iter().all(|it| it["leader"].is_u64() && it["leader"] != 2).then_some(())
+    });
+    cluster.done("produce t -p 0 -v stored");
+    assert!(cluster.run("cluster health").stdout.contains("broker 2 rejects records"));
+    assert!(cluster.run("cluster ok-to-stop 3").stdout.contains("wait for broker 2"));
+}

@@ -160,6 +160,18 @@ pub struct DataDirStatus {
     pub log_bytes: u64,
 }
 
+/// Whether a broker can store records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskCheck {
+    /// Whether the broker has tried to write. Brokers before 0.3.0 do not.
+    pub is_checked: bool,
+    /// Whether the broker rejects records for lack of disk space.
+    pub is_full: bool,
+    /// Why the broker failed to write and sync a small file.
+    pub write_error: Option<String>,
+}
+
 /// The progress of removing a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(clippy::exhaustive_enums, reason = "released, so its shape is fixed")]
@@ -213,11 +225,29 @@ impl Admin {
     /// # Errors
     /// If the broker does not exist or does not answer.
     pub async fn describe_broker(&self, broker: BrokerId) -> Result<BrokerStatus, AdminError> {
-        let request = v1::DescribeBrokerRequest::default();
+        Ok(self.broker_status(broker, false).await?.0)
+    }
+
+    /// Describes the status of a broker, and lets it prove that it can write to its disk. That takes up to 3 s.
+    ///
+    /// # Errors
+    /// If the broker does not exist or does not answer.
+    pub async fn check_broker(&self, broker: BrokerId) -> Result<(BrokerStatus, DiskCheck), AdminError> {
+        self.broker_status(broker, true).await
+    }
+
+    async fn broker_status(&self, broker: BrokerId, check_disk: bool) -> Result<(BrokerStatus, DiskCheck), AdminError> {
+        let request = v1::DescribeBrokerRequest { check_disk, include_replica_sizes: false };
         self.about(Subject::Broker(broker), Target::Broker(broker), AdminClient::describe_broker, request, |answer| {
             let broker = answer.broker.ok_or(FieldError::Missing { field: "broker" })?;
             let elections = answer.elections.into_iter().map(election);
-            Ok(BrokerStatus {
+            let is_below_reserve = answer.data_dir.is_some_and(|dir| dir.free_bytes < dir.reserve_bytes);
+            let disk = DiskCheck {
+                is_checked: answer.disk_check.is_some(),
+                is_full: is_below_reserve || answer.disk_check.as_ref().is_some_and(|check| check.is_full),
+                write_error: answer.disk_check.and_then(|check| check.write_error),
+            };
+            let status = BrokerStatus {
                 broker: broker.into(),
                 version: answer.version,
                 started_ms: answer.started_ms,
@@ -234,7 +264,8 @@ impl Admin {
                 troubled_partitions_left_out: answer.troubled_partitions_left_out,
                 traffic: answer.traffic.unwrap_or_default().into(),
                 exhausted_descriptors_max: answer.exhausted_descriptors_max,
-            })
+            };
+            Ok((status, disk))
         })
         .await
     }

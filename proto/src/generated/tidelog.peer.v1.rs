@@ -154,6 +154,9 @@ pub struct Heartbeat {
     /// What has changed since the version that the receiver has. Sent only to a receiver that accepts changes.
     #[prost(message, optional, tag = "4")]
     pub changes: ::core::option::Option<LeadershipChanges>,
+    /// Whether the caller rejects records for lack of disk space, and so should not lead.
+    #[prost(bool, tag = "5")]
+    pub is_full: bool,
 }
 /// The difference between two versions of the groups that a broker leads.
 #[derive(Clone, PartialEq, ::prost::Message)]

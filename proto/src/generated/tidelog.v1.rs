@@ -1021,6 +1021,9 @@ pub struct DescribeBrokerRequest {
     /// Whether to fill in `replica_sizes`.
     #[prost(bool, tag = "1")]
     pub include_replica_sizes: bool,
+    /// Whether the broker writes and syncs a small file, and fills in `disk_check`. That takes up to 3 s.
+    #[prost(bool, tag = "2")]
+    pub check_disk: bool,
 }
 /// The state of the broker that receives the call.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1067,6 +1070,19 @@ pub struct DescribeBrokerResponse {
     /// The size of each open replica, if the request asks for it. Brokers before 0.3.0 leave it empty.
     #[prost(message, repeated, tag = "14")]
     pub replica_sizes: ::prost::alloc::vec::Vec<ReplicaSize>,
+    /// Whether the broker can store records, if the request asks for it. Absent from brokers before 0.3.0.
+    #[prost(message, optional, tag = "15")]
+    pub disk_check: ::core::option::Option<DiskCheck>,
+}
+/// Whether a broker can store records.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskCheck {
+    /// Whether the broker rejects records for lack of disk space.
+    #[prost(bool, tag = "1")]
+    pub is_full: bool,
+    /// Why the broker failed to write and sync a small file. Absent: it succeeded.
+    #[prost(string, optional, tag = "2")]
+    pub write_error: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The size of a replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -79,7 +79,8 @@ impl BrokerStart {
         let Some(metadata) = metadata else { return Ok(caller) };
         let Some(known) = metadata.broker(caller) else { return Ok(caller) };
         let boot_id = BootId::new(id(&introduction.boot_id)?);
-        match known.check_start(caller, directory_id, introduction.boot_counter, boot_id) {
+        let version = metadata.cluster_version().unwrap_or(ClusterVersion::FIRST);
+        match known.check_start(version, caller, directory_id, (introduction.boot_counter, boot_id)) {
             // The caller has registered a new data directory, but this broker's metadata does not show that yet. Accept
             // the caller, because it may be the only broker that can deliver the newer metadata.
             Err(MetadataError::OtherDirectory { .. })

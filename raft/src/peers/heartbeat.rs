@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -31,6 +32,8 @@ pub(crate) struct Heartbeats {
     heard: Mutex<PeerHeartbeats>,
     /// Incremented to wake watchers when a broker gains or loses a leadership, goes down or comes up.
     news: watch::Sender<u64>,
+    /// Whether this broker rejects records for lack of disk space.
+    pub(crate) is_full: AtomicBool,
 }
 
 /// The state behind the lock of [`Heartbeats`].
@@ -60,6 +63,8 @@ struct Broker {
     up_until: Option<Instant>,
     /// Whether this peer refuses connections.
     is_gone: bool,
+    /// Whether this peer rejects records for lack of disk space.
+    is_full: bool,
     version: u64,
     leads: BTreeMap<LogIdentity, LeaderClaim>,
     /// Recent readings of how far this peer's clock is ahead of the local clock, in milliseconds, newest last.
@@ -114,7 +119,7 @@ impl Broker {
 impl Heartbeats {
     /// Creates an empty state. Clocks of other brokers are compared with the clock of `environment`.
     pub(crate) fn new(environment: Arc<dyn Environment>) -> Self {
-        Self { environment, heard: Mutex::default(), news: watch::Sender::new(0) }
+        Self { environment, heard: Mutex::default(), news: watch::Sender::new(0), is_full: AtomicBool::new(false) }
     }
 
     pub(crate) fn heard(&self) -> MutexGuard<'_, PeerHeartbeats> {
@@ -132,7 +137,7 @@ impl Heartbeats {
             let PeerHeartbeats { brokers, news, rerouted } = &mut *self.heard();
             let broker = brokers.entry(from).or_default();
             let was_down = broker.up_until.replace(Instant::now() + SILENCE).is_none();
-            broker.is_gone = false;
+            (broker.is_gone, broker.is_full) = (false, heartbeat.is_full);
             if let Some(time_ms) = heartbeat.time_ms {
                 broker.note_clock(time_ms.saturating_sub(self.environment.now_ms()));
             }
@@ -182,7 +187,8 @@ impl Heartbeats {
 
     /// Creates a heartbeat that brings the receiver's copy of `led` up to date. `known` is its last answer.
     pub(super) fn message(&self, led: &LedGroups, known: peer::HeartbeatAnswer) -> peer::Heartbeat {
-        peer::Heartbeat { time_ms: Some(self.environment.now_ms()), ..led.message(known) }
+        let is_full = self.is_full.load(Ordering::Relaxed);
+        peer::Heartbeat { time_ms: Some(self.environment.now_ms()), is_full, ..led.message(known) }
     }
 
     /// Records that a broker refuses connections.
@@ -220,6 +226,16 @@ impl PeerHeartbeats {
     pub(super) fn clocks(&self) -> BTreeMap<BrokerId, i64> {
         let up = self.brokers.iter().filter(|(_, broker)| broker.is_up());
         up.filter_map(|(id, broker)| Some((*id, broker.clock_ahead_ms()?))).collect()
+    }
+
+    /// Checks whether a broker has fallen silent or refuses connections. One that has just joined is neither up nor down.
+    pub(super) fn is_down(&self, broker: BrokerId) -> bool {
+        self.brokers.get(&broker).is_some_and(|broker| !broker.is_up())
+    }
+
+    /// Checks whether a broker rejects records for lack of disk space.
+    pub(crate) fn is_full(&self, broker: BrokerId) -> bool {
+        self.brokers.get(&broker).is_some_and(|broker| broker.is_full)
     }
 
     /// Checks whether a broker refuses connections.

@@ -1,12 +1,16 @@
 //! The health of a replica, judged by its progress, and the task that monitors it.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join;
 use openraft::async_runtime::WatchReceiver;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
 use crate::election::leadership::follow_leadership;
 use crate::election::progress::follow_progress;
@@ -17,6 +21,9 @@ use crate::replicated_log::Leadership;
 
 /// A replica is out of sync if its disk has completed no write for this long.
 const DISK_STALL: Duration = Duration::from_secs(5);
+
+/// Within this time, a failed append stops its replica by itself, and reports the error to the waiting requests.
+const FAILS_WITHIN: Duration = Duration::from_millis(500);
 
 /// The health of a group, as one of its replicas sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,10 +45,17 @@ pub(super) fn monitor(
 ) -> JoinHandle<()> {
     let (changes, stopped) = (Arc::clone(&peers.groups().changed), Arc::clone(&peers.groups().stopped));
     let stops = peers.metrics().replicas_stopped.clone();
+    let (poison, poisoned) = mpsc::channel(1);
+    open.log.reader.on_poison(move |cause| drop(poison.try_send(cause)));
     tokio::spawn(async move {
         let partition = open.log.identity;
         let changed = || changes.add(partition);
-        tokio::join!(follow_leadership(&open, leadership, won, changed), follow_progress(&open, changed));
+        let followed = join(follow_leadership(&open, leadership, won, changed), follow_progress(&open, changed));
+        tokio::select! {
+            biased;
+            ((), ()) = followed => {}
+            never = stop_when_poisoned(&open, poisoned) => match never {},
+        }
         open.progress.note_stopped();
         changed();
         if open.log.stalls.is_closing() {
@@ -54,6 +68,19 @@ pub(super) fn monitor(
             stopped.add(partition);
         }
     })
+}
+
+/// Stops a replica whose log is poisoned by a write for which no request waits, such as a checkpoint. Otherwise it would
+/// count as in sync until its next append.
+async fn stop_when_poisoned(open: &Open, mut poisoned: mpsc::Receiver<String>) -> Infallible {
+    if let Some(error) = poisoned.recv().await {
+        sleep(FAILS_WITHIN).await;
+        tracing::error!(partition = %open.log.identity, error, "background write failed");
+        // The shutdown gets a task of its own, because openraft does not allow cancelling it.
+        let raft = open.raft.clone();
+        tokio::spawn(async move { raft.shutdown().await });
+    }
+    pending().await
 }
 
 impl Replica {

@@ -34,7 +34,7 @@ pub struct TransferDelay {
 
 impl Replica {
     /// Transfers the leadership, and waits until the successor leads. The successor is the most up-to-date of the live
-    /// replicas that `is_wanted` accepts.
+    /// replicas that `is_wanted` accepts, and has disk space if any has.
     ///
     /// # Errors
     /// This replica does not lead, no such replica can take over, or none did in time.
@@ -48,13 +48,16 @@ impl Replica {
             let metrics = metrics.borrow_watched();
             let voters: Vec<_> = metrics.membership_config.voter_ids().collect();
             let last = metrics.last_log_index.unwrap_or(0);
+            let is_full = self.peers.liveness().is_full.load(Ordering::Relaxed);
             let is_able = |id: ReplicaId, matched: &Option<LogId>| {
                 let has_all = matched.is_some_and(|matched| matched.index() + LAG_MAX >= last);
-                id != self.id && voters.contains(&id) && has_all && heard.is_up(id.broker())
+                // Brokers that are both full would only hand the leadership back and forth.
+                let is_no_better = is_full && heard.is_full(id.broker());
+                id != self.id && voters.contains(&id) && has_all && heard.is_up(id.broker()) && !is_no_better
             };
             let able =
                 metrics.replication.iter().flatten().filter(|(id, matched)| is_able(**id, matched) && is_wanted(**id));
-            able.max_by_key(|(_, matched)| **matched).map(|(id, _)| *id)
+            able.max_by_key(|(id, matched)| (!heard.is_full(id.broker()), **matched)).map(|(id, _)| *id)
         };
         let target = target.ok_or(TransferError::NobodyElse)?;
         self.announce_transfer().await;

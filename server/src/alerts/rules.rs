@@ -71,7 +71,9 @@ fn check_rules(node: &Node) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut wrong = |rule, message| findings.push(Finding { rule, group: None, message });
 
-    if let Some((free_bytes, total_bytes)) = node.path.metrics.disk() {
+    if let Some(shortage) = node.path.disk_shortage() {
+        wrong(AlertRule::DiskSpace, format!("the broker rejects records: {shortage}"));
+    } else if let Some((free_bytes, total_bytes)) = node.path.metrics.disk() {
         let free_percent = free_bytes.saturating_mul(100) / total_bytes;
         if free_percent < config.alert_disk_free_percent {
             let limit = config.alert_disk_free_percent;
@@ -128,7 +130,12 @@ fn check_rules(node: &Node) -> Vec<Finding> {
     let missing = format!("replicas are offline or lagging on broker {}", missing.join(", "));
     for (rule, partitions, limit, what) in [
         (AlertRule::UnderReplicated, under_replicated, config.alert_under_replicated_partitions, missing.as_str()),
-        (AlertRule::WithoutLeader, without_leader, config.alert_partitions_without_leader, "no leader, writes fail"),
+        (
+            AlertRule::WithoutLeader,
+            without_leader,
+            config.alert_partitions_without_leader,
+            "the broker reaches no leader",
+        ),
     ] {
         if let Some(first) = partitions.first().filter(|_| limit > 0 && partitions.len() as u64 >= limit) {
             let first = name(node, *first);

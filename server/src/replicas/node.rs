@@ -58,6 +58,8 @@ pub struct Node {
     pub(crate) offline: Mutex<BTreeSet<LogIdentity>>,
     pub(super) routing: Routing,
     pub(super) statuses: Statuses,
+    /// Held while the disk is checked.
+    pub(super) disk_check_turn: Arc<tokio::sync::Mutex<()>>,
     /// The reconciling task has finished opening and closing replicas up to this metadata version.
     pub(crate) reconciled: watch::Sender<RaftIndex>,
     /// Whether a partition failed to open for lack of file descriptors. Changed only by the reconciling task.
@@ -108,6 +110,7 @@ impl Node {
             offline: Mutex::default(),
             routing: Routing::default(),
             statuses: Statuses::default(),
+            disk_check_turn: Arc::default(),
             reconciled: watch::Sender::new(RaftIndex::ZERO),
             lacks_descriptors: AtomicBool::new(false),
             reconcile_again: Notify::new(),

@@ -11,7 +11,7 @@ use tokio::time::{MissedTickBehavior, interval_at};
 use super::Node;
 use crate::broker::clock_skew;
 
-/// Periodically checks this broker's clock, and transfers leadership to the preferred leaders.
+/// Periodically checks this broker's clock and disk space, and transfers leadership to the preferred leaders.
 pub(crate) async fn run(node: Arc<Node>) {
     let period = node.config.leader_imbalance_check_interval;
     let mut ticks = interval_at(tokio::time::Instant::now() + period, period);
@@ -22,7 +22,10 @@ pub(crate) async fn run(node: Arc<Node>) {
     loop {
         tokio::select! {
             _ = ticks.tick() => elect_preferred_leaders(&node).await,
-            _ = clock_ticks.tick() => was_wrong = check_clock(&node, was_wrong).await,
+            _ = clock_ticks.tick() => {
+                was_wrong = check_clock(&node, was_wrong).await;
+                check_disk_space(&node).await;
+            }
         }
     }
 }
@@ -46,6 +49,15 @@ async fn check_clock(node: &Node, was_wrong: bool) -> bool {
     deviation_ms.is_some()
 }
 
+/// Transfers this broker's leaderships to brokers with disk space, while it rejects records for lack of it.
+async fn check_disk_space(node: &Node) {
+    let is_full = node.path.disk_shortage().is_some();
+    node.peers().set_full(is_full);
+    if is_full {
+        node.transfer_leadership(VOTERS_MIN).await;
+    }
+}
+
 /// Leadership can be transferred only in a Raft group that has a second voter to take over.
 const VOTERS_MIN: usize = 2;
 
@@ -54,7 +66,10 @@ async fn elect_preferred_leaders(node: &Node) {
     let (me, state) = (node.config.node_id, node.metadata.state().borrow().clone());
     let clocks_ahead_ms = node.peers().clocks_ahead_ms();
     let is_wrong = |broker: &BrokerId| {
-        clocks_ahead_ms.get(broker).is_some_and(|ahead_ms| ahead_ms.unsigned_abs() > clock_skew::DEVIATION_MAX_MS)
+        node.peers().is_full(*broker)
+            || clocks_ahead_ms
+                .get(broker)
+                .is_some_and(|ahead_ms| ahead_ms.unsigned_abs() > clock_skew::DEVIATION_MAX_MS)
     };
     let mut transferred = 0_u32;
     for (identity, partition) in state.topics().flat_map(|topic| topic.partitions()) {

@@ -127,3 +127,26 @@ async fn only_replicas_in_use_are_examined() {
     assert_eq!(status::active(node).len(), 1);
     assert!(log_bytes() > before);
 }
+
+/// Regression: a failed checkpoint poisoned the log unnoticed, and the next append stopped the replica.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_broker_reports_a_failed_disk_and_reopens_its_replicas() {
+    let disk = SimulatedEnvironment::new(1);
+    let (broker, mut admin) = start(&disk).await;
+    assert!(create(&mut admin, "t").await);
+    assert_eq!(append(&broker, 0).await, Some(Offset::ZERO));
+    let mut write_error = async || {
+        let request = v1::DescribeBrokerRequest { check_disk: true, ..Default::default() };
+        admin.describe_broker(request).await.unwrap().into_inner().disk_check.unwrap().write_error
+    };
+    disk.fail(FaultTarget::Sync, 0..u64::MAX);
+    assert!(write_error().await.is_some());
+    // The checkpoint of the record becomes due.
+    disk.advance(Duration::from_secs(11));
+    until("the partition is offline", async || broker.metrics()().contains("tidelog_replicas_offline 1\n")).await;
+
+    disk.clear_faults();
+    assert_eq!(write_error().await, None);
+    until("all is healthy", async || troubles(broker.node()).is_empty()).await;
+    assert_eq!(append(&broker, 1).await, Some(Offset::new(1)));
+}

@@ -8,12 +8,13 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidelog_client::{
     AccessDescription, Admin, AdminError, BrokerDescription, BrokerId, BrokerStatus, Client, ClusterDescription,
-    ErrorCode,
+    DiskCheck, ErrorCode,
 };
 use tokio::time::{Instant, sleep};
 
 use super::outage::{Reachable, missing_majority};
 use super::replication::Replication;
+use super::targets::is_deleted;
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::ranges::timestamp::Timestamp;
@@ -138,14 +139,17 @@ impl Findings {
     }
 
     /// Adds the problems that a broker reports about itself.
-    fn broker(&mut self, status: &BrokerStatus) {
+    fn broker(&mut self, status: &BrokerStatus, disk: &DiskCheck) {
         let id = status.broker.id;
-        if let Some(dir) = status.data_dir.filter(|dir| dir.free_bytes < dir.reserve_bytes) {
+        if let Some(dir) = status.data_dir.filter(|_| disk.is_full) {
             let (free, reserve) = (ByteCount(dir.free_bytes), ByteCount(dir.reserve_bytes));
+            let too_little = if dir.free_bytes < dir.reserve_bytes { "less than" } else { "too little above" };
             let what = format!(
-                "broker {id} rejects records: {free} of its disk are free, less than disk_reserve_bytes ({reserve})"
+                "broker {id} rejects records: {free} of its disk are free, {too_little} disk_reserve_bytes ({reserve})"
             );
             self.problem("broker", format!("{what}; free disk space, or shorten the retention of topics"));
+        } else if let Some(error) = &disk.write_error {
+            self.problem("broker", format!("broker {id} cannot write to its disk: {error}"));
         }
         if let Some(limit) = status.exhausted_descriptors_max {
             self.problem(
@@ -198,14 +202,14 @@ pub(super) async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Rep
     if cluster.controller.is_none() {
         findings.problem("cluster", "the metadata group has no leader".to_owned());
     }
-    let asked: Vec<_> = cluster.brokers.iter().map(|broker| admin.describe_broker(broker.id)).collect();
+    let asked: Vec<_> = cluster.brokers.iter().map(|broker| admin.check_broker(broker.id)).collect();
     let (mut held, mut replication) = (BTreeMap::new(), Replication::new(&cluster));
     for (broker, status) in cluster.brokers.iter().zip(join_all(asked).await) {
         match status {
-            Ok(status) => {
+            Ok((status, disk)) => {
                 held.insert(broker.id, status.replica_count);
-                findings.broker(&status);
-                replication.add_broker(status);
+                findings.broker(&status, &disk);
+                replication.add_broker(status, &disk);
             }
             Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::ClusterAuthorizationFailed) => {
                 findings.problem("cluster", format!("the health cannot be checked: {}", error.message));
@@ -256,6 +260,7 @@ async fn check_topics(admin: &Admin, findings: &mut Findings, replication: &mut 
                     replication.add_partition(topic.name.as_str(), partition);
                 }
             }
+            Err(error) if is_deleted(&error) => {}
             Err(error) => {
                 is_complete = false;
                 findings.problem("topic", format!("topic {} cannot be described: {error}", topic.name));

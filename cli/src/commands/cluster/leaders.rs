@@ -1,11 +1,14 @@
 //! `tidelog cluster transfer-leader` and `rebalance`: changes of partition leaders.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{Admin, BrokerId};
 use tokio::time::{Instant, sleep};
 
-use super::targets::{check_members, describe, named_partition};
+use super::targets::{answers, check_members, describe, is_deleted, named_partition, partitions};
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, POLL_INTERVAL};
@@ -39,41 +42,57 @@ impl TransferLeader {
     }
 }
 
+/// What a rebalance does about a preferred leader that is offline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Offline {
+    /// Reports its partitions, and ends with exit code 10.
+    Report,
+    /// Leaves its partitions to their present leaders. A broker is often added in place of a lost one.
+    Skip,
+}
+
 /// Balances the replicas across brokers, then transfers leadership of each partition to its preferred replica, one by
 /// one.
-pub(super) async fn rebalance(admin: &Admin, options: Options) -> Result<Outcome, CommandError> {
-    let partitions = u64::from(admin.spread_replicas().await?);
+pub(super) async fn rebalance(admin: &Admin, options: Options, offline: Offline) -> Result<Outcome, CommandError> {
+    let spread = u64::from(admin.spread_replicas().await?);
     wait_for_moves(admin, options).await?;
     let mut output = Output::new(options.output);
     let (mut moved, mut kept) = (0_u64, 0_u64);
-    for topic in admin.list_topics(true).await? {
-        for partition in admin.describe_topic(topic.name.as_str()).await?.partitions {
-            let preferred = partition.replicas.first().copied();
-            if preferred == partition.leader || partition.leader.is_none() {
-                continue;
-            }
-            let number = partition.partition.get();
-            match admin.transfer_leadership(topic.name.as_str(), number, preferred).await {
-                Ok(_) => moved += 1,
-                // The transfer fails if the preferred replica is down or not in sync. The current leader then stays.
-                Err(error) => {
-                    kept += 1;
-                    let (text, name) = (error.to_string(), topic.name.as_str());
-                    output.line(
-                        format_args!("{name}/{number} keeps its leader: {text}"),
-                        || json!({ "type": "kept", "topic": name, "partition": number, "reason": text }),
-                    )?;
-                }
+    let mut is_skipped = BTreeMap::new();
+    for (name, partition) in partitions(admin).await? {
+        let (number, leader) = (partition.partition.get(), partition.leader);
+        let preferred = partition.replicas.first().copied();
+        let Some(preferred) = preferred.filter(|preferred| leader.is_some_and(|leader| leader != *preferred)) else {
+            continue;
+        };
+        let is_skipped = match is_skipped.entry(preferred) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(new) => *new.insert(offline == Offline::Skip && !answers(admin, preferred).await),
+        };
+        if is_skipped {
+            continue;
+        }
+        match admin.transfer_leadership(&name, number, Some(preferred)).await {
+            Ok(_) => moved += 1,
+            Err(error) if is_deleted(&error) => {}
+            // The transfer fails if the preferred replica is down or not in sync. The current leader then stays.
+            Err(error) => {
+                kept += 1;
+                let text = error.to_string();
+                output.line(
+                    format_args!("{name}/{number} keeps its leader: {text}"),
+                    || json!({ "type": "kept", "topic": name, "partition": number, "reason": text }),
+                )?;
             }
         }
     }
     output.line(
         format_args!(
             "{} and {} moved",
-            Counted(partitions, "partition", "partitions"),
+            Counted(spread, "partition", "partitions"),
             Counted(moved, "leadership", "leaderships")
         ),
-        || json!({ "type": "rebalanced", "partitions": partitions, "leaderships": moved, "kept": kept }),
+        || json!({ "type": "rebalanced", "partitions": spread, "leaderships": moved, "kept": kept }),
     )?;
     output.finish()?;
     Ok(if kept == 0 { Outcome::Done } else { Outcome::NotHealthy })
@@ -83,11 +102,7 @@ pub(super) async fn rebalance(admin: &Admin, options: Options) -> Result<Outcome
 async fn wait_for_moves(admin: &Admin, options: Options) -> Result<(), CommandError> {
     let progress = Progress::partitions(options.quiet);
     loop {
-        let mut moving = 0;
-        for topic in admin.list_topics(true).await? {
-            let described = admin.describe_topic(topic.name.as_str()).await?;
-            moving += described.partitions.iter().filter(|partition| partition.is_moving).count() as u64;
-        }
+        let moving = partitions(admin).await?.iter().filter(|(_, partition)| partition.is_moving).count() as u64;
         if moving == 0 {
             return Ok(());
         }

@@ -1,5 +1,6 @@
 //! `tidelog cluster reassign`, `add`, `remove` and `replace`: changes of replica assignments.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
@@ -8,13 +9,14 @@ use tidelog_client::{BrokerId, BrokerRemoval};
 use tokio::time::{Instant, sleep};
 
 use super::error::ClusterError;
-use super::leaders::rebalance;
-use super::targets::{check_members, describe, named_partition};
+use super::leaders::{Offline, rebalance};
+use super::replication::{Group, some_of};
+use super::targets::{answers, check_members, describe, named_partition, partitions};
 use crate::error::CommandError;
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, POLL_INTERVAL};
-use crate::terminal::{Progress, listed};
+use crate::terminal::{Progress, listed, note};
 
 /// If a partition's replicas differ from the requested ones for this long, the command assumes that a later
 /// reassignment has overridden its request. A shorter mismatch may just be stale metadata on one broker.
@@ -84,7 +86,7 @@ impl Broker {
     pub(super) async fn add(&self, options: Options) -> Result<Outcome, CommandError> {
         let admin = self.connection.admin().await?;
         check_members(&admin, &[self.broker]).await?;
-        rebalance(&admin, options).await
+        rebalance(&admin, options, Offline::Skip).await
     }
 
     /// Removes a broker from the cluster. After an interrupt, the brokers complete the moves in progress, and another
@@ -104,8 +106,25 @@ impl Broker {
     }
 
     pub(super) async fn replace(&self, options: Options) -> Result<Outcome, CommandError> {
-        let broker = self.broker;
-        self.connection.admin().await?.replace_broker(BrokerId::new(broker)).await?;
+        let (admin, broker) = (self.connection.admin().await?, self.broker);
+        let id = BrokerId::new(broker);
+        let can_cancel = admin.describe_cluster().await?.cluster_version >= 3;
+        // The caller may lack the permission to describe topics, which only the note needs.
+        let all = partitions(&admin).await.unwrap_or_default();
+        admin.replace_broker(id).await?;
+        let alone = all.into_iter().filter(|(_, partition)| partition.replicas == [id]);
+        let alone: BTreeSet<_> = alone.map(|(topic, it)| Group::Partition(topic, it.partition.get())).collect();
+        if !alone.is_empty() {
+            note(format_args!(
+                "broker {broker} has the only replica of {}; with an empty directory, these partitions lose their \
+                 records and start again at offset 0, so reset their groups with tidelog group seek",
+                some_of(&alone)
+            ));
+        }
+        if answers(&admin, id).await {
+            let restart = if can_cancel { "cancels the replacement" } else { "fails from now on" };
+            note(format_args!("broker {broker} is running; a restart with its present data directory {restart}"));
+        }
         options.print_line(
             format_args!("broker {broker} may start with an empty data directory"),
             || json!({ "type": "replaced", "broker": broker }),

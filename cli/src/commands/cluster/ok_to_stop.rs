@@ -15,7 +15,7 @@ use super::targets::check_members;
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, POLL_INTERVAL};
-use crate::terminal::listed;
+use crate::terminal::{listed, note};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct OkToStop {
@@ -37,12 +37,20 @@ impl OkToStop {
     pub(super) async fn run(&self, options: Options) -> Result<Outcome, CommandError> {
         let deadline = Instant::now() + Duration::from_secs(self.timeout.into());
         let stopping: BTreeSet<BrokerId> = self.brokers.iter().copied().map(BrokerId::new).collect();
-        let mut reasons = self.check(&stopping).await?;
+        let mut outdated = BTreeSet::new();
+        let mut reasons = self.check(&stopping, &mut outdated).await?;
         while !reasons.is_empty() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
-            reasons = self.check(&stopping).await?;
+            reasons = self.check(&stopping, &mut outdated).await?;
         }
         let is_ok = reasons.is_empty();
+        if is_ok && !outdated.is_empty() {
+            note(format_args!(
+                "the check is incomplete: releases before 0.3.0, as on {}, report neither a failed disk nor a replica \
+                 that lacks up to 1,000 entries; look for errors in their logs first",
+                named(&outdated)
+            ));
+        }
         options.print(|output| {
             for reason in &reasons {
                 output.line(reason, || json!({ "type": "problem", "about": "stop", "problem": reason }))?;
@@ -53,8 +61,12 @@ impl OkToStop {
         Ok(if is_ok { Outcome::Done } else { Outcome::NotHealthy })
     }
 
-    /// Returns the reasons against stopping the brokers now.
-    async fn check(&self, stopping: &BTreeSet<BrokerId>) -> Result<Vec<String>, CommandError> {
+    /// Returns the reasons against stopping the brokers now. Sets `outdated` to the brokers whose reports are weaker.
+    async fn check(
+        &self,
+        stopping: &BTreeSet<BrokerId>,
+        outdated: &mut BTreeSet<BrokerId>,
+    ) -> Result<Vec<String>, CommandError> {
         let reachable = Reachable::ask(&self.connection).await?;
         let Some(client) = &reachable.client else { return Ok(vec![reachable.outage()]) };
         let (admin, mut findings) = (client.admin(), Findings::default());
@@ -64,6 +76,7 @@ impl OkToStop {
             return Ok(findings.problems.into_iter().map(|(text, _)| text).collect());
         };
         check_members(&admin, &self.brokers).await?;
+        outdated.clone_from(&replication.outdated);
         Ok(reasons(&replication, stopping, self.accept_downtime))
     }
 }
@@ -75,7 +88,8 @@ fn reasons(replication: &Replication, stopping: &BTreeSet<BrokerId>, accepts_dow
     for (group, voters) in &replication.voters {
         let is_in_sync = |broker: &BrokerId| {
             let is_missing = replication.missing.get(broker).is_some_and(|groups| groups.contains(group));
-            replication.opened.contains_key(broker) && !opening.contains_key(broker) && !is_missing
+            let is_open = replication.opened.contains_key(broker) && !opening.contains_key(broker);
+            is_open && !is_missing && !replication.unable.contains(broker)
         };
         let staying = voters.iter().copied().filter(|broker| !stopping.contains(broker));
         let (in_sync, out_of_sync): (BTreeSet<_>, BTreeSet<_>) = staying.partition(is_in_sync);
@@ -131,8 +145,9 @@ mod tests {
             |cluster: &mut Replication| drop(cluster.missing.insert(BrokerId::new(3), [partition("t")].into()));
         let silent = |cluster: &mut Replication| cluster.opened.retain(|broker, _| broker.get() != 3);
         let starting = |cluster: &mut Replication| cluster.opened.extend([(BrokerId::new(3), 0)]);
+        let full = |cluster: &mut Replication| cluster.unable.extend([BrokerId::new(3)]);
         assert_eq!(reasons(&cluster(), &ids(&[1]), false), [""; 0]);
-        for fault in [lagging, silent, starting] {
+        for fault in [lagging, silent, starting, full] {
             let mut cluster = cluster();
             fault(&mut cluster);
             assert_eq!(

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use futures_util::future::join_all;
-use tidelog_client::{Admin, BrokerId, BrokerStatus, ClusterDescription, PartitionDescription};
+use tidelog_client::{Admin, BrokerId, BrokerStatus, ClusterDescription, DiskCheck, PartitionDescription};
 
 use super::health::Findings;
 use super::targets::is_led;
@@ -39,6 +39,10 @@ pub(super) struct Replication {
     pub(super) opened: BTreeMap<BrokerId, u32>,
     /// Replicas that are not in sync, by broker.
     pub(super) missing: BTreeMap<BrokerId, BTreeSet<Group>>,
+    /// The brokers whose disk is full or fails.
+    pub(super) unable: BTreeSet<BrokerId>,
+    /// The brokers of releases that judge neither their disk nor the progress of their followers.
+    pub(super) outdated: BTreeSet<BrokerId>,
     pub(super) without_leader: BTreeSet<Group>,
     pub(super) moving: BTreeSet<Group>,
     /// Whether a broker has more problems than it reports.
@@ -58,8 +62,10 @@ impl Replication {
     }
 
     /// Adds what a broker reports.
-    pub(super) fn add_broker(&mut self, status: BrokerStatus) {
+    pub(super) fn add_broker(&mut self, status: BrokerStatus, disk: &DiskCheck) {
         let reporter = status.broker.id;
+        self.unable.extend((disk.is_full || disk.write_error.is_some()).then_some(reporter));
+        self.outdated.extend((!disk.is_checked).then_some(reporter));
         self.opened.insert(reporter, status.replica_count);
         self.lacks_files |= status.exhausted_descriptors_max.is_some();
         self.is_cut_short |= status.troubled_partitions_left_out > 0;

@@ -1,6 +1,6 @@
 //! Looks up and validates the partition and the brokers given on the command line.
 
-use tidelog_client::{Admin, IsolationLevel, OffsetSpec, PartitionDescription};
+use tidelog_client::{Admin, AdminError, BrokerId, ErrorCode, IsolationLevel, OffsetSpec, PartitionDescription};
 use tokio::time::timeout;
 
 use crate::error::{CommandError, UsageError};
@@ -46,4 +46,28 @@ pub(super) async fn check_members(admin: &Admin, brokers: &[u32]) -> Result<(), 
 pub(super) async fn is_led(admin: &Admin, topic: &str, number: u32) -> bool {
     let end = admin.list_offset(topic, number, OffsetSpec::Latest(IsolationLevel::ReadUncommitted));
     timeout(ANSWER_TIMEOUT, end).await.is_ok_and(|end| end.is_ok())
+}
+
+/// Checks whether a broker answers.
+pub(super) async fn answers(admin: &Admin, broker: BrokerId) -> bool {
+    timeout(ANSWER_TIMEOUT, admin.describe_broker(broker)).await.is_ok_and(|status| status.is_ok())
+}
+
+/// Checks whether an error says that a topic does not exist. One that was listed may have been deleted since.
+pub(super) fn is_deleted(error: &AdminError) -> bool {
+    let unknown = [Some(ErrorCode::UnknownTopicOrPartition), Some(ErrorCode::UnknownTopicId)];
+    matches!(error, AdminError::Refused { error, .. } if unknown.contains(&error.code))
+}
+
+/// Lists all partitions, each with the name of its topic.
+pub(super) async fn partitions(admin: &Admin) -> Result<Vec<(String, PartitionDescription)>, AdminError> {
+    let mut all = Vec::new();
+    for topic in admin.list_topics(true).await? {
+        match admin.describe_topic(topic.name.as_str()).await {
+            Ok(described) => all.extend(described.partitions.into_iter().map(|it| (topic.name.to_string(), it))),
+            Err(error) if is_deleted(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(all)
 }

@@ -7,7 +7,7 @@ use tidelog_proto::ids::BrokerId;
 use super::{Applied, MetadataError, MetadataLimit, MetadataOutcome, MetadataState};
 use crate::metadata::command::RegisterBroker;
 use crate::metadata::state::Cluster;
-use crate::metadata::{BootId, Broker, DirectoryId, FIRST_INCARNATION, RemovedBroker};
+use crate::metadata::{BootId, Broker, ClusterVersion, DirectoryId, FIRST_INCARNATION, RemovedBroker};
 
 impl MetadataState {
     /// Registers a broker. A known broker must present the same data directory as before, with a higher boot counter.
@@ -32,7 +32,12 @@ impl MetadataState {
             return Err(known.map_or(MetadataError::BrokerRemoved { broker_id }, other));
         }
         if let Some(known) = known {
-            known.check_start(broker_id, command.directory_id, command.boot_counter, command.boot_id)?;
+            known.check_start(
+                cluster.version,
+                broker_id,
+                command.directory_id,
+                (command.boot_counter, command.boot_id),
+            )?;
         } else {
             MetadataLimit::Brokers.check(self.brokers.len() + 1)?;
         }
@@ -40,6 +45,7 @@ impl MetadataState {
         let first = before.map_or(FIRST_INCARNATION, |before| before.next_incarnation);
         let has_new_directory = known.is_some_and(|known| known.directory_id != command.directory_id);
         let next_incarnation = if has_new_directory { self.incarnations_end(broker_id, first)? } else { first };
+        let is_same_start = |known: &Broker| !has_new_directory && known.boot_counter == command.boot_counter;
         let broker = Broker {
             address: command.address.clone(),
             rack: command.rack.clone(),
@@ -48,7 +54,8 @@ impl MetadataState {
             boot_id: command.boot_id,
             cluster_version_max: command.cluster_version_max,
             next_incarnation,
-            is_replaced: false,
+            // Only a later start cancels a replacement: a running broker may repeat its registration.
+            is_replaced: known.is_some_and(|known| known.is_replaced && is_same_start(known)),
         };
         if known == Some(&broker) {
             return Ok(MetadataOutcome::Unchanged);
@@ -76,21 +83,22 @@ impl Broker {
     /// Checks that a starting broker still has its Raft votes. The broker must use its registered data directory, and
     /// must either be the process that registered last or have a higher boot counter.
     ///
-    /// If an operator has retired the registered directory, the broker must use a different directory instead.
+    /// If an operator has retired the registered directory, the broker may use a different one. Before cluster version
+    /// 3, it must.
     ///
     /// # Errors
     /// Fails if the directory is a different one or an older copy.
     pub(crate) fn check_start(
         &self,
+        version: ClusterVersion,
         broker_id: BrokerId,
         directory_id: DirectoryId,
-        boot_counter: u64,
-        boot_id: BootId,
+        (boot_counter, boot_id): (u64, BootId),
     ) -> Result<(), MetadataError> {
         if self.is_replaced && self.directory_id != directory_id {
             return Ok(());
         }
-        if self.is_replaced || self.directory_id != directory_id {
+        if (self.is_replaced && version < ClusterVersion::THIRD) || self.directory_id != directory_id {
             return Err(MetadataError::OtherDirectory { broker_id, registered: self.directory_id });
         }
         let is_later_start = boot_counter > self.boot_counter;

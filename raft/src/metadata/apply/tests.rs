@@ -421,6 +421,19 @@ fn replaced_broker_registers_with_a_new_directory_and_new_replicas() {
     assert!(matches!(refused, Err(MetadataError::OtherDirectory { .. })), "an old directory is never accepted again");
 }
 
+/// Regression: after `cluster replace` with a mistyped ID, the broker could never start with its data again.
+#[test]
+fn restart_with_the_same_directory_cancels_a_replacement_from_cluster_version_3() {
+    let mut cluster = Cluster::of(2);
+    cluster.apply(&MetadataCommand::SetClusterVersion { cluster_version: ClusterVersion::THIRD }).unwrap();
+    let is_replaced = |cluster: &Cluster| cluster.state.broker(broker_id(2)).unwrap().is_replaced;
+    cluster.apply(&replace(2)).unwrap();
+    assert_eq!(cluster.apply(&register(2)), Ok(MetadataOutcome::Unchanged));
+    assert!(is_replaced(&cluster));
+    registered(&mut cluster, start(2, 9)).unwrap();
+    assert!(!is_replaced(&cluster));
+}
+
 #[test]
 fn removed_broker_can_rejoin_only_with_a_new_directory() {
     let mut cluster = Cluster::of(3);

@@ -29,6 +29,14 @@ impl MetadataState {
     /// # Errors
     /// Fails if a partition has as many replicas as there are brokers.
     pub fn vacate(&self, broker_id: BrokerId) -> Result<Vec<Move>, PlacementError> {
+        self.vacate_avoiding(broker_id, &[])
+    }
+
+    /// Like [`MetadataState::vacate`], but moves no replica to the brokers in `avoided`.
+    ///
+    /// # Errors
+    /// Fails if no other broker can take a replica.
+    pub fn vacate_avoiding(&self, broker_id: BrokerId, avoided: &[BrokerId]) -> Result<Vec<Move>, PlacementError> {
         // A removal asks again and again while the replicas move, so answer that case cheaply.
         let mut assigned = self.topics().flat_map(|topic| &topic.partitions).flat_map(|partition| &partition.replicas);
         let leaving = self.brokers().position(|(id, _)| id == broker_id);
@@ -36,10 +44,11 @@ impl MetadataState {
             return Ok(Vec::new());
         };
         let mut layout = Layout::new(self, |_| 0);
+        let is_avoided: Vec<bool> = self.brokers().map(|(id, _)| avoided.contains(&id)).collect();
         for partition in layout.held(leaving, Scope::All).collect::<Vec<_>>() {
             let replication_factor = u32::try_from(layout.brokers_of(partition).len()).unwrap_or(u32::MAX);
             let too_few = PlacementError { replication_factor, brokers: layout.broker_count() - 1 };
-            let to = layout.best_home(partition, leaving).ok_or(too_few)?;
+            let to = layout.best_home(partition, leaving, |to| !is_avoided[to]).ok_or(too_few)?;
             layout.shift(partition, leaving, to);
         }
         Ok(layout.moves())
@@ -73,10 +82,10 @@ impl MetadataState {
 }
 
 impl Layout {
-    /// Returns the best broker to take over the replica on `from`; `None` if all brokers have one.
-    fn best_home(&self, partition: usize, from: usize) -> Option<usize> {
+    /// Returns the best broker to take over the replica on `from`; `None` if all allowed brokers have one.
+    fn best_home(&self, partition: usize, from: usize, is_allowed: impl Fn(usize) -> bool) -> Option<usize> {
         let topic = self.topic_of(partition);
-        let free = (0..self.broker_count()).filter(|to| !self.brokers_of(partition).contains(to));
+        let free = (0..self.broker_count()).filter(|to| is_allowed(*to) && !self.brokers_of(partition).contains(to));
         free.min_by_key(|&to| (self.rack_mates(partition, from, to), self.load(to, topic)))
     }
 
@@ -86,7 +95,10 @@ impl Layout {
             let crowding = |from: usize| self.rack_mates(partition, from, from);
             let crowded = self.brokers_of(partition).iter().copied().filter(|from| crowding(*from) > 0);
             let from = crowded.max_by_key(|&from| (crowding(from), self.load(from, self.topic_of(partition))));
-            let Some((from, to)) = from.and_then(|from| Some((from, self.best_home(partition, from)?))) else { return };
+            let Some((from, to)) = from.and_then(|from| Some((from, self.best_home(partition, from, |_| true)?)))
+            else {
+                return;
+            };
             if self.rack_mates(partition, from, to) >= crowding(from) {
                 return;
             }

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures_util::future::OptionFuture;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::METADATA_GROUP_NAME;
@@ -20,7 +21,7 @@ use crate::admin::replicas::sizes;
 use crate::alerts::Alert;
 use crate::broker::open_files;
 use crate::replicas::health::{Trouble, troubles};
-use crate::replicas::{Node, status};
+use crate::replicas::{Node, disk_check, status};
 use crate::reply_error;
 
 /// The maximum number of under-replicated or leaderless partitions that a response lists.
@@ -50,7 +51,7 @@ pub(crate) async fn describe_broker(
 ) -> Result<v1::DescribeBrokerResponse, Status> {
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let (replicas, leads, log_bytes) = status::look(node, |statuses| {
-        let leads = statuses.values().filter(|status| status.is_serving).count();
+        let leads = statuses.values().filter(|status| status.is_serving && status.health.is_led).count();
         (statuses.len(), leads, statuses.values().map(|status| status.log_bytes).sum())
     });
     let environment = Arc::clone(node.host.environment());
@@ -63,6 +64,7 @@ pub(crate) async fn describe_broker(
         let message = format!("failed to read the free space of the data directory: {error}");
         reply_error::status(&v1::Error::new(ErrorCode::StorageError, message))
     })?;
+    let disk_check = OptionFuture::from(request.check_disk.then(|| disk_check::run(node))).await;
     let (alerts, alerts_left_out) = {
         let known = node.alerts.lock();
         (known.firing().map(alert).collect(), count(known.left_out()))
@@ -92,6 +94,7 @@ pub(crate) async fn describe_broker(
         traffic: Some(node.path.metrics.traffic()),
         exhausted_descriptors_max: open_files::limit().filter(|_| node.lacks_descriptors.load(Ordering::Relaxed)),
         replica_sizes: if request.include_replica_sizes { sizes::own(node) } else { Vec::new() },
+        disk_check,
     })
 }
 

@@ -9,7 +9,7 @@ use tonic::Status;
 use crate::access::permission::AlterCluster;
 use crate::access::permit::Permit;
 use crate::admin::change;
-use crate::admin::replicas::assign::assign_all;
+use crate::admin::replicas::assign::{assign_all, down_brokers};
 use crate::replicas::Node;
 
 /// Moves the broker's replicas to other brokers, or removes the broker if it has no replicas.
@@ -24,8 +24,14 @@ pub(crate) async fn remove_broker(
     let partitions_left = u32::try_from(partitions).unwrap_or(u32::MAX);
     let response = |error| Ok(v1::RemoveBrokerResponse { partitions_left, removed: false, error });
     if partitions > 0 {
-        return match state.vacate(broker_id) {
+        let down = down_brokers(node, &state);
+        return match state.vacate_avoiding(broker_id, &down) {
             Ok(moves) => response(assign_all(node, permit, moves).await.err().map(|(_, error)| error)),
+            Err(_) if state.vacate(broker_id).is_ok() => {
+                let down: Vec<_> = down.iter().filter(|down| **down != broker_id).map(BrokerId::to_string).collect();
+                let message = format!("only brokers that are down could take some replicas: {}", down.join(", "));
+                response(Some(v1::Error::new(ErrorCode::InvalidReplicaAssignment, message)))
+            }
             Err(error) => response(Some((&error).into())),
         };
     }

@@ -2,7 +2,7 @@
 
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::{BrokerId, PartitionId};
-use tidelog_raft::metadata::{Assignment, MetadataCommand, Move};
+use tidelog_raft::metadata::{Assignment, MetadataCommand, MetadataState, Move};
 use tonic::Status;
 
 use crate::access::permission::{AlterCluster, DescribeTopic};
@@ -58,14 +58,30 @@ pub(crate) async fn spread_replicas(
 ) -> Result<v1::SpreadReplicasResponse, Status> {
     let sizes = Sizes::collect(node).await;
     let state = node.metadata.state().borrow().clone();
+    let down = down_brokers(node, &state);
+    let plan = move || {
+        let mut moves = state.spread_by_size(|log| sizes.bytes(log));
+        // A move to a broker that is down would not end.
+        moves.retain(|(log, assignment)| {
+            let partition = state.topic(log.topic_id).and_then(|topic| topic.partition(log.partition));
+            let is_held = |broker: &BrokerId| partition.is_some_and(|it| it.replica_on(*broker).is_some());
+            assignment.brokers.iter().all(|broker| !down.contains(broker) || is_held(broker))
+        });
+        moves
+    };
     // In a large cluster, planning takes long enough to delay heartbeats.
-    let moves = tidelog_raft::blocking(move || state.spread_by_size(|log| sizes.bytes(log))).await;
+    let moves = tidelog_raft::blocking(plan).await;
     let moves = moves.map_err(|error| Status::internal(format!("failed to plan the moves: {error}")))?;
     let (moves, error) = match assign_all(node, permit, moves).await {
         Ok(moves) => (moves, None),
         Err((moves, error)) => (moves, Some(error)),
     };
     Ok(v1::SpreadReplicasResponse { moves, error })
+}
+
+/// Lists the brokers that are down.
+pub(crate) fn down_brokers(node: &Node, state: &MetadataState) -> Vec<BrokerId> {
+    state.brokers().map(|(id, _)| id).filter(|id| node.peers().is_down(*id)).collect()
 }
 
 /// Moves partitions one by one, and stops at the first error. Returns the number moved, even on error.

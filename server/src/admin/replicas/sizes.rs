@@ -67,6 +67,7 @@ async fn ask(node: &Node, broker: BrokerId) -> Result<Vec<v1::ReplicaSize>, Stat
         return Ok(own(node));
     }
     let mut admin = AdminClient::new(node.peers().channel(broker).await?);
-    let described = admin.describe_broker(v1::DescribeBrokerRequest { include_replica_sizes: true }).await?;
+    let described =
+        admin.describe_broker(v1::DescribeBrokerRequest { include_replica_sizes: true, check_disk: false }).await?;
     Ok(described.into_inner().replica_sizes)
 }

@@ -131,7 +131,7 @@ pub(crate) async fn create_planned(node: &Node, plan: TopicPlan<'_>) -> Result<v
     // Check the limit first, so that a huge partition count cannot cause a huge allocation.
     let count = usize::try_from(partition_count).unwrap_or(usize::MAX);
     MetadataLimit::PartitionsPerTopic.check(count).map_err(|passed| v1::Error::from(&passed))?;
-    let assignments = assignments(&state.broker_loads(), plan.assigned, partition_count, replication_factor)?;
+    let assignments = assignments(node, state.broker_loads(), plan.assigned, partition_count, replication_factor)?;
     let configs = configs.iter().map(|config| canonical_config(config.key.clone(), Some(config.value.clone())));
     let topic_id = random_topic_id(node);
     let configs = configs.collect();
@@ -143,14 +143,22 @@ pub(crate) async fn create_planned(node: &Node, plan: TopicPlan<'_>) -> Result<v
 }
 
 /// Returns the brokers of `count` new partitions: those that the client has assigned, or else chosen by `loads`.
+/// Brokers that are down are chosen only if the others are too few.
 pub(super) fn assignments(
-    loads: &[BrokerLoad],
+    node: &Node,
+    mut loads: Vec<BrokerLoad>,
     assigned: &[Assignment],
     count: u32,
     replication_factor: u32,
 ) -> Result<Vec<Assignment>, v1::Error> {
     if assigned.is_empty() {
-        return place(loads, count, replication_factor).map_err(|error| v1::Error::from(&error));
+        let mut spare = loads.len().saturating_sub(replication_factor as usize);
+        loads.retain(|load| {
+            let is_left_out = spare > 0 && node.peers().is_down(load.broker_id);
+            spare -= usize::from(is_left_out);
+            !is_left_out
+        });
+        return place(&loads, count, replication_factor).map_err(|error| v1::Error::from(&error));
     }
     let message = || {
         let each = Counted(replication_factor.into(), "broker", "brokers");

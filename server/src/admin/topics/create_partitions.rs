@@ -64,7 +64,7 @@ async fn create(
     let count = usize::try_from(wanted).unwrap_or(usize::MAX);
     MetadataLimit::PartitionsPerTopic.check(count).map_err(|passed| v1::Error::from(&passed))?;
     let loads = node.metadata.state().borrow().broker_loads_of([&topic]);
-    let assignments = super::create::assignments(&loads, assigned, more, topic.replication_factor)?;
+    let assignments = super::create::assignments(node, loads, assigned, more, topic.replication_factor)?;
     let command =
         MetadataCommand::CreatePartitions { topic_id: topic.id, first_partition: PartitionId::new(has), assignments };
     change::apply(node, &permit, &command, validate_only).await?;
