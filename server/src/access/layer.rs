@@ -26,7 +26,7 @@ use super::gate::{Gate, Requirement, throttled};
 use super::identity::Identity;
 use super::origin::Origin;
 use super::permit::{Access, Denied};
-use super::quota::{Rate, Throttled};
+use super::quota::{Rate, Throttled, Wait};
 use crate::config::TlsMode;
 use crate::metrics::{Label, OTHER_TOPICS};
 use crate::reply_error::status;
@@ -142,11 +142,10 @@ fn admit_user(
     let token = bearer_token(gate, headers);
     let authenticated = gate.authenticate(token, origin, call.method, call.callers == Callers::Rescuers)?;
     gate.note_if_anonymous(&authenticated.0, origin.address);
-    if let Some(name) = authenticated.0.user().filter(|_| call.usage == Usage::Request) {
-        let (_, wait) = take(gate, name, Rate::Requests, 1);
-        if !wait.is_zero() {
-            return Err(throttled(format!("{name} has exceeded its quota of requests per second"), wait));
-        }
+    if let Some(name) = authenticated.0.user().filter(|_| call.usage == Usage::Request)
+        && let (_, Some(wait)) = take(gate, name, Rate::Requests, 1)
+    {
+        return Err(throttled(format!("{name} has exceeded its quota of requests per second"), wait.duration));
     }
     Ok(Access::new(gate, authenticated, Some(origin.address), call.method))
 }
@@ -162,12 +161,14 @@ pub(crate) fn bearer_token<'a>(gate: &Gate, headers: &'a HeaderMap) -> Option<&'
     (scheme.eq_ignore_ascii_case("bearer") && is_meant).then_some(token)
 }
 
-/// Takes up to `amount` from a user's quota. Returns how much was taken, and how long it must wait.
-pub(crate) fn take(gate: &Gate, user: &Name, rate: Rate, amount: usize) -> (usize, Duration) {
-    let Some(per_second) = rate.of(gate.security().borrow().quota(user)) else { return (amount, Duration::ZERO) };
+/// Takes up to `amount` from a user's quota. Returns how much was taken, and its wait, if any.
+pub(crate) fn take(gate: &Gate, user: &Name, rate: Rate, amount: usize) -> (usize, Option<Wait>) {
+    let Some(per_second) = rate.of(gate.security().borrow().quota(user)) else { return (amount, None) };
     // Small pieces keep a slow stream moving, so that its client does not take the broker for dead.
     let amount = amount.min(usize::try_from(per_second.get().div_ceil(8)).unwrap_or(usize::MAX));
-    (amount, charge(gate, user, rate, per_second, amount))
+    let duration = charge(gate, user, rate, per_second, amount);
+    let wait = || Wait { duration, user: user.clone(), rate, per_second, security: gate.security().clone() };
+    (amount, (!duration.is_zero()).then(wait))
 }
 
 /// Takes all of `amount` from a user's quota of `per_second`, and returns how long the user must wait.

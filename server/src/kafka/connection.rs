@@ -6,19 +6,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Fuse, FusedFuture as _};
 use tidelog_proto::security::AccessMode;
 use tokio::io::{AsyncWriteExt as _, BufReader, ReadHalf, WriteHalf};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::timeout;
 use tonic::transport::server::Connected as _;
 
 use super::apis::{self, APIS};
 use super::call::Call;
-use super::codec::{Api as _, Writer, api_versions, fetch as fetch_messages};
-use super::fetch::{self, Places};
+use super::codec::{Api as _, Writer, api_versions, fetch as fetch_messages, produce};
+use super::fetch::{self, Fetching};
 use super::frames::{self, Closing, Frame, Header, LOGIN_BYTES_MAX, Limits, REQUEST_BYTES_MAX};
 use super::produce::Producing;
 use super::quota::Turn;
@@ -36,6 +36,12 @@ use crate::transport::listener::{Caller, Connection};
 /// A connection without requests is closed after this time, as in Kafka.
 const IDLE: Duration = Duration::from_secs(600);
 
+/// The time for a closed socket to answer a probe: more than a round trip on most networks.
+const PROBE_TIME: Duration = Duration::from_millis(100);
+
+/// The length of a response up to this size begins with two bytes of zero.
+const PROBED_BYTES_MAX: usize = u16::MAX as usize;
+
 type Input = BufReader<ReadHalf<Connection>>;
 
 /// The state of a connection.
@@ -45,7 +51,7 @@ struct Client {
     output: WriteHalf<Connection>,
     sasl: Sasl,
     producing: Producing,
-    places: Places,
+    fetching: Fetching,
     produce_turn: Turn,
     fetch_turn: Turn,
     large_requests: Arc<Semaphore>,
@@ -53,6 +59,8 @@ struct Client {
     reading: Fuse<BoxFuture<'static, Result<(Frame, Input), Closing>>>,
     /// A request that arrived while the one before it was served.
     next: Option<(Frame, Input)>,
+    /// How many bytes of the next response were already sent as probes.
+    probes: usize,
 }
 
 /// Serves a connection until it ends.
@@ -65,12 +73,13 @@ pub(super) async fn serve(node: Arc<Node>, stream: Connection, large_requests: A
         output,
         sasl: Sasl::default(),
         producing: Producing::default(),
-        places: Places::new(),
+        fetching: Fetching::default(),
         produce_turn: Turn::of(Rate::ProduceBytes),
         fetch_turn: Turn::of(Rate::FetchBytes),
         large_requests,
         reading: Fuse::terminated(),
         next: None,
+        probes: 0,
     };
     client.read(BufReader::new(input));
     let Err(reason) = client.run().await;
@@ -156,8 +165,9 @@ impl Client {
         self.read(input);
         match api.usage {
             Usage::Produce => {
-                self.wait_for_turn(&call).await?;
-                let (request, throttle_ms) = (header.request(rest)?, self.produce_turn.charge(&call, request_bytes));
+                let request = header.request(rest)?;
+                self.wait_for_turn(&call, &request).await?;
+                let throttle_ms = self.produce_turn.charge(&call, request_bytes);
                 self.producing.push(&call, &self.caller, (header, request), (request_bytes, room), throttle_ms);
                 Ok(())
             }
@@ -168,32 +178,52 @@ impl Client {
         }
     }
 
-    /// Waits until the caller's quota has paid for the earlier Produce requests.
-    async fn wait_for_turn(&mut self, call: &Call) -> Result<(), Closing> {
-        let Some(due) = self.produce_turn.due(call) else { return Ok(()) };
+    /// Waits until the caller's quota has paid for the earlier Produce requests. Fails if the client leaves meanwhile,
+    /// because it sends its requests again. A client with acks=0 does not, so its requests are kept.
+    ///
+    /// The end of a connection may be stuck behind megabytes of requests. So the first two bytes of the response are
+    /// sent ahead as probes: a closed socket answers the first with a reset, and the write of the second then fails.
+    async fn wait_for_turn(&mut self, call: &Call, request: &produce::Request) -> Result<(), Closing> {
+        if self.produce_turn.wait(call).is_none() {
+            return Ok(());
+        }
         // Earlier batches must not hold the broker's budget while this client waits.
         self.drain().await?;
-        let mut ending = call.node.path.ending();
-        tokio::select! {
-            () = sleep_until(due) => Ok(()),
-            () = ended(&mut ending) => Err(Closing::Ended),
+        let (is_answered, mut ending) = (request.acks != 0, call.node.path.ending());
+        // A partition takes about 35 bytes of the response, plus its error message.
+        let sizes = request.topic_data.iter().map(|topic| topic.name.len() + 128 * topic.partition_data.len().max(1));
+        let may_probe = is_answered && sizes.sum::<usize>() < PROBED_BYTES_MAX;
+        for early in [PROBE_TIME, Duration::ZERO] {
+            loop {
+                tokio::select! {
+                    () = self.produce_turn.pass(call, early) => break,
+                    read = &mut self.reading, if is_answered && !self.reading.is_terminated() => {
+                        self.next = Some(read?);
+                    }
+                    () = ended(&mut ending) => return Err(Closing::Ended),
+                }
+            }
+            if may_probe {
+                self.send(&mut [0].as_slice()).await?;
+                self.probes += 1;
+            }
         }
+        Ok(())
     }
 
     /// Serves a request that is not Produce. Gives up if the client disconnects, as the request may wait for minutes.
     async fn respond(&mut self, call: &Call, header: &Header, rest: Bytes, usage: Usage) -> Result<Writer, Closing> {
-        let (places, turn, mut ending) = (&mut self.places, &mut self.fetch_turn, call.node.path.ending());
+        let (fetching, turn, mut ending) = (&mut self.fetching, &mut self.fetch_turn, call.node.path.ending());
         let mut response = std::pin::pin!(async {
             if usage == Usage::Fetch {
-                let response = fetch::fetch(call, places, turn, header.request(rest)?).await;
+                let response = fetch::fetch(call, fetching, turn, header.request(rest)?).await;
                 return Ok(header.response::<fetch_messages::Request>(&response));
             }
             // The quota allows at least one request in a second, so this wait is short.
-            if let Some(user) = call.access.identity().user().filter(|_| usage == Usage::Request) {
-                let (_, wait) = take(&call.node.path.gate, user, Rate::Requests, 1);
-                if !wait.is_zero() {
-                    sleep(wait).await;
-                }
+            if let Some(user) = call.access.identity().user().filter(|_| usage == Usage::Request)
+                && let (_, Some(wait)) = take(&call.node.path.gate, user, Rate::Requests, 1)
+            {
+                wait.pass().await;
             }
             Ok(apis::serve(call, header, rest)?.await)
         });
@@ -235,8 +265,18 @@ impl Client {
 
     async fn write(&mut self, response: Option<Writer>) -> Result<(), Closing> {
         let Some(mut response) = response else { return Ok(()) };
+        let probes = std::mem::take(&mut self.probes);
+        if probes > 0 && response.remaining() > PROBED_BYTES_MAX {
+            // Only hundreds of long error messages make a response this large. The client retries either way.
+            return Err(Closing::Ended);
+        }
+        response.advance(probes);
+        self.send(&mut response).await
+    }
+
+    async fn send(&mut self, bytes: &mut (impl Buf + Send)) -> Result<(), Closing> {
         let written = async {
-            self.output.write_all_buf(&mut response).await?;
+            self.output.write_all_buf(bytes).await?;
             self.output.flush().await
         };
         Ok(timeout(IDLE, written).await.map_err(|_| Closing::Ended)??)

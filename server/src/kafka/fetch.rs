@@ -1,4 +1,7 @@
 //! `Fetch`. Fetch sessions are declined, so every request names all its partitions.
+//!
+//! If a response cannot hold the records of all partitions, they take turns. Clients that rely on sessions do not vary
+//! the order in their requests, so the broker reads first what the connection has waited for the longest.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -12,7 +15,7 @@ use tidelog_log::{LogIdentity, ReadPlace};
 use tidelog_proto::api::{Position, v1};
 use tidelog_proto::ids::Offset;
 use tidelog_raft::ProduceError;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::call::{Call, partition_id, selector, signed};
 use super::codec::{Records, fetch};
@@ -23,6 +26,7 @@ use crate::access::permit::Permit;
 use crate::fetch::locate;
 use crate::fetch::read::read_batches;
 use crate::partitions::hosted::HostedPartition;
+use crate::transport::request_limits::sizes::ELEMENTS_MAX;
 
 /// The maximum size of the batches in a response, unless its first batch is larger.
 const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -31,7 +35,17 @@ const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 const THROTTLED_WAIT_MIN: Duration = Duration::from_millis(100);
 
 /// Where the previous request of a connection has stopped reading. It saves a lookup in the index.
-pub(super) type Places = BTreeMap<LogIdentity, ReadPlace>;
+type Places = BTreeMap<LogIdentity, ReadPlace>;
+
+/// What a connection remembers of its fetches.
+#[derive(Default)]
+pub(super) struct Fetching {
+    places: Places,
+    /// The number of the request in which each partition last had its turn. It outlasts requests without the partition,
+    /// because Java's consumer leaves out those whose records it is still processing.
+    served: BTreeMap<LogIdentity, u64>,
+    requests: u64,
+}
 
 /// A partition of a request.
 struct Reading {
@@ -41,11 +55,13 @@ struct Reading {
     /// How many more bytes the response may have of this partition.
     room: usize,
     batches: Vec<Bytes>,
+    /// Whether the partition has had its turn: it got records, and other partitions did not take room that it needed.
+    is_served: bool,
 }
 
 pub(super) async fn fetch(
     call: &Call,
-    places: &mut Places,
+    fetching: &mut Fetching,
     turn: &mut Turn,
     request: fetch::Request,
 ) -> fetch::Response {
@@ -54,23 +70,21 @@ pub(super) async fn fetch(
     }
     let wait = Duration::from_millis(request.max_wait_ms.max(0).unsigned_abs().into());
     let deadline = Instant::now() + wait.min(call.node.config.request_timeout);
-    let mut is_throttled = false;
-    if let Some(due) = turn.due(call) {
-        let latest = deadline.max(Instant::now() + THROTTLED_WAIT_MIN);
-        sleep_until(due.min(latest)).await;
-        is_throttled = due > latest;
-    }
-    let (mut earlier, mut readings) = (std::mem::take(places), Vec::new());
+    let latest = deadline.max(Instant::now() + THROTTLED_WAIT_MIN);
+    let is_throttled = timeout_at(latest, turn.pass(call, Duration::ZERO)).await.is_err();
+    let (mut earlier, mut readings) = (std::mem::take(&mut fetching.places), Vec::new());
     for topic in &request.topics {
         for partition in &topic.partitions {
             readings.push(open(call, &mut earlier, &topic.topic, partition).await);
         }
     }
+    let order = fetching.begin(&readings);
     let allowed = if is_throttled { 0 } else { turn.bytes_per_second(call) };
     let (bytes_max, mut bytes) = (size(request.max_bytes).min(RESPONSE_BYTES_MAX).min(allowed), 0);
     loop {
         let mut is_complete = false;
-        for slot in &mut readings {
+        for &number in &order {
+            let slot = &mut readings[number];
             let Ok(reading) = slot else {
                 is_complete = true;
                 continue;
@@ -96,13 +110,28 @@ pub(super) async fn fetch(
     let (throttle_time_ms, mut readings) = (turn.charge(call, sent), readings.into_iter());
     let responses = request.topics.into_iter().map(|fetch::FetchTopic { topic, partitions }| {
         let partitions = partitions.iter().zip(readings.by_ref()).map(|(asked, reading)| {
-            let found = reading.map_or_else(failed, |reading| reading.finish(places));
+            let found = reading.map_or_else(failed, |reading| reading.finish(fetching));
             let aborted_transactions = (request.isolation_level == 1).then(Vec::new);
             fetch::PartitionData { partition_index: asked.partition, aborted_transactions, ..found }
         });
         fetch::FetchableTopicResponse { topic, partitions: partitions.collect() }
     });
     fetch::Response { responses: responses.collect(), throttle_time_ms, ..Default::default() }
+}
+
+impl Fetching {
+    /// Counts a request, and returns the order in which to read its partitions.
+    fn begin(&mut self, readings: &[Result<Reading, Failure>]) -> Vec<usize> {
+        self.requests += 1;
+        // Deleted partitions would pile up.
+        if self.served.len() > ELEMENTS_MAX {
+            self.served.clear();
+        }
+        let served = |reading: &Reading| self.served.get(&reading.partition.log().identity()).copied();
+        let mut order = Vec::from_iter(0..readings.len());
+        order.sort_by_cached_key(|number| readings[*number].as_ref().ok().and_then(served));
+        order
+    }
 }
 
 fn size(bytes: i32) -> usize {
@@ -130,7 +159,7 @@ async fn open(
     }
     let place = earlier.remove(&log.identity()).filter(|place| place.offset() == offset);
     let (place, room) = (place.unwrap_or_else(|| ReadPlace::at(offset)), size(asked.partition_max_bytes));
-    Ok(Reading { partition, permit, place, room, batches: Vec::new() })
+    Ok(Reading { partition, permit, place, room, batches: Vec::new(), is_served: false })
 }
 
 fn check_leader(call: &Call, partition: &HostedPartition) -> Result<(), Box<v1::Error>> {
@@ -153,7 +182,7 @@ impl Reading {
     async fn read(&mut self, call: &Call, room: usize, is_first: bool) -> Result<usize, Failure> {
         call.access.renew(&mut self.permit)?;
         check_leader(call, &self.partition)?;
-        let room = room.min(self.room);
+        let (has_own_room, room) = (is_first || room >= self.room, room.min(self.room));
         // Compaction may have removed all records of a read.
         while self.has_more() && (room > 0 || is_first) {
             let (path, partition, from) =
@@ -172,6 +201,7 @@ impl Reading {
             }
             (self.place, self.room) = (place, self.room.saturating_sub(bytes));
             self.batches.extend(found.batches);
+            self.is_served |= bytes > 0 && (has_own_room || !self.has_more());
             if bytes > 0 || found.next_offset <= from {
                 return Ok(bytes);
             }
@@ -192,9 +222,12 @@ impl Reading {
         }
     }
 
-    fn finish(self, places: &mut Places) -> fetch::PartitionData {
+    fn finish(self, fetching: &mut Fetching) -> fetch::PartitionData {
         let (high_watermark, log) = (signed(self.high_watermark().get()), self.partition.log());
-        places.insert(log.identity(), self.place);
+        fetching.places.insert(log.identity(), self.place);
+        if self.is_served {
+            fetching.served.insert(log.identity(), fetching.requests);
+        }
         fetch::PartitionData {
             high_watermark,
             last_stable_offset: high_watermark,

@@ -12,13 +12,19 @@ use tokio::time::Instant;
 
 use super::call::Call;
 use crate::access::layer::charge;
-use crate::access::quota::Rate;
+use crate::access::quota::{Rate, Wait};
 
 /// The first Produce request of a connection waits at most this long for what other connections have used.
 const FIRST_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// It also waits until the user's debt is below this, so that new connections are no way around the quota.
 const DEBT_MAX: Duration = Duration::from_secs(120);
+
+/// The longest `throttle_time_ms` of a fetch. A client that pauses does not notice that its quota was raised.
+const FETCH_THROTTLE_MAX: Duration = Duration::from_secs(5);
+
+/// The same for Produce. It is longer, because a request that the client sends too soon may time out.
+const PRODUCE_THROTTLE_MAX: Duration = Duration::from_secs(30);
 
 /// A connection's use of one rate.
 pub(super) struct Turn {
@@ -42,23 +48,31 @@ impl Turn {
         self.quota(call).and_then(|(_, per_second)| per_second.get().try_into().ok()).unwrap_or(usize::MAX)
     }
 
-    /// Returns when the connection may transfer records again; `None` if it may now.
-    pub(super) fn due(&mut self, call: &Call) -> Option<Instant> {
+    /// Returns the wait until the connection may transfer records again; `None` if it may now.
+    pub(super) fn wait(&mut self, call: &Call) -> Option<Wait> {
         let Some((user, per_second)) = self.quota(call) else {
             self.due = None;
             return None;
         };
-        let (rate, now) = (self.rate, Instant::now());
-        let due = *self.due.get_or_insert_with(|| {
-            let debt = call.node.path.gate.buckets.take(user, rate, per_second, 0);
+        let (gate, rate, now) = (&call.node.path.gate, self.rate, Instant::now());
+        let debt = gate.buckets.take(user, rate, per_second, 0);
+        let duration = match self.due {
+            // The user's debt is less than the connection's only if the quota has changed.
+            Some(due) => due.saturating_duration_since(now).min(debt),
             // A fetch that has to wait is answered without records, but a batch has no answer until it is stored.
-            now + if rate == Rate::FetchBytes {
-                debt
-            } else {
-                debt.min(FIRST_WAIT_MAX).max(debt.saturating_sub(DEBT_MAX))
-            }
-        });
-        (due > now).then_some(due)
+            None if rate == Rate::FetchBytes => debt,
+            None => debt.min(FIRST_WAIT_MAX).max(debt.saturating_sub(DEBT_MAX)),
+        };
+        self.due = Some(now + duration);
+        let wait = || Wait { duration, user: user.clone(), rate, per_second, security: gate.security().clone() };
+        (!duration.is_zero()).then(wait)
+    }
+
+    /// Waits until the connection's turn is at most `early` away, or the quota changes.
+    pub(super) async fn pass(&mut self, call: &Call, early: Duration) {
+        if let Some(wait) = self.wait(call) {
+            Wait { duration: wait.duration.saturating_sub(early), ..wait }.pass().await;
+        }
     }
 
     /// Takes bytes from the quota, and returns the `throttle_time_ms` of their response.
@@ -69,6 +83,7 @@ impl Turn {
             self.due = Some(Instant::now() + wait);
         }
         let wait = self.due.map_or(Duration::ZERO, |due| due.saturating_duration_since(Instant::now()));
-        wait.as_millis().try_into().unwrap_or(i32::MAX)
+        let longest = if self.rate == Rate::FetchBytes { FETCH_THROTTLE_MAX } else { PRODUCE_THROTTLE_MAX };
+        wait.min(longest).as_millis().try_into().unwrap_or(i32::MAX)
     }
 }

@@ -1,5 +1,5 @@
-//! Background tasks of security: they reload certificates and the keys for JWTs, and remember what the cluster
-//! requires.
+//! Background tasks of security: they reload certificates and the keys for JWTs, follow changes of quotas, and
+//! remember what the cluster requires.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const KEYS_BYTES_MAX: usize = 1024 * 1024;
 
 /// Runs the tasks until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
-    tokio::join!(follow_requirement(&node), reload_certificates(&node), reload_jwt_keys(&node));
+    tokio::join!(follow_requirement(&node), follow_quotas(&node), reload_certificates(&node), reload_jwt_keys(&node));
 }
 
 async fn follow_requirement(node: &Node) {
@@ -43,6 +43,14 @@ async fn follow_requirement(node: &Node) {
         if security.changed().await.is_err() {
             return;
         }
+    }
+}
+
+async fn follow_quotas(node: &Node) {
+    let mut security = node.metadata.security();
+    while security.changed().await.is_ok() {
+        let current = Arc::clone(&security.borrow_and_update());
+        node.path.gate.buckets.follow(&current);
     }
 }
 

@@ -32,7 +32,9 @@ impl StoreQuota {
         let bytes = settlements.items.iter().map(stored_bytes).fold(0, u64::saturating_add);
         let rate = || Rate::ProduceBytes.of(self.gate.security().borrow().quota(user));
         if bytes > 0 && rate().is_some() {
-            tokio::time::sleep(take(&self.gate, user, Rate::ProduceBytes, 0).1).await;
+            if let (_, Some(wait)) = take(&self.gate, user, Rate::ProduceBytes, 0) {
+                wait.pass().await;
+            }
             if let Some(per_second) = rate() {
                 self.gate.buckets.take(user, Rate::ProduceBytes, per_second, bytes);
             }
