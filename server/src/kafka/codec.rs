@@ -58,7 +58,7 @@ pub(crate) enum Malformed {
     Null,
     #[error("a string is not UTF-8")]
     Text,
-    #[error("it has more than {ELEMENTS_MAX} elements")]
+    #[error("it has too many elements")]
     Elements,
 }
 
@@ -68,7 +68,8 @@ pub(crate) struct Reader {
     pub(crate) bytes: Bytes,
     pub(crate) version: i16,
     pub(crate) is_flexible: bool,
-    elements_left: usize,
+    /// How many more items of lists and tagged fields the message may have.
+    pub(crate) elements_left: usize,
 }
 
 /// Writes a message of one version. It is then read as a [`Buf`].
@@ -116,7 +117,8 @@ impl Reader {
         if elements > self.bytes.len() {
             return Err(Malformed::Truncated);
         }
-        self.elements_left = self.elements_left.checked_sub(elements).ok_or(Malformed::Elements)?;
+        let left = self.elements_left.checked_sub(elements).filter(|_| elements <= ELEMENTS_MAX);
+        self.elements_left = left.ok_or(Malformed::Elements)?;
         Ok(())
     }
 

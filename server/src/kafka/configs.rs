@@ -171,11 +171,13 @@ pub(super) async fn alter(
     request: incremental_alter_configs::Request,
 ) -> incremental_alter_configs::Response {
     use incremental_alter_configs::{AlterConfigsResource, AlterConfigsResourceResponse};
-    let asked = Vec::from_iter(request.resources.iter().map(|asked| {
-        let name = &asked.resource_name;
-        let changes = asked.configs.iter().filter_map(|config| operation(call, name, config).transpose()).collect();
-        ((asked.resource_type, name), topic_changes(call, asked.resource_type, name, changes))
-    }));
+    let mut asked = Vec::new();
+    for AlterConfigsResource { resource_type, resource_name: name, configs } in &request.resources {
+        let changes = configs.iter().filter_map(|config| operation(call, name, config).transpose()).collect();
+        asked.push(((*resource_type, name), topic_changes(call, *resource_type, name, changes)));
+        // A request may have hundreds of thousands of configs.
+        tokio::task::consume_budget().await;
+    }
     let failures = apply(call, distinct(asked), request.validate_only).await;
     let responses = request.resources.into_iter().zip(failures).map(|(asked, failure)| {
         let AlterConfigsResource { resource_type, resource_name, .. } = asked;

@@ -14,9 +14,9 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use super::codec::{Api, Malformed, Reader, Wire as _, Writer, api_versions};
+use super::codec::{Api, Malformed, Reader, Wire as _, Writer, api_versions, incremental_alter_configs};
 use super::error_codes::Answered;
-use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
+use crate::transport::request_limits::sizes::{ELEMENTS_MAX, MESSAGE_BYTES_MAX};
 
 /// The largest request, as in Kafka.
 pub(super) const REQUEST_BYTES_MAX: usize = 100 * 1024 * 1024;
@@ -26,6 +26,13 @@ pub(super) const LOGIN_BYTES_MAX: usize = 64 * 1024;
 
 /// The memory of a broker for all requests that are larger than a message of gRPC.
 pub(super) const LARGE_REQUESTS_BYTES: usize = 2 * REQUEST_BYTES_MAX;
+
+/// The most elements of `IncrementalAlterConfigs`. MirrorMaker 2 names every config of every topic in one request, and
+/// a cluster may have 10,000 topics.
+const CONFIG_ELEMENTS_MAX: usize = 10_000 * 40;
+
+/// Beyond [`ELEMENTS_MAX`], it needs this many bytes for each element, so that a small request cannot take much memory.
+const CONFIG_ELEMENT_BYTES: usize = 16;
 
 /// The bytes of a request.
 pub(super) struct Frame {
@@ -55,6 +62,8 @@ pub(super) enum Closing {
     Late,
     #[error("a request is malformed: {0}")]
     Malformed(#[from] Malformed),
+    #[error("a request of {api} has more than {limit} topics, partitions or other elements; split it")]
+    Elements { api: &'static str, limit: usize },
     #[error("API {key} is not supported in version {version}")]
     Unsupported { key: i16, version: i16 },
     #[error("{0}")]
@@ -120,8 +129,14 @@ impl Header {
             return Err(Closing::Unsupported { key: self.key, version: self.version });
         }
         let mut from = Reader::new(rest, self.version, self.version >= R::FLEXIBLE);
-        from.end_struct()?;
-        Ok(from.read()?)
+        if R::KEY == incremental_alter_configs::Request::KEY {
+            from.elements_left = (from.bytes.len() / CONFIG_ELEMENT_BYTES).clamp(ELEMENTS_MAX, CONFIG_ELEMENTS_MAX);
+        }
+        let limit = from.elements_left;
+        from.end_struct().and_then(|()| from.read()).map_err(|error| match error {
+            Malformed::Elements => Closing::Elements { api: R::NAME, limit },
+            error => error.into(),
+        })
     }
 
     /// Encodes the response, with the error codes of its API.

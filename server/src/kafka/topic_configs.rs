@@ -19,6 +19,8 @@ const LONG_MAX: &str = "9223372036854775807";
 enum Values {
     /// Whole numbers from this one on.
     From(i64),
+    /// Whole numbers in this inclusive range.
+    Between(i64, i64),
     Boolean,
     Words(&'static [&'static str]),
     /// `*`, or a list of `PARTITION:BROKER`.
@@ -28,10 +30,10 @@ enum Values {
 
 /// The configs without effect, each with the value that describes what Tidelog does. `docs/KAFKA.md` has the reasons.
 const WITHOUT_EFFECT: [(&str, &str, Values); 24] = [
-    ("compression.gzip.level", "-1", Values::From(-1)),
-    ("compression.lz4.level", "9", Values::From(1)),
+    ("compression.gzip.level", "-1", Values::Words(&["-1", "1", "2", "3", "4", "5", "6", "7", "8", "9"])),
+    ("compression.lz4.level", "9", Values::Between(1, 17)),
     ("compression.type", "producer", Values::Words(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"])),
-    ("compression.zstd.level", "3", Values::From(-131_072)),
+    ("compression.zstd.level", "3", Values::Between(-131_072, 22)),
     ("file.delete.delay.ms", "0", Values::From(0)),
     ("flush.messages", "1", Values::From(0)),
     ("flush.ms", "0", Values::From(0)),
@@ -62,6 +64,7 @@ impl Values {
             |item: &str| item.split_once(':').is_some_and(|(one, other)| is_number(one) && is_number(other));
         match self {
             Self::From(min) => value.parse::<i64>().is_ok_and(|number| number >= min),
+            Self::Between(min, max) => value.parse::<i64>().is_ok_and(|number| (min..=max).contains(&number)),
             Self::Boolean => ["true", "false"].iter().any(|word| word.eq_ignore_ascii_case(value)),
             Self::Words(words) => words.contains(&value),
             Self::Replicas => value == "*" || list(value).into_iter().all(is_replica),

@@ -127,6 +127,10 @@ async fn a_value_of_kafka_becomes_the_nearest_valid_one() {
         ("max.message.bytes", "-1"),
         ("min.cleanable.dirty.ratio", "NaN"),
         ("min.insync.replicas", "0"),
+        ("compression.gzip.level", "99"),
+        ("compression.gzip.level", "0"),
+        ("compression.lz4.level", "18"),
+        ("compression.zstd.level", "23"),
         ("cleanup.policy", ""),
         ("no.such.config", "1"),
     ] {
@@ -148,5 +152,21 @@ async fn deleting_a_config_that_is_not_set_succeeds() {
     let found = ["retention.ms", "segment.ms", "max.compaction.lag.ms"].map(|name| found[name].as_str());
     assert_eq!(found, ["77", "604800000", LONG_MAX]);
     assert_eq!(errors(&client.call(alter("absent", &[("of.a.later.release", None)])).await), [3]);
+    broker.stop().await.unwrap();
+}
+
+/// The broker disconnected MirrorMaker 2 if it copied more than about 1,900 topics.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_request_may_name_every_config_of_thousands_of_topics() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    client.call(create_with("t0", &[("segment.ms", "5")])).await;
+    let request = |changes: &[(&str, Option<&str>)]| {
+        let resources = (0..2200).flat_map(|number| alter(&format!("t{number}"), changes).resources).collect();
+        incremental_alter_configs::Request { resources, validate_only: false }
+    };
+    assert_eq!(errors(&client.call(request(&KAFKA.map(|(name, _)| (name, None)))).await), vec![3; 2199]);
+    client.send(&request(&[("", None); 37])).await;
+    assert_eq!(client.frame().await, None, "so few bytes must not become so many elements");
     broker.stop().await.unwrap();
 }
