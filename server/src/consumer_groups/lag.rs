@@ -127,6 +127,19 @@ pub(crate) fn group_count(node: &Node) -> usize {
     node.all_groups().iter().map(|groups| groups.coordinator.look(|state| state.groups().len())).sum()
 }
 
+/// Counts the groups that this broker coordinates, and whose lag is unknown or not measured yet.
+pub(crate) fn unknown_count(node: &Node) -> usize {
+    let mut committing = Vec::new();
+    for groups in node.all_groups() {
+        groups.coordinator.look(|state| {
+            let with_offsets = state.groups().filter(|(_, group)| group.offsets().len() > 0);
+            committing.extend(with_offsets.map(|(group_id, _)| group_id.clone()));
+        });
+    }
+    let lags = node.lags.lock();
+    committing.iter().filter(|group_id| lags.of(group_id).is_none()).count()
+}
+
 /// Returns the groups that this broker coordinates.
 fn coordinated(node: &Node) -> Vec<(GroupId, Arc<ConsumerGroup>)> {
     let open: Vec<_> = node.partitions().values().cloned().collect();

@@ -12,7 +12,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use tidelog_proto::ids::{BrokerId, TopicId};
 
-use crate::consumer_groups::lag::group_count;
+use crate::consumer_groups::lag::{group_count, unknown_count};
 use crate::metrics::queues::QueueMetrics;
 use crate::metrics::{Label, Metrics, NAMES_MAX, OTHER_TOPICS};
 use crate::replicas::Node;
@@ -70,10 +70,10 @@ impl Collector for Gauges {
         gauge(&mut encoder, "alerts_left_out", more, left_out as u64)?;
 
         // The number of labels is limited, so only the groups with the largest lag are reported.
-        let (mut lags, unknown, age) = {
+        let (mut lags, age) = {
             let all = node.lags.lock();
             let known = all.known().map(|(group_id, lag)| (group_id.clone(), *lag));
-            (known.collect::<Vec<_>>(), all.unknown().count(), all.age())
+            (known.collect::<Vec<_>>(), all.age())
         };
         lags.sort_by_key(|(_, lag)| std::cmp::Reverse(lag.records));
         let (mut records, mut ages) = (Vec::new(), Vec::new());
@@ -86,8 +86,9 @@ impl Collector for Gauges {
         gauge(&mut encoder, "groups", groups, group_count(&node) as u64)?;
         let measured = "Age of the measurement from which the lags of consumer groups come. It is repeated every 10 s";
         gauge(&mut encoder, "groups_lag_age_seconds", measured, age.as_secs())?;
-        let silent = "Consumer groups whose lag is unknown because a partition did not report its offsets";
-        gauge(&mut encoder, "groups_lag_unknown", silent, unknown as u64)?;
+        let silent = "Consumer groups whose lag is not measured yet, or unknown because a partition did not report its \
+                      offsets";
+        gauge(&mut encoder, "groups_lag_unknown", silent, unknown_count(&node) as u64)?;
         gauges(&mut encoder, "group_lag_records", "Records that a consumer group has not committed yet", records)?;
         gauges(
             &mut encoder,

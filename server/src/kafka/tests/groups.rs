@@ -3,7 +3,8 @@
 use std::time::Instant;
 
 use super::client::{Client, PATIENCE, batch, create, errors, produce, start};
-use crate::consumer_groups::lag::compute_lags;
+use crate::consumer_groups::group_lags::GroupLags;
+use crate::consumer_groups::lag::{compute_lags, unknown_count};
 use crate::kafka::codec::{delete_groups, describe_groups, find_coordinator, heartbeat, join_group};
 use crate::kafka::codec::{leave_group, offset_commit, offset_fetch, sync_group};
 
@@ -139,11 +140,17 @@ async fn one_measurement_finds_the_lag_of_thousands_of_offsets() {
             assert!(Instant::now() < deadline + PATIENCE, "the broker does not coordinate the group");
         }
     }
+    // After a restart, the groups are not measured yet. The periodic measurement may come between these two steps.
+    let is_unknown = || {
+        *broker.node().lags.lock() = GroupLags::default();
+        unknown_count(broker.node()) == 105
+    };
+    assert!(is_unknown() || is_unknown());
     // The second measurement takes the append times from the first.
     for _ in 0..2 {
         compute_lags(broker.node()).await;
         let lags = Vec::from_iter(broker.node().lags.lock().known().map(|(id, lag)| (id.to_string(), *lag)));
-        assert_eq!(lags.len(), 105);
+        assert_eq!((lags.len(), unknown_count(broker.node())), (105, 0));
         for (id, lag) in lags {
             assert!(lag.records == 4 - id[1..].parse::<u64>().unwrap() % 4 && lag.age_ms > 0, "{id}: {lag:?}");
         }
