@@ -5,10 +5,11 @@ use parking_lot::Mutex;
 use tidelog_proto::api::peer::trust_client::TrustClient;
 use tidelog_proto::api::{peer, v1};
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::ids::BrokerId;
+use tidelog_proto::ids::{BrokerId, RaftIndex};
+use tidelog_proto::security::Name;
 use tidelog_raft::blocking;
-use tidelog_raft::metadata::MetadataCommand;
 use tidelog_raft::metadata::security::SecurityCommand;
+use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataState};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -28,11 +29,40 @@ pub(crate) async fn apply(
     permit: &Permit<impl Permission>,
     command: SecurityCommand,
 ) -> Result<v1::SecurityChanged, Status> {
+    let state = node.metadata.state().borrow().clone();
+    let command = if node.config.jwt_issuer.is_some() { closed_to_jwts(&state, command)? } else { command };
     // `apply` checks the cluster version first. A broker of the first release would stop at this command.
     change::apply(node, permit, &MetadataCommand::Security(command), false).await.map_err(|error| status(&error))?;
     // A broker that fails to confirm applies the change as soon as it can.
     tokio::join!(confirmations(node), remember_requirement(node));
     Ok(v1::SecurityChanged {})
+}
+
+/// Keeps a command from opening an existing user to the JWTs with its name, by removing its last credential. From
+/// cluster version 3 on, the metadata itself prevents that.
+fn closed_to_jwts(state: &MetadataState, command: SecurityCommand) -> Result<SecurityCommand, Status> {
+    match (opened_to_jwts(state, &command), command) {
+        (None, command) => Ok(command),
+        // With this time, the command deletes no expired tokens.
+        (Some(_), SecurityCommand::CreateToken { id, token, .. }) => {
+            Ok(SecurityCommand::CreateToken { id, token, now_ms: 0 })
+        }
+        (Some(user), _) => {
+            let message = format!(
+                "user {user} would have no credential left, and below cluster version 3 every JWT with that name would \
+                 then stand for it; first run \"tidelog cluster upgrade\" or \"tidelog token create {user}\", or lock \
+                 the user out with \"tidelog user alter {user} --disable\""
+            );
+            Err(invalid_request(message, None))
+        }
+    }
+}
+
+fn opened_to_jwts(state: &MetadataState, command: &SecurityCommand) -> Option<Name> {
+    let mut next = (state.cluster_version() < Some(ClusterVersion::THIRD)).then(|| state.clone())?;
+    next.apply(RaftIndex::new(state.metadata_version().get() + 1), &MetadataCommand::Security(command.clone())).ok()?;
+    let (before, after) = (state.security(), next.security());
+    after.jwt_namesakes().difference(before.jwt_namesakes()).find(|user| before.users.contains_key(*user)).cloned()
 }
 
 /// Asks every other broker to confirm that it has this broker's metadata. Returns for each whether it has the same
@@ -82,4 +112,35 @@ pub(super) fn lacks_secret(broker: BrokerId) -> String {
         "broker {broker} does not have the cluster secret: run \"tidelog cluster secret create --out cluster.key\" \
          once, copy that file into the data directory of every broker, and restart them one by one"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_raft::metadata::security::Token;
+
+    use super::*;
+    use crate::testing::metadata::{apply, cluster};
+
+    /// At cluster version 2, the revocation of a user's only token let JWTs with its name act as that user.
+    #[test]
+    fn the_loss_of_a_token_opens_no_user_to_jwts() {
+        let name = |user: &str| Name::new(user).unwrap();
+        let create = |user| SecurityCommand::CreateUser { name: name(user), roles: [].into(), verifiers: Vec::new() };
+        let token = |id, user, now_ms| {
+            let (roles, description) = ([].into(), String::new());
+            let token = Token { user: name(user), hash: [7; 32], roles, expires_ms: now_ms + 9, description };
+            SecurityCommand::CreateToken { id, token, now_ms }
+        };
+        for cluster_version in [ClusterVersion::SECOND, ClusterVersion::THIRD] {
+            let mut state = cluster(cluster_version);
+            // Ana's token has expired when Bob gets his.
+            for command in [create("ana"), create("bob"), token(1, "ana", 1), token(2, "bob", 100)] {
+                let command = closed_to_jwts(&state, command).unwrap();
+                apply(&mut state, &MetadataCommand::Security(command));
+            }
+            assert!(state.security().jwt_namesakes().is_empty());
+            let revoked = closed_to_jwts(&state, SecurityCommand::DeleteToken { id: 2 });
+            assert_eq!(revoked.is_ok(), cluster_version == ClusterVersion::THIRD);
+        }
+    }
 }
