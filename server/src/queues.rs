@@ -7,7 +7,7 @@
 //! - `task`: does the I/O for the dispatchers of a queue, and writes its dead letters
 //! - `partition`, `members`: the state of a task; `commands`: its interface
 //! - `record`, `reader`, `history`: records, failures and results, as read from the log
-//! - `budget`, `retention`: the limits of memory, and of how long records are held
+//! - `budget`, `retention`, `overdue`: the limits of memory, and of how long records are held
 //! - `owner`, `holds`: the permissions with which a queue writes dead letters and holds records
 //! - `monitor`: collects reports for metrics and alerts
 //! - `service`: the gRPC service `Queues`
@@ -19,11 +19,14 @@ mod history;
 pub(crate) mod holds;
 mod members;
 mod monitor;
+mod overdue;
 pub(crate) mod owner;
 mod partition;
 mod reader;
 mod record;
 pub(crate) mod retention;
+#[cfg(test)]
+mod retention_tests;
 mod service;
 mod task;
 

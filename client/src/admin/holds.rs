@@ -19,8 +19,10 @@ pub struct RetentionHold {
     /// How long records are kept beyond `retention_ms` until they become dead letters.
     pub duration: Duration,
     /// Whether the queue writes no dead letters because its owner lacks permissions. It then keeps its dead records
-    /// until the topic's `queue_hold_max_ms` ends.
+    /// until `duration_max` ends.
     pub is_suspended: bool,
+    /// How long records are kept beyond `retention_ms` if they cannot become dead letters.
+    pub duration_max: Duration,
 }
 
 impl Admin {
@@ -31,11 +33,12 @@ impl Admin {
     pub async fn retention_holds(&self, topic: &str) -> Result<Vec<RetentionHold>, AdminError> {
         let name = topic_name(topic)?;
         let request = v1::DescribeTopicsRequest { topics: vec![topic_ref(&name)] };
-        let hold = |v1::RetentionHold { queue, owner, hold_ms, is_suspended }| RetentionHold {
+        let hold = |v1::RetentionHold { queue, owner, hold_ms, is_suspended, hold_max_ms }| RetentionHold {
             queue,
             owner,
             duration: Duration::from_millis(hold_ms),
             is_suspended,
+            duration_max: Duration::from_millis(hold_max_ms),
         };
         let read = |answer: v1::DescribeTopicsResponse| match only(answer.results)?.result {
             None => Err(FieldError::Missing { field: "results.result" }.into()),

@@ -822,9 +822,12 @@ pub struct RetentionHold {
     #[prost(uint64, tag = "3")]
     pub hold_ms: u64,
     /// Whether the queue writes no dead letters because its owner lacks permissions. It then keeps its dead records until
-    /// the topic's `queue_hold_max_ms` ends.
+    /// `hold_max_ms` ends.
     #[prost(bool, tag = "4")]
     pub is_suspended: bool,
+    /// How long records are kept beyond `retention_ms` if they cannot become dead letters, in milliseconds.
+    #[prost(uint64, tag = "5")]
+    pub hold_max_ms: u64,
 }
 /// A partition and its replica on the broker that receives the call.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

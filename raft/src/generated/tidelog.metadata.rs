@@ -500,13 +500,16 @@ pub struct PutQueue {
 pub struct QueueOwner {
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
-    /// present if the user is not stored
+    /// present if the user has authenticated by a JWT
     #[prost(string, optional, tag = "2")]
     pub jwt_subject: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "3")]
     pub jwt_roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "4")]
     pub is_deleted: bool,
+    /// the subject stood for the stored user when that became the owner
+    #[prost(bool, tag = "5")]
+    pub is_linked: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteQueue {

@@ -38,8 +38,10 @@ pub struct Queue {
 pub struct QueueOwner {
     /// The name of the user.
     pub user: Name,
-    /// The subject of the user's JWT, if the user is not stored.
+    /// The subject of the user's JWT, if it has authenticated by one.
     pub jwt_subject: Option<String>,
+    /// Whether the subject stood for the stored user when that became the owner. Otherwise the subject is the owner.
+    pub is_linked: bool,
     /// The roles that the user's JWT named.
     pub jwt_roles: BTreeSet<Name>,
     /// Whether the user was deleted. A later user with the same name does not own the queue.

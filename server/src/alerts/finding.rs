@@ -12,6 +12,7 @@ pub(crate) enum AlertRule {
     QueueDeadLetters,
     QueueDeadLettersStuck,
     QueueFull,
+    QueueMissed,
     QueueRetention,
     QueueStalled,
     QueueSuspended,
@@ -24,7 +25,7 @@ impl AlertRule {
     /// Returns whether the rule's alert fires as soon as one check finds a violation. That is the case for problems
     /// that do not disappear by themselves.
     pub(super) const fn fires_at_once(self) -> bool {
-        matches!(self, Self::Certificate | Self::ClockSkew | Self::OpenFiles | Self::QueueSuspended)
+        matches!(self, Self::Certificate | Self::ClockSkew | Self::OpenFiles | Self::QueueMissed | Self::QueueSuspended)
     }
 
     /// Returns the rule's name as used in metrics, logs and the API.
@@ -39,6 +40,7 @@ impl AlertRule {
             Self::QueueDeadLetters => "queue-dead-letters",
             Self::QueueDeadLettersStuck => "queue-dead-letters-stuck",
             Self::QueueFull => "queue-full",
+            Self::QueueMissed => "queue-missed",
             Self::QueueRetention => "queue-retention",
             Self::QueueStalled => "queue-stalled",
             Self::QueueSuspended => "queue-suspended",

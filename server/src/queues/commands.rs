@@ -9,10 +9,12 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, RaftIndex, TopicId};
 use tidelog_raft::metadata::{MetadataState, Queue};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 use super::budget::Budget;
 use super::dispatcher::CleanUp;
 use super::members::{Answers, StreamId};
+use super::overdue::Overdue;
 use super::partition::LedPartition;
 use super::reader::RecordReader;
 use crate::alerts::Finding;
@@ -64,6 +66,8 @@ pub(crate) struct Counters {
     pub(crate) settled: BTreeMap<&'static str, u64>,
     /// The number of delivery failures, by cause.
     pub(crate) failures: BTreeMap<&'static str, u64>,
+    /// When the queue last counted a record as missed, if ever.
+    pub(super) last_missed: Option<Instant>,
 }
 
 /// The running tasks of all queues, and what they share.
@@ -71,6 +75,7 @@ pub(crate) struct Counters {
 pub(crate) struct QueueTasks {
     pub(super) running: watch::Sender<BTreeMap<GroupId, mpsc::Sender<Command>>>,
     pub(super) budget: Budget,
+    pub(super) overdue: Overdue,
     /// The latest report of each queue. The monitor refreshes outdated reports every few seconds; metrics and alerts
     /// read them.
     pub(crate) reports: Mutex<BTreeMap<GroupId, Report>>,

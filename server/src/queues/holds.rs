@@ -1,7 +1,7 @@
 //! Limits and lists the holds of queues, which keep records beyond the retention of their topic.
 //!
 //! A reader of a topic may hold its records for a week. The topic's `queue_hold_max_ms` replaces that limit, and
-//! applies to existing queues too.
+//! applies to existing queues too. Every hold ends, even if the queue cannot write its dead letters.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use tidelog_proto::security::{Operation, Resource};
 use tidelog_proto::text::annotated_ms;
 use tidelog_raft::metadata::{MetadataState, PutQueue, Queue, QueueConfigs, Topic};
 
+use super::overdue::GRACE;
 use super::owner;
 use super::record::millis;
 use crate::access::Access;
@@ -19,6 +20,11 @@ use crate::replicas::Node;
 
 /// The longest hold that needs no consent of the topic: the default of `retention_hold_ms`.
 pub(crate) const UNASKED_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// Returns when a queue's hold ends, whatever the queue still needs, if the topic has no limit.
+pub(super) fn unasked_end(hold: Duration) -> Duration {
+    hold.max(UNASKED_MAX)
+}
 
 /// Returns the topic's `queue_hold_max_ms`.
 pub(super) fn limit(node: &Node, topic: &Topic) -> Option<Duration> {
@@ -69,10 +75,12 @@ pub(crate) fn list(node: &Node, access: &Access, topic: &Topic) -> Vec<v1::Reten
     let listed = |queue: &Queue| {
         let is_named = access.sees_group(queue.name.as_str())
             || access.may(Operation::AlterConfigs, Resource::Topic(topic.name.as_str()));
+        let (hold, limit) = (queue.configs.retention_hold(), limit(node, topic));
         v1::RetentionHold {
             queue: is_named.then(|| queue.name.to_string()),
             owner: queue.owner.as_ref().filter(|_| is_named).map(|owner| owner.user.to_string()),
-            hold_ms: millis(within(queue.configs.retention_hold(), limit(node, topic))).unsigned_abs(),
+            hold_ms: millis(within(hold, limit)).unsigned_abs(),
+            hold_max_ms: millis(limit.unwrap_or_else(|| unasked_end(hold) + GRACE)).unsigned_abs(),
             is_suspended: owner::suspension(&state, queue).is_some(),
         }
     };

@@ -14,6 +14,9 @@ use crate::replicas::Node;
 /// The longest interval between two reports of a queue that changes.
 const INTERVAL: Duration = Duration::from_secs(5);
 
+/// How long the alert about missed records lasts.
+const MISSED_ALERT: Duration = Duration::from_secs(15 * 60);
+
 /// Periodically collects fresh reports from the queues that have changed. Sleeps while all queues are idle.
 pub(super) async fn run(node: &Arc<Node>) {
     let queues = &node.queues;
@@ -29,8 +32,9 @@ pub(super) async fn run(node: &Arc<Node>) {
             };
             let delivered_before = queues.reports.lock().get(&name).map(|before| before.counters.delivered);
             add_findings(&name, &mut report, delivered_before, node.config.alert_queue_dead_letters);
-            // A stall begins, and another queue can end a shortage of memory, without any event in this queue.
-            if may_stall(&report) || report.findings.iter().any(|finding| finding.rule == AlertRule::QueueFull) {
+            // A stall begins, and these alerts can end, without any event in this queue.
+            let may_end = |finding: &Finding| matches!(finding.rule, AlertRule::QueueFull | AlertRule::QueueMissed);
+            if may_stall(&report) || report.findings.iter().any(may_end) {
                 queues.mark_changed(&name);
             }
             queues.reports.lock().insert(name, report);
@@ -56,6 +60,13 @@ fn add_findings(name: &GroupId, report: &mut Report, delivered_before: Option<u6
     if is_idle && may_stall(report) {
         let message = format!("queue {name} has members and {waiting} waiting records, but delivers none");
         report.findings.push(Finding { rule: AlertRule::QueueStalled, group: Some(name.to_string()), message });
+    }
+    if report.counters.last_missed.is_some_and(|last| last.elapsed() < MISSED_ALERT) {
+        let message = format!(
+            "records were deleted before queue {name} had settled them; to count them, run: tidelog queue describe \
+             {name}"
+        );
+        report.findings.push(Finding { rule: AlertRule::QueueMissed, group: Some(name.to_string()), message });
     }
     if let Some(queue) = name.as_str().strip_suffix(DLQ_SUFFIX).filter(|_| (1..=waiting).contains(&dead_letters_max)) {
         let message = format!("queue {queue} has {waiting} dead letters; to list them, run: tidelog queue dlq {queue}");

@@ -18,7 +18,7 @@ use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue, QueueOwner};
 
 use crate::access::Access;
 use crate::access::gate::Requirement;
-use crate::access::identity::Identity;
+use crate::access::identity::{Credential, Identity};
 use crate::access::permission::{AlterSecurity, WriteTopic};
 use crate::alerts::{AlertRule, Finding};
 use crate::replicas::Node;
@@ -59,7 +59,8 @@ pub(crate) fn findings(node: &Node) -> Vec<Finding> {
         node.partitions().get(&first).filter(|open| open.group.leadership().borrow().is_serving)?;
         let message = format!(
             "queue {name} is suspended, and writes no dead letters: {reason}; restore the permission, delete the \
-             queue, or run: tidelog queue alter {name} --owner USER"
+             queue, or run: tidelog queue alter {name} --owner USER (all readers of the dead-letter topic then get \
+             the withheld records)"
         );
         Some(Finding { rule: AlertRule::QueueSuspended, group: Some(name.to_string()), message })
     };
@@ -100,7 +101,8 @@ impl Topics {
         };
         let user = Name::new(named).map_err(|error| invalid(error.to_string()))?;
         let caller = caller.filter(|caller| caller.user == user);
-        Ok(caller.or(Some(QueueOwner { user, jwt_subject: None, jwt_roles: BTreeSet::new(), is_deleted: false })))
+        let stored = QueueOwner { user, jwt_subject: None, is_linked: false, jwt_roles: [].into(), is_deleted: false };
+        Ok(caller.or(Some(stored)))
     }
 
     /// Authorizes a new owner. A caller may take a queue that it could have created. Only a caller that could give
@@ -120,7 +122,7 @@ impl Topics {
     }
 
     fn caller(&self, security: &Security, identity: &Identity) -> Option<QueueOwner> {
-        let Identity::User { name, roles, .. } = identity else { return None };
+        let Identity::User { name, roles, credential } = identity else { return None };
         let mut jwt_roles = BTreeSet::new();
         if let Roles::Further(further) = roles {
             let deciding = self.needs().filter_map(|(operation, topic)| security.decide(name, roles, operation, topic));
@@ -129,8 +131,9 @@ impl Topics {
             known.sort_by_key(|role| !deciding.contains(&Grantee::Role((*role).clone())));
             jwt_roles.extend(known.into_iter().take(JWT_ROLES_MAX).cloned());
         }
-        let jwt_subject = identity.unlinked_subject(security).map(str::to_owned);
-        Some(QueueOwner { user: name.clone(), jwt_subject, jwt_roles, is_deleted: false })
+        let jwt_subject = if let Credential::Jwt { subject } = credential { Some(subject.clone()) } else { None };
+        let is_linked = jwt_subject.is_some() && identity.unlinked_subject(security).is_none();
+        Some(QueueOwner { user: name.clone(), jwt_subject, is_linked, jwt_roles, is_deleted: false })
     }
 
     fn needs(&self) -> impl Iterator<Item = (Operation, Resource<'_>)> {
@@ -140,10 +143,15 @@ impl Topics {
 
     fn lacking(&self, security: &Security, owner: &QueueOwner) -> Option<String> {
         let linked = owner.jwt_subject.as_deref().and_then(|subject| security.user_of_jwt(subject));
-        let (user, roles) = (linked.unwrap_or(&owner.user), Roles::Further(owner.jwt_roles.clone()));
+        // A stored user remains the owner when its link ends, but the roles were those of the subject.
+        let (user, roles) = if owner.is_linked && linked != Some(&owner.user) {
+            (&owner.user, Roles::Own)
+        } else {
+            (linked.unwrap_or(&owner.user), Roles::Further(owner.jwt_roles.clone()))
+        };
         let problem = match security.users.get(user) {
             _ if owner.is_deleted => "was deleted".to_owned(),
-            Some(_) if owner.jwt_subject.is_some() && linked.is_none() => {
+            Some(_) if owner.jwt_subject.is_some() && !owner.is_linked && linked.is_none() => {
                 "is a JWT subject that is not linked to the user with its name".to_owned()
             }
             Some(stored) if !stored.enabled => "is disabled".to_owned(),

@@ -1,8 +1,8 @@
 //! Keeps retention from deleting what queues still need: unsettled records, their failures, and the results of tasks.
 //!
 //! A queue holds its unsettled records for `retention_hold_ms` beyond the topic's `retention_ms`. After that, or when
-//! the disk is nearly full, the leader copies them to the dead-letter topic, so that retention can delete them. The
-//! topic's `queue_hold_max_ms` ends every hold, even if the records cannot be copied.
+//! the disk is nearly full, the leader copies them to the dead-letter topic, so that retention can delete them. If
+//! they cannot be copied, the hold still ends, at the limit that `holds` sets.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -50,6 +50,20 @@ struct Run {
     hold_max: Option<Duration>,
 }
 
+/// The outcome of a run for one queue.
+struct Verdict {
+    /// What the queue still needs.
+    hold: Hold,
+    /// The part of it that lies within the limit of its hold.
+    limited: Hold,
+    /// What the queue must release.
+    demands: CleanUp,
+    /// Whether the queue has blocked retention for half of `retention_hold_ms`.
+    is_holding_long: bool,
+    /// Whether the queue keeps records beyond the limit of its hold.
+    is_overdue: bool,
+}
+
 /// Returns the oldest offset and log entry that a partition's queues still need. Retention must keep both. Also asks
 /// each queue to evict records held for too long.
 pub(crate) async fn hold(node: &Node, group: &Group, config: &LogConfig, now_ms: i64) -> Hold {
@@ -90,16 +104,24 @@ async fn ask_queues(
         // An idle queue is not woken, unless retention has records to delete.
         let has_work = run.wanted > run.log.log_start_offset();
         let judged = asked.into_iter().filter(|(_, needs)| has_work || !needs.is_idle);
-        let judged = judged.map(|(queue, needs)| (run.judge(&queue.configs.policy(), needs), (queue, needs.unsettled)));
+        let judged = judged.map(|(queue, needs)| (run.judge(&queue.configs.policy(), needs), queue, needs.unsettled));
         (run.wanted, judged.collect::<Vec<_>>())
     };
-    let (wanted, judged) = node.path.blocking.run(judge_all).await?;
-    let index = judged.iter().filter_map(|((hold, ..), _)| hold.index).chain([unseen]).min();
-    if !group.leadership().borrow().is_serving {
+    let (wanted, mut judged) = node.path.blocking.run(judge_all).await?;
+    let is_serving = group.leadership().borrow().is_serving;
+    let is_overdue = judged.iter().any(|(verdict, ..)| verdict.is_overdue);
+    let is_grace_over = node.queues.overdue.note(group.identity(), is_overdue && is_serving, now_ms);
+    for (verdict, ..) in &mut judged {
+        if hold_max.is_some() || is_grace_over && verdict.is_overdue {
+            verdict.end_hold();
+        }
+    }
+    let index = judged.iter().filter_map(|(verdict, ..)| verdict.hold.index).chain([unseen]).min();
+    if !is_serving {
         return Some(Hold { offset: Some(Offset::ZERO), index });
     }
-    let mut start = judged.iter().filter_map(|((hold, ..), _)| hold.offset).fold(wanted, Offset::min);
-    for ((_, demands, is_holding_long), (queue, unsettled)) in judged {
+    let mut start = judged.iter().filter_map(|(verdict, ..)| verdict.hold.offset).fold(wanted, Offset::min);
+    for (Verdict { demands, is_holding_long, .. }, queue, unsettled) in judged {
         let task = node.queues.running.borrow().get(&queue.name).cloned()?;
         task.send(Command::CleanUp { partition, demands, is_holding_long }).await.ok()?;
         if start > group.reader().log_start_offset() && start <= unsettled {
@@ -152,36 +174,46 @@ impl Needs {
     }
 }
 
+impl Verdict {
+    fn end_hold(&mut self) {
+        self.hold = self.limited;
+        // Followers keep results for as long as the state lists them.
+        if self.is_overdue {
+            self.demands.results_before = self.demands.results_before.max(self.limited.index.unwrap_or_default());
+        }
+    }
+}
+
 impl Run {
-    /// Returns what the queue still needs, what it must release, and whether it has blocked retention for half of
-    /// `retention_hold_ms`. May block the thread.
-    fn judge(&self, policy: &QueuePolicy, needs: Needs) -> (Hold, CleanUp, bool) {
-        let held_for = holds::within(policy.retention_hold, self.hold_max);
+    /// Decides what a queue may keep. May block the thread.
+    fn judge(&self, policy: &QueuePolicy, needs: Needs) -> Verdict {
+        let (wanted, held_for) = (self.wanted, holds::within(policy.retention_hold, self.hold_max));
         let results_from = needs.result.map(|(_, index)| self.first_entry_within(index, policy.result_retention));
         let mut demands = CleanUp { results_before: results_from.unwrap_or_default(), ..CleanUp::default() };
         let mut hold = Hold { offset: needs.result.map(|(offset, _)| offset), index: results_from };
         if self.is_disk_low {
             hold = Hold::default();
         }
-        if held_for.is_zero() {
-            return (self.limited(hold), demands, false);
+        let mut is_holding_long = false;
+        if !held_for.is_zero() {
+            hold.offset = lower(hold.offset, Some(needs.unsettled));
+            hold.index = lower(hold.index, needs.failure.map(|index| self.first_entry_within(index, held_for)));
+            demands.evict_below = if self.is_disk_low { wanted } else { wanted.min(self.start_after(held_for)) };
+            is_holding_long = needs.unsettled < wanted.min(self.start_after(held_for / 2));
         }
-        hold.offset = lower(hold.offset, Some(needs.unsettled));
-        hold.index = lower(hold.index, needs.failure.map(|index| self.first_entry_within(index, held_for)));
-        let wanted = self.wanted;
-        demands.evict_below = if self.is_disk_low { wanted } else { wanted.min(self.start_after(held_for)) };
-        (self.limited(hold), demands, needs.unsettled < wanted.min(self.start_after(held_for / 2)))
+        let limited = self.limited(hold, self.hold_max.unwrap_or_else(|| holds::unasked_end(policy.retention_hold)));
+        let start = |hold: Hold| hold.offset.map_or(wanted, |held| held.min(wanted)).max(self.log.log_start_offset());
+        Verdict { hold, limited, demands, is_holding_long, is_overdue: start(hold) < start(limited) }
     }
 
-    /// Ends a hold at the topic's limit, whatever the queue still needs.
-    fn limited(&self, hold: Hold) -> Hold {
-        match self.hold_max {
-            None => hold,
-            Some(Duration::ZERO) => Hold::default(),
-            Some(limit) => Hold {
-                offset: hold.offset.map(|offset| offset.max(self.start_after(limit))),
-                index: hold.index.map(|index| self.first_entry_within(index, limit)),
-            },
+    /// Ends a hold at `limit`, whatever the queue still needs.
+    fn limited(&self, hold: Hold, limit: Duration) -> Hold {
+        if limit.is_zero() {
+            return Hold::default();
+        }
+        Hold {
+            offset: hold.offset.map(|offset| offset.max(self.start_after(limit))),
+            index: hold.index.map(|index| self.first_entry_within(index, limit)),
         }
     }
 

@@ -68,7 +68,8 @@ pub(crate) struct Alter {
     /// Name of the queue.
     queue: String,
     /// User with whose permissions the queue reads its topic and writes dead letters. Naming another user than yourself
-    /// needs the permission alter on security.
+    /// needs the permission alter on security. A suspended queue then copies its withheld records to its dead-letter
+    /// topic, so first check which users may read that.
     #[arg(long, value_name = "USER")]
     owner: Option<Name>,
     #[command(flatten)]
@@ -127,6 +128,7 @@ impl Alter {
         let client = self.connection.connect().await?;
         let before = client.queue(&self.queue).open().await?;
         if let Some(owner) = &self.owner {
+            super::owner::warn_if_withheld(&before, owner).await?;
             before.set_owner(owner).await?;
             super::owner::print(&before, output).await?;
             if self.policy == Policy::default() {

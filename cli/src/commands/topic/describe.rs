@@ -35,15 +35,26 @@ impl Describe {
 }
 
 /// Lists the queues that keep unsettled records beyond the topic's retention.
-fn holds_table(holds: Vec<RetentionHold>) -> Table<3> {
-    let mut table = Table::new(&["QUEUE", "OWNER", "HOLD BEYOND RETENTION"]);
-    for RetentionHold { queue, owner, duration, is_suspended, .. } in holds {
-        let hold_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        let object =
-            json!({ "type": "hold", "queue": queue, "owner": owner, "hold_ms": hold_ms, "suspended": is_suspended });
-        let more = if is_suspended { "; suspended, so dead records stay until queue_hold_max_ms ends" } else { "" };
+fn holds_table(holds: Vec<RetentionHold>) -> Table<4> {
+    let mut table = Table::new(&["QUEUE", "OWNER", "HOLD BEYOND RETENTION", "IF DEAD LETTERS FAIL"]);
+    for RetentionHold { queue, owner, duration, duration_max, is_suspended, .. } in holds {
+        let [hold_ms, hold_max_ms] = [duration, duration_max].map(|it| it.as_millis().try_into().unwrap_or(u64::MAX));
+        let object = json!({
+            "type": "hold",
+            "queue": queue,
+            "owner": owner,
+            "hold_ms": hold_ms,
+            "hold_max_ms": hold_max_ms,
+            "suspended": is_suspended,
+        });
+        let more = if is_suspended { "; suspended, so this applies now" } else { "" };
         table.row(
-            [queue.unwrap_or_else(|| "(hidden)".to_owned()), or_dash(owner), annotated_ms(hold_ms) + more],
+            [
+                queue.unwrap_or_else(|| "(hidden)".to_owned()),
+                or_dash(owner),
+                annotated_ms(hold_ms),
+                annotated_ms(hold_max_ms) + more,
+            ],
             object,
         );
     }

@@ -202,6 +202,26 @@ fn subjects_and_roles_of_common_issuers_are_accepted() {
     assert_eq!(suspension(), "its owner left is disabled");
 }
 
+/// A queue kept the roles of a JWT whose subject no longer stood for its owner.
+#[test]
+fn a_queue_has_the_roles_of_a_linked_subject_only_while_the_link_lasts() {
+    let (broker, admin) = with_issuer();
+    admin.done("role create team-a --prefix a.");
+    admin.done("topic create a.orders -p 1");
+    admin.done("user create billing --no-password");
+    admin.done("user create other --no-password");
+    admin.done("user alter billing --add-jwt a|1");
+    bearer(&broker, "a|1", &json!("team-a")).done("queue create a.jobs --topic a.orders");
+    let suspension = || admin.json("queue describe a.jobs", "owner")[0]["suspension"].clone();
+    assert_eq!(suspension(), Value::Null);
+    for change in ["billing --remove-jwt a|1", "other --add-jwt a|1"] {
+        admin.done(&format!("user alter {change}"));
+        assert_eq!(suspension(), "its owner billing is not authorized to read topic:a.orders", "{change}");
+    }
+    admin.done("user alter billing --add-role team-a");
+    assert_eq!(suspension(), Value::Null);
+}
+
 /// SIGHUP killed a broker without TLS, and systemd left it down.
 #[test]
 fn a_broker_with_nothing_to_reload_survives_sighup() {

@@ -54,7 +54,8 @@ fn a_queue_writes_no_dead_letters_until_it_has_an_owner_with_permissions() {
     admin.done("user create bob --no-password");
     admin.refuses("queue alter a.jobs --owner bob", "the queue would be suspended");
     admin.refuses("queue alter a.jobs --owner typo", "there is no user typo");
-    admin.done("queue alter a.jobs --owner admin");
+    let run = admin.run("queue alter a.jobs --owner admin");
+    assert!(run.code == 0 && run.stderr.contains("tidelog acl deny ana read topic:a.jobs.dlq"), "{run:?}");
     assert_eq!(admin.done("consume a.jobs.dlq -o start -n 1"), "confidential\n");
     poll("the alert resolves", || (!admin.done("alert list").contains(reason)).then_some(()));
 }
@@ -111,8 +112,16 @@ fn a_long_hold_needs_the_consent_of_the_topic_and_is_shown() {
     ana.refuses("queue alter a.jobs -c retention_hold_ms=101d", "exceeds queue_hold_max_ms of topic b.orders");
 
     let bob = broker.shell(&format!("token={}", token(&admin, "bob --role writer")));
+    let days = |count: u64| count * 86_400_000;
     let hold = |queue: Value, owner: Value| {
-        [json!({ "type": "hold", "queue": queue, "owner": owner, "hold_ms": 2_592_000_000_u64, "suspended": false })]
+        [json!({
+            "type": "hold",
+            "queue": queue,
+            "owner": owner,
+            "hold_ms": days(30),
+            "hold_max_ms": days(100),
+            "suspended": false,
+        })]
     };
     assert_eq!(bob.json("topic describe b.orders", "hold"), hold(Value::Null, Value::Null));
     admin.done("acl allow bob alter-configs topic:b.*");
@@ -131,8 +140,11 @@ fn the_limit_of_a_topic_ends_even_the_hold_of_a_suspended_queue() {
     admin.produce("later", "free\n");
     poll("retention deletes a later record", || (start("later") == 1).then_some(()));
     assert_eq!(start("b.orders"), 0, "a suspended queue loses no record");
+    assert_eq!(admin.json("topic describe b.orders", "hold")[0]["hold_max_ms"], (7 * 24 + 1) * 3_600_000);
     admin.done("topic alter b.orders -c queue_hold_max_ms=500");
     poll("the hold ends", || (start("b.orders") == 1).then_some(()));
+    poll("the loss is an alert", || admin.done("alert list").contains("queue-missed").then_some(()));
+    assert_eq!(admin.json("queue describe a.jobs", "partition")[0]["missed"], 1);
 }
 
 /// Results were stored in the topic's partition without counting towards any quota.

@@ -19,7 +19,7 @@ impl MetadataState {
         check_configs_bytes(&command.configs)?;
         if let Some(owner) = &command.owner {
             cluster.require(ClusterVersion::THIRD)?;
-            if owner.jwt_subject.is_none() && !self.security.users.contains_key(&owner.user) {
+            if (owner.jwt_subject.is_none() || owner.is_linked) && !self.security.users.contains_key(&owner.user) {
                 return Err(SecurityError::UnknownUser(owner.user.clone()).into());
             }
         }

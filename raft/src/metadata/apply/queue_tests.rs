@@ -73,7 +73,8 @@ fn owners_and_the_limit_of_holds_need_cluster_version_3() {
     let (mut cluster, user) = (of_version_2(), Name::new("ana").unwrap());
     let MetadataCommand::PutQueue(mut owned) = put_queue("mails", 1, &[], &[]) else { unreachable!() };
     let jwt_subject = Some("ana".to_owned());
-    owned.owner = Some(QueueOwner { user, jwt_subject, jwt_roles: [monitor()].into(), is_deleted: false });
+    owned.owner =
+        Some(QueueOwner { user, jwt_subject, jwt_roles: [monitor()].into(), is_deleted: false, is_linked: false });
     let changes = vec![set("queue_hold_max_ms", "0")];
     let mut limited = topic(3, "limited", &[&[1]]);
     limited.configs.clone_from(&changes);

@@ -121,7 +121,7 @@ stored_structs! {
     Cluster = Cluster { [id = cluster_id] [version = cluster_version] }
     Topic = Topic { [id = topic_id] name, internal, replication_factor, partitions, configs, replicas_wanted }
     Queue = Queue { number, name, topic_id, starts, dead_letter_topic, configs, owner }
-    QueueOwner = QueueOwner { user, jwt_subject, jwt_roles, is_deleted }
+    QueueOwner = QueueOwner { user, jwt_subject, jwt_roles, is_deleted, is_linked }
 }
 
 stored_entries! {

@@ -124,7 +124,8 @@ topic_config_keys! {
     QueueHoldMaxMs = "queue_hold_max_ms", Some("milliseconds"),
         ConfigKind::NumberOrNone { min: 0, max: NUMBER_MAX }, ConfigValue::Unlimited,
         "Maximum time for which queues keep records beyond retention_ms; after it, retention deletes even unsettled \
-         records. With none, a queue's retention_hold_ms above 7 days needs the permission alter-configs on the topic.";
+         records. With none, that happens an hour after 7 days or a longer retention_hold_ms, which needs the \
+         permission alter-configs on the topic.";
     RetentionBytes = "retention_bytes", Some("bytes"),
         ConfigKind::NumberOrNone { min: 0, max: NUMBER_MAX }, ConfigValue::Unlimited,
         "How many bytes of records a partition keeps; older segments are deleted. Only whole segments are deleted, so a \

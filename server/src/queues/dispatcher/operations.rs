@@ -184,6 +184,13 @@ impl Dispatcher {
         }
     }
 
+    /// Settles the dead records that retention has deleted as missed. Call this when they cannot be copied.
+    pub(crate) fn miss_deleted_dead(&mut self) {
+        for offset in self.dead.values().copied().filter(|offset| *offset < self.log_start).collect::<Vec<_>>() {
+            self.end(offset, Ending::Missed);
+        }
+    }
+
     pub(super) fn end_dead(&mut self, offset: Offset) {
         let last_failure = self.records.get(&offset).and_then(|record| record.state.last_failure);
         self.end(offset, Ending::Dead { last_failure: last_failure.unwrap_or_default() });

@@ -73,6 +73,7 @@ impl QueueTask {
             .iter()
             .for_each(|failure| *self.counters.failures.entry(failure.cause.as_str()).or_default() += 1);
         if missed > 0 {
+            self.counters.last_missed = Some(tokio::time::Instant::now());
             tracing::warn!(queue = %self.queue.name, partition = %number, missed, "records deleted before the queue settled them");
         }
     }
@@ -98,7 +99,7 @@ impl QueueTask {
         self.start(number, async move {
             if !owner::may_write(&node, &reader.queue) {
                 sleep(RETRY).await;
-                return Some(Done::Copied(Copied::Below(0)));
+                return Some(Done::Copied(Copied::Withheld));
             }
             let copied = dead_letters::copy(&node, &reader, dead, topic_id, writer).await;
             if let Copied::Failed(error) = &copied {

@@ -34,6 +34,8 @@ pub(super) enum Copied {
     Below(u64),
     /// The attempt failed with this message. The first dead letter may have been written nevertheless.
     Failed(String),
+    /// The queue may not write dead letters now.
+    Withheld,
 }
 
 impl Copied {
@@ -42,7 +44,11 @@ impl Copied {
         match self {
             Self::Writer(writer) => led.dispatcher.set_writer(writer),
             Self::Below(end) => led.dispatcher.copied(end),
-            Self::Failed(error) => led.activity.copy_error = Some(error),
+            Self::Failed(error) => {
+                led.activity.copy_error = Some(error);
+                led.dispatcher.miss_deleted_dead();
+            }
+            Self::Withheld => led.dispatcher.miss_deleted_dead(),
         }
     }
 }

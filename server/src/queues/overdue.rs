@@ -1,0 +1,30 @@
+//! Gives queues time to write their dead letters before retention ends their holds.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidelog_log::LogIdentity;
+
+use super::record::millis;
+
+/// How long retention waits for dead letters after the end of a hold, if the topic has no limit. It counts from when
+/// the leader notices that end, because records can be long past it after an outage or a change of `retention_ms`.
+pub(super) const GRACE: Duration = Duration::from_secs(60 * 60);
+
+/// Since when the queues of each led partition have kept records beyond the end of their holds, in milliseconds since
+/// the Unix epoch. It belongs to the partition, so that a reader gains no time by replacing its queue.
+#[derive(Debug, Default)]
+pub(super) struct Overdue(Mutex<BTreeMap<LogIdentity, i64>>);
+
+impl Overdue {
+    /// Notes whether a partition is overdue now. Returns whether it has been for [`GRACE`].
+    pub(super) fn note(&self, partition: LogIdentity, is_overdue: bool, now_ms: i64) -> bool {
+        let mut since_ms = self.0.lock();
+        if !is_overdue {
+            since_ms.remove(&partition);
+            return false;
+        }
+        now_ms.saturating_sub(*since_ms.entry(partition).or_insert(now_ms)) >= millis(GRACE)
+    }
+}
