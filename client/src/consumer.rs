@@ -252,7 +252,9 @@ impl Consumer {
     ///
     /// # Errors
     /// If the last commit has failed or its outcome is unknown; the group may then deliver processed records again.
-    /// [`CallError::Closed`] if the runtime has already stopped the consumer's task.
+    /// That includes a session that expired with uncommitted records, unless the member has rejoined and the
+    /// application has asked for records since. [`CallError::Closed`] if the runtime has already stopped the consumer's
+    /// task.
     pub async fn close(mut self) -> Result<(), CallError> {
         self.settle();
         self.close_after_failure().await
@@ -377,6 +379,9 @@ impl Consumer {
 
     fn poll_batch(&self, context: &mut Context<'_>) -> Poll<Option<Result<Found, ConsumeError>>> {
         let mut state = self.fetching.state.lock();
+        if !state.lost.is_empty() && self.fetching.has_session() {
+            state.lost.clear();
+        }
         let popped = state.fetcher.pop();
         if popped.is_some() && state.fetcher.credit.has_grants() {
             self.fetching.wake.notify_one();

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::fetch::fetcher::Fetcher;
+use super::group::commit_position::LostPosition;
 use crate::ConsumeError;
 use crate::connection::backoff::Moment;
 
@@ -37,12 +38,21 @@ pub(crate) struct FetchingState {
     pub(crate) is_closed: bool,
     /// The error that ended the consumer's stream of records, kept until the application receives it.
     pub(crate) failure: Option<ConsumeError>,
+    /// The partitions that a group member has lost with uncommitted records, which make closing fail. Cleared when the
+    /// application asks for records in a new session, because the group then delivers these records again.
+    pub(crate) lost: Vec<LostPosition>,
 }
 
 impl ConsumerShared {
     pub(crate) fn new(fetcher: Fetcher) -> Self {
         Self {
-            state: Mutex::new(FetchingState { fetcher, reader: None, is_closed: false, failure: None }),
+            state: Mutex::new(FetchingState {
+                fetcher,
+                reader: None,
+                is_closed: false,
+                failure: None,
+                lost: Vec::new(),
+            }),
             wake: Notify::new(),
             member_wake: Arc::default(),
             started: Instant::now(),
@@ -63,6 +73,11 @@ impl ConsumerShared {
 
     pub(crate) fn alive_until(&self) -> Duration {
         Duration::from_micros(self.alive_until.load(Ordering::Acquire))
+    }
+
+    /// Checks whether the consumer is a group member with a session, which may have expired unnoticed.
+    pub(crate) fn has_session(&self) -> bool {
+        self.alive_until.load(Ordering::Acquire) != u64::MAX
     }
 
     /// Sets when the member's session expires; `None` if there is no session.

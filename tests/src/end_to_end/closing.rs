@@ -101,3 +101,34 @@ async fn close_fails_if_processed_records_are_not_committed() {
     let (idle, marking, expired) = tokio::join!(idle.close(), marking.close(), after_expiry);
     assert!(idle.is_ok() && marking.is_err() && expired.is_err(), "{idle:?}, {marking:?}, {expired:?}");
 }
+
+/// Regression test: `close` returned `Ok` if the member had rejoined after its session expired.
+#[tokio::test]
+async fn close_fails_after_an_expired_session_unless_the_application_has_read_on() {
+    let (running, client) = Running::with_topic("orders", 1).await;
+    send(&client, [Record::to("orders").value("v")]).await;
+    let session = Duration::from_secs(3);
+    let reading = async |group| {
+        let mut consumer = member(&client, group).session_timeout(session).build().await.unwrap();
+        next(&mut consumer).await;
+        let rebalances = consumer.rebalances().await.unwrap();
+        (consumer, rebalances)
+    };
+    let ((closing, first), (mut continuing, second), (failing, third)) =
+        (reading("closing").await, reading("continuing").await, reading("failing").await);
+    #[expect(clippy::disallowed_methods, reason = "blocks the runtime, like a pause of the process")]
+    std::thread::sleep(session);
+    for rebalances in [first, second, third] {
+        let after_loss = rebalances.skip_while(|it| std::future::ready(!matches!(it, Rebalance::Lost(_))));
+        let has_rejoined = after_loss.any(async |it| matches!(it, Rebalance::Assigned { .. }));
+        assert!(timeout(PATIENCE, has_rejoined).await.unwrap());
+    }
+
+    let error = closing.close().await.unwrap_err();
+    assert!(error.to_string().contains("session expired"), "{error}");
+    assert_eq!(failing.close_after_failure().await, Ok(()), "it has processed nothing");
+    assert_eq!(next(&mut continuing).await.offset.get(), 0);
+    continuing.close().await.unwrap();
+    assert_eq!(committed(&client, "continuing").await, 1);
+    running.stop().await;
+}

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use tidelog_proto::ids::Offset;
+use tidelog_proto::ids::{Offset, PartitionId, TopicId};
 use tokio::sync::Notify;
 
 /// Stands in for the offset until a broker has resolved the start position. It is greater than any real offset.
@@ -70,6 +70,12 @@ impl CommitPosition {
         self.done().is_some_and(|done| self.taken.load(Ordering::Acquire) > done.get())
     }
 
+    /// Checks whether the application has taken or processed records that `committed` does not cover.
+    pub(crate) fn is_beyond(&self, committed: Option<Offset>) -> bool {
+        let taken = Offset::new(self.taken.load(Ordering::Acquire));
+        self.done().map(|done| done.max(taken)) > committed
+    }
+
     /// Resets the progress to another start offset.
     pub(crate) fn reset(&self, start: Option<Offset>) {
         self.taken.store(0, Ordering::Release);
@@ -116,6 +122,16 @@ impl CommitPosition {
     pub(crate) fn is_revoked(&self) -> bool {
         self.is_revoked.load(Ordering::SeqCst)
     }
+}
+
+/// The progress in a partition that the member has lost with its session. It can still advance, because the application
+/// may hold a batch of the partition.
+#[derive(Debug)]
+pub(crate) struct LostPosition {
+    pub(crate) key: (TopicId, PartitionId),
+    pub(crate) progress: Arc<CommitPosition>,
+    /// The last offset that the member has committed; `None` if the group had none.
+    pub(crate) committed: Option<Offset>,
 }
 
 /// Keeps a partition assigned while the application processes its records.

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use tidelog_proto::api::{FieldError, v1};
+use tidelog_proto::error_code::ErrorCode;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
@@ -12,7 +13,7 @@ use super::commit_position::PartitionLease;
 use super::membership::{AutoCommit, GroupSettings, Membership};
 use super::rebalance_events::{AssignedPartition, Rebalance, Revocation};
 use crate::consumer::shared::ConsumerShared;
-use crate::{CallError, CommitError};
+use crate::{BrokerError, CallError, CommitError};
 
 /// The state of a group member, which persists across reconnections to the coordinator.
 pub(crate) struct Member {
@@ -33,9 +34,8 @@ pub(crate) struct Member {
     pub(crate) commits: Commits,
     /// The last error of a session or a commit; `None` if the member has received an assignment since.
     pub(crate) last_error: Option<CallError>,
-    /// Whether the member has lost a partition before its progress was committed. The next assignment resets it,
-    /// because the group then delivers these records again, unless the member is leaving.
-    pub(crate) has_lost_progress: bool,
+    /// Whether the coordinator has refused a commit of the leaving member.
+    pub(crate) is_last_commit_refused: bool,
     /// Whether the leaving member has completed its last commit. Progress may still change afterwards, because the
     /// fetcher resolves start positions and skips filtered records, but the application has no part in it.
     pub(crate) has_committed_last: bool,
@@ -91,7 +91,7 @@ impl Member {
     /// Applies an assignment.
     pub(crate) fn assign(&mut self, assignment: &v1::GroupAssignment) -> Result<(), FieldError> {
         if self.leave_until.is_none() {
-            (self.last_error, self.has_lost_progress) = (None, false);
+            self.last_error = None;
         }
         let mut state = self.fetching.state.lock();
         let changes = self.membership.take(assignment, &mut state.fetcher, self.settings.start)?;
@@ -111,11 +111,14 @@ impl Member {
     /// Reports them to the application as lost.
     pub(crate) fn lose(&mut self) {
         let lost = self.membership.assigned();
-        self.has_lost_progress |= self.has_uncommitted();
         let mut state = self.fetching.state.lock();
-        self.membership.lose(&mut state.fetcher);
+        let uncommitted = self.membership.lose(&mut state.fetcher);
         drop(state);
         self.fetching.set_alive(None);
+        // Store these only now: while the session seems alive, the consumer would clear them.
+        if !self.has_committed_last {
+            self.fetching.state.lock().lost.extend(uncommitted);
+        }
         if !lost.is_empty() {
             self.send_event(Rebalance::Lost(lost));
         }
@@ -131,12 +134,20 @@ impl Member {
 
     /// Returns the result of closing the consumer: an error if progress that should be committed automatically is not.
     pub(crate) fn last_commit(self) -> Result<(), CallError> {
-        let is_committed = !self.has_lost_progress && !self.has_uncommitted();
+        let has_lost = !self.fetching.state.lock().lost.iter().all(|lost| self.membership.covers(lost));
+        let is_committed = !has_lost && !self.is_last_commit_refused && !self.has_uncommitted();
         if is_committed || self.settings.auto_commit == AutoCommit::Off {
             return Ok(());
         }
         let (address, after) = (self.commits.addresses.to_string(), self.commits.request_timeout);
-        Err(self.last_error.unwrap_or(CallError::TimedOut { address, after }))
+        Err(match self.last_error {
+            Some(error) => error,
+            None if has_lost => {
+                let message = "the member's session expired before its last records were committed";
+                CallError::Refused { address, error: BrokerError::of_code(ErrorCode::UnknownMemberId, message) }
+            }
+            None => CallError::TimedOut { address, after },
+        })
     }
 
     fn has_uncommitted(&self) -> bool {

@@ -10,7 +10,7 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, TopicId, TopicName};
 
 use super::commands::OffsetCommit;
-use super::commit_position::CommitPosition;
+use super::commit_position::{CommitPosition, LostPosition};
 use super::rebalance_events::AssignedPartition;
 use crate::Position;
 use crate::consumer::fetch::fetcher::Fetcher;
@@ -248,15 +248,25 @@ impl Membership {
         (self.number, self.has_changed) = (0, true);
     }
 
-    /// Releases all partitions immediately, because other members may already be reading them.
-    pub(crate) fn lose(&mut self, fetcher: &mut Fetcher) {
-        let mut has_lost = self.has_lost;
-        for held in std::mem::take(&mut self.partitions).into_values() {
-            fetcher.revoke(held.slot);
-            let progress = &held.progress;
-            has_lost |= progress.has_taken_more() || progress.is_held() || progress.done() != held.committed;
+    /// Releases all partitions immediately, because other members may already be reading them. Returns those in which
+    /// the application has uncommitted records.
+    pub(crate) fn lose(&mut self, fetcher: &mut Fetcher) -> Vec<LostPosition> {
+        let mut lost = Vec::new();
+        for (key, Held { slot, progress, committed, .. }) in std::mem::take(&mut self.partitions) {
+            fetcher.revoke(slot);
+            if progress.has_taken_more() || progress.is_held() || progress.done() != committed {
+                lost.push(LostPosition { key, progress, committed });
+            }
         }
-        *self = Self { has_lost, ..Self::default() };
+        *self = Self { has_lost: self.has_lost || !lost.is_empty(), ..Self::default() };
+        lost
+    }
+
+    /// Checks whether the records that the application took from a lost partition are committed: before the loss, or
+    /// as far as a later assignment of the partition shows.
+    pub(crate) fn covers(&self, lost: &LostPosition) -> bool {
+        let committed = self.partitions.get(&lost.key).and_then(|held| held.committed);
+        !lost.progress.is_beyond(committed.max(lost.committed))
     }
 
     /// Checks whether any revoked partition is still waiting to be released.

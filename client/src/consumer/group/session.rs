@@ -241,7 +241,7 @@ impl Session {
                 let fenced = || BrokerError::of_code(ErrorCode::FencedMemberEpoch, CommitError::Fenced.to_string());
                 if let Some(error) = error.clone().or_else(|| (!committed.refused.is_empty()).then(fenced)) {
                     member.last_error = Some(CallError::Refused { address: self.address.clone(), error });
-                    member.has_lost_progress |= member.leave_until.is_some();
+                    member.is_last_commit_refused |= member.leave_until.is_some();
                 }
                 let error = error.map(CommitError::Refused);
                 match &error {

@@ -70,7 +70,7 @@ impl MemberHandle {
                 listener: None,
                 commits: commits.clone(),
                 last_error: None,
-                has_lost_progress: false,
+                is_last_commit_refused: false,
                 has_committed_last: false,
             },
             member_id: new_member_id(),
