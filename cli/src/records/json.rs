@@ -15,6 +15,9 @@ use crate::records::input_format::{InputError, InputRecord, record_timestamp};
 const VALUE: [&str; 2] = ["value", "payload"];
 const TIMESTAMP: [&str; 3] = ["timestamp_ms", "ts", "timestamp"];
 
+/// The values of `ts` that are read as seconds, like those of `timestamp`. As milliseconds, they would end in 1973.
+const SECONDS: std::ops::Range<i64> = 100_000_000..100_000_000_000;
+
 /// The fields that say where a record came from, in the output of `tidelog`, kcat and rpk.
 const ORIGIN: [&str; 6] = ["topic", "offset", "tstype", "broker", "key_schema_id", "value_schema_id"];
 
@@ -162,7 +165,10 @@ fn timestamp(member: Option<(&str, &RawValue)>) -> Result<Option<i64>, InputErro
     let time = match member {
         None => return Ok(None),
         Some(("timestamp", time)) => time.get(),
-        Some((_, ms)) => return serde_json::from_str(ms.get()).map(Some).map_err(|_| wrong),
+        Some((name, number)) => {
+            let number: i64 = serde_json::from_str(number.get()).map_err(|_| wrong)?;
+            return Ok(Some(if name == "ts" && SECONDS.contains(&number) { number * 1000 } else { number }));
+        }
     };
     let ms = match serde_json::from_str::<Option<String>>(time) {
         Ok(None) => return Ok(None),
@@ -233,6 +239,20 @@ mod tests {
         }
         assert_eq!(read(br#"{"value":null,"partition":3}"#, true).unwrap().partition, Some(3));
         assert_eq!(read(br#"{"value":{"n":1}}"#, true).unwrap().value, some(r#"{"n":1}"#));
+    }
+
+    /// Regression test: `ts` in seconds became a time in January 1970.
+    #[test]
+    fn a_time_in_seconds_is_recognized_unless_the_field_names_its_unit() {
+        for (time, expected_ms) in [
+            (r#""ts":1772347080"#, 1_772_347_080_000),
+            (r#""ts":1772347080001"#, 1_772_347_080_001),
+            (r#""timestamp":1772347080"#, 1_772_347_080_000),
+            (r#""timestamp_ms":1772347080"#, 1_772_347_080),
+        ] {
+            let record = read(format!(r#"{{"value":1,{time}}}"#).as_bytes(), false).unwrap();
+            assert_eq!(record.timestamp_ms, Some(expected_ms), "{time}");
+        }
     }
 
     /// Regression test: large numbers were rounded, and members were reordered.
