@@ -13,7 +13,7 @@ use crate::connection::bootstrap;
 use crate::connection::connector::Connector;
 use crate::connection::pool::{ConnectionSettings, Connections, KEEP_ALIVE_INTERVAL};
 use crate::metadata::cache::{MetadataCache, MetadataSettings};
-use crate::queue::list_queues;
+use crate::queue::{QueueOwner, list_owned_queues, list_queues};
 use crate::setters::setters;
 use crate::{
     Admin, CallError, ConsumerBuilder, Credentials, ProducerBuilder, Queue, QueueBuilder, QueueError, QueueListing,
@@ -99,6 +99,14 @@ impl Client {
     /// If the call fails.
     pub async fn queues(&self) -> Result<Vec<QueueListing>, CallError> {
         list_queues(&self.cluster).await
+    }
+
+    /// Lists the queues like [`Client::queues`], each with what [`Queue::owner`] returns for it.
+    ///
+    /// # Errors
+    /// If the call fails.
+    pub async fn queues_with_owners(&self) -> Result<Vec<(QueueListing, Option<QueueOwner>)>, CallError> {
+        list_owned_queues(&self.cluster).await
     }
 
     /// Turns an entry from [`Client::queues`] into a queue handle, without contacting a broker.

@@ -32,6 +32,7 @@ pub use job::batch::JobBatch;
 pub use job::context::{Interruption, JobContext};
 pub use job::outcome::{Failure, TaskResult};
 pub use owner::QueueOwner;
+pub(crate) use owner::list_owned_queues;
 pub use records::change::{ChangeSummary, ChangedRecords, RecordAction};
 pub use records::dead_letter::{DeadLetter, DeadLetterSource, FailedAttempt};
 pub use records::list::{QueueRecord, RecordPages, RecordSelection};

@@ -33,6 +33,8 @@ pub(crate) enum QueueCommandError {
     /// A broker before 0.3.0 does not follow a duplicate to its original.
     #[error("nothing was cancelled: {status}; if the task is a duplicate, cancel the first one with its message ID")]
     CancelIgnored { status: String },
+    #[error("partition {partition} has no leader; to find missing brokers, run: tidelog cluster health")]
+    NoLeader { partition: u32 },
     #[error("cannot start sh, which --exec needs: {0}")]
     NoShell(std::io::Error),
     #[error("cannot run the command of --exec ({reason}); its record is released")]

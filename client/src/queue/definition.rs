@@ -167,6 +167,10 @@ impl From<v1::QueueListing> for QueueListing {
 
 /// Lists all queues, ordered by name.
 pub(crate) async fn list_queues(cluster: &Cluster) -> Result<Vec<QueueListing>, CallError> {
+    Ok(queue_messages(cluster).await?.into_iter().map(QueueListing::from).collect())
+}
+
+pub(super) async fn queue_messages(cluster: &Cluster) -> Result<Vec<v1::QueueListing>, CallError> {
     let list = |tries| cluster.call_once(Target::Any, tries, &QueuesClient::list_queues, v1::ListQueuesRequest {});
-    Ok(cluster.retried(list).await?.queues.into_iter().map(QueueListing::from).collect())
+    Ok(cluster.retried(list).await?.queues)
 }

@@ -94,7 +94,7 @@ pub struct QueueMember {
 
 impl Queue {
     /// Describes the delivery state, as reported by the leader of each partition. Omits partitions that still have no
-    /// leader after half a second.
+    /// leader after half a second, so check [`Queue::missing_partitions`] before you sum the counts.
     ///
     /// # Errors
     /// If the queue is deleted, or a call fails.
@@ -107,6 +107,15 @@ impl Queue {
             }
             sleep(LEADER_WAIT / 10).await;
         }
+    }
+
+    /// Returns the partitions that a result of [`Queue::describe`] omits, in ascending order. Calls no broker.
+    ///
+    /// # Errors
+    /// If the topic is deleted.
+    pub fn missing_partitions(&self, described: &QueueDescription) -> Result<Vec<u32>, QueueError> {
+        let present: BTreeSet<u32> = described.partitions.iter().map(|it| it.partition).collect();
+        Ok((0..self.known_topic()?.partition_count()).filter(|number| !present.contains(number)).collect())
     }
 
     async fn describe_once(&self) -> Result<QueueDescription, QueueError> {

@@ -4,9 +4,10 @@ use tidelog_proto::api::v1::queues_client::QueuesClient;
 use tidelog_proto::api::{FieldError, v1};
 use tidelog_proto::security::Name;
 
-use super::definition::Queue;
+use super::definition::{Queue, QueueListing, queue_messages};
 use super::error::QueueError;
-use crate::cluster::Target;
+use crate::CallError;
+use crate::cluster::{Cluster, Target};
 
 /// The user with whose permissions a queue reads its topic and writes dead letters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,4 +46,13 @@ impl Queue {
         let v1::QueueListing { owner, suspension, .. } = self.cluster.retried(put).await?.queue.unwrap_or_default();
         Ok(owner.map(|user| QueueOwner { user, suspension }))
     }
+}
+
+/// Lists all queues with their owners, ordered by name.
+pub(crate) async fn list_owned_queues(cluster: &Cluster) -> Result<Vec<(QueueListing, Option<QueueOwner>)>, CallError> {
+    let split = |mut queue: v1::QueueListing| {
+        let owner = queue.owner.take().map(|user| QueueOwner { user, suspension: queue.suspension.take() });
+        (queue.into(), owner)
+    };
+    Ok(queue_messages(cluster).await?.into_iter().map(split).collect())
 }

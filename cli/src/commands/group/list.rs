@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 use tidelog_client::{AdminError, Client, ErrorCode, GroupListing};
 
-use crate::commands::queue::summary::{LOOKUP_TIMEOUT, Queues, Summary, unsettled};
+use crate::commands::queue::summary::{LOOKUP_TIMEOUT, Queues, Summary, note_unknown_counts, unsettled};
 use crate::error::{CommandError, QueueCommandError};
 use crate::session::Connection;
 use crate::terminal::{Output, Table, or_dash};
@@ -33,6 +33,9 @@ impl List {
         // there are queues.
         if queues.is_empty() {
             return table(&groups).write(output);
+        }
+        if queues.iter().any(|queue| queue.described.is_none()) {
+            note_unknown_counts();
         }
         let mut table = Table::new(&["GROUP", "MEMBERS", "PARTITIONS", "LAG", "OLDEST WAITS", "KIND"]);
         let groups = groups.iter().map(|group| (group_row(group), "consumer"));

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::list;
 use super::policy::{config, config_text};
-use super::summary::{LOOKUP_TIMEOUT, Queues, Summary, ready};
+use super::summary::{LOOKUP_TIMEOUT, Queues, Summary, note_unknown_counts, ready};
 use crate::error::CommandError;
 use crate::ranges::timestamp::Timestamp;
 use crate::session::Connection;
@@ -26,12 +26,21 @@ impl Describe {
         let client = self.connection.connect().await?;
         let queues = Queues::list(&client).await?;
         let listing = queues.get(&self.queue).ok_or_else(|| QueueError::Unknown { name: self.queue.clone() })?;
-        let described = client.listed_queue(listing.clone())?.describe().await?;
+        let queue = client.listed_queue(listing.clone())?;
+        let described = queue.describe().await?;
+        let missing = queue.missing_partitions(&described)?;
         let (partitions, members) = (partitions_table(&described.partitions), members_table(&described.members));
         let dead_letters = queues.dead_letters(listing, Instant::now() + LOOKUP_TIMEOUT).await;
-        let summary = Summary { listing: listing.clone(), described: Some(described), dead_letters };
-        output.line(heading(&summary).join("\n") + "\n", || list::object(&summary))?;
-        super::owner::print(&client.listed_queue(listing.clone())?, output).await?;
+        let summary = queues.summary_of(listing, missing.is_empty().then_some(described), dead_letters);
+        output.line(heading(&summary, &missing).join("\n") + "\n", || {
+            let mut object = list::object(&summary);
+            object["missing_partitions"] = json!(missing);
+            object
+        })?;
+        if !queues.is_complete(&summary) {
+            note_unknown_counts();
+        }
+        super::owner::print(&queue, output).await?;
         partitions.write(output)?;
         output.heading("")?;
         if !members.is_empty() {
@@ -43,11 +52,14 @@ impl Describe {
 }
 
 /// Returns the lines that summarize a queue and explain why its records are waiting.
-fn heading(queue: &Summary) -> Vec<String> {
+fn heading(queue: &Summary, missing: &[u32]) -> Vec<String> {
     let QueueListing { name, topic, dead_letter_topic, .. } = &queue.listing;
     let sum = |count: fn(&QueuePartition) -> u64| queue.sum(count).unwrap_or_default();
-    let members = Counted(queue.member_count().unwrap_or_default(), "member", "members");
-    let mut lines = vec![format!("queue {name} on topic {topic}: {}, {members}", queue.state())];
+    let members = queue.member_count().map(|count| format!(", {}", Counted(count, "member", "members")));
+    let mut lines = vec![format!("queue {name} on topic {topic}: {}{}", queue.state(), members.unwrap_or_default())];
+    if !missing.is_empty() {
+        lines.push(format!("partitions without a leader, which are left out below: {}", listed(missing)));
+    }
     let totals = [
         (sum(|it| it.accepted), "accepted"),
         (sum(|it| it.dead_letters), "dead"),

@@ -3,10 +3,10 @@
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::summary::{LOOKUP_TIMEOUT, Queues, Summary, ready, waiting};
+use super::summary::{LOOKUP_TIMEOUT, Queues, Summary, note_unknown_counts, ready, waiting};
 use crate::error::CommandError;
 use crate::session::Connection;
-use crate::terminal::{Output, Table, note, or_dash, rounded_duration};
+use crate::terminal::{Output, Table, or_dash, rounded_duration};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct List {
@@ -41,8 +41,8 @@ impl List {
             ];
             table.row(cells, object(queue));
         }
-        if summaries.iter().any(|queue| queue.described.is_none()) {
-            note("some counts are unknown; to find missing brokers, run: tidelog cluster health");
+        if !summaries.iter().all(|queue| queues.is_complete(queue)) {
+            note_unknown_counts();
         }
         table.write(output)
     }

@@ -6,7 +6,7 @@ use tidelog_client::{Admin, Offset, Queue, QueuePartition};
 
 use super::summary::unsettled;
 use crate::commands::group::seek::{Offsets, places};
-use crate::error::CommandError;
+use crate::error::{CommandError, QueueCommandError};
 use crate::ranges::offsets::Place;
 use crate::ranges::read_range::{PartitionSpan, chosen, numbers};
 use crate::session::Connection;
@@ -55,8 +55,7 @@ impl Seek {
             self.confirmation.ask(&cluster, format_args!("the delivery state of queue {}", self.queue))?;
         }
         let mut table = Table::new(&["PARTITION", "FROM", "TO", "UNSETTLED BEFORE", "UNSETTLED AFTER"]);
-        for planned in plan(&admin, &queue, self.to).await?.into_iter().filter(|it| partitions.contains(&it.partition))
-        {
+        for planned in plan(&admin, &queue, self.to, |partition| partitions.contains(&partition)).await? {
             let Move { partition, from, to, unsettled_before, unsettled_after } = planned;
             if !self.dry_run
                 && let Err(error) = queue.seek_partition(partition, to).await
@@ -82,9 +81,18 @@ impl Seek {
     }
 }
 
-/// Computes the effect that a seek to `to` would have on each partition of a queue.
-pub(crate) async fn plan(admin: &Admin, queue: &Queue, to: Place) -> Result<Vec<Move>, CommandError> {
-    let partitions = queue.describe().await?.partitions;
+/// Computes the effect that a seek to `to` would have on the chosen partitions. Fails if one of them has no leader.
+pub(crate) async fn plan(
+    admin: &Admin,
+    queue: &Queue,
+    to: Place,
+    is_chosen: impl Fn(u32) -> bool,
+) -> Result<Vec<Move>, CommandError> {
+    let described = queue.describe().await?;
+    if let Some(partition) = queue.missing_partitions(&described)?.into_iter().find(|partition| is_chosen(*partition)) {
+        return Err(QueueCommandError::NoLeader { partition }.into());
+    }
+    let partitions: Vec<_> = described.partitions.into_iter().filter(|it| is_chosen(it.partition)).collect();
     let key = |partition: &QueuePartition| (queue.topic().to_owned(), partition.partition);
     let before: Offsets = partitions.iter().map(|it| (key(it), Offset::new(it.first_unsettled_offset))).collect();
     let targets = places(admin, &before, &[], to).await?;

@@ -1,5 +1,6 @@
 //! Sums a queue's record counts over its partitions. Used by commands and by the console.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
@@ -9,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::policy::config;
 use crate::error::UNIMPLEMENTED;
+use crate::terminal::note;
 
 /// The maximum number of queues that are described in parallel.
 const LOOKUPS_MAX: usize = 16;
@@ -21,27 +23,33 @@ pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Queues<'a> {
     client: &'a Client,
     pub(crate) listings: Vec<QueueListing>,
+    /// The names of the queues whose owners lack permissions.
+    suspended: BTreeSet<String>,
 }
 
 /// A queue with the number of its records in each state.
 #[derive(Debug)]
 pub(crate) struct Summary {
     pub(crate) listing: QueueListing,
-    /// The state of the queue's partitions; `None` if the leader of any partition does not answer.
+    /// The state of the queue's partitions; `None` if any of them has no leader, or its leader does not answer.
     pub(crate) described: Option<QueueDescription>,
     /// The number of dead letters that are neither redriven nor dropped. `None` if the lookup failed, or if the queue
     /// has no dead-letter topic.
     pub(crate) dead_letters: Option<u64>,
+    /// Whether the queue writes no dead letters, because its owner lacks permissions.
+    pub(crate) is_suspended: bool,
 }
 
 impl<'a> Queues<'a> {
     pub(crate) async fn list(client: &'a Client) -> Result<Self, QueueError> {
-        let listings = match client.queues().await {
+        let owned = match client.queues_with_owners().await {
             // A broker that predates queues does not implement this request, and has no queues to list.
             Err(CallError::Status { grpc_status: UNIMPLEMENTED, .. }) => Vec::new(),
             listed => listed.map_err(QueueError::Call)?,
         };
-        Ok(Self { client, listings })
+        let suspended = owned.iter().filter(|(_, owner)| owner.as_ref().is_some_and(|it| it.suspension.is_some()));
+        let suspended = suspended.map(|(listing, _)| listing.name.clone()).collect();
+        Ok(Self { client, listings: owned.into_iter().map(|(listing, _)| listing).collect(), suspended })
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&QueueListing> {
@@ -70,17 +78,38 @@ impl<'a> Queues<'a> {
     pub(crate) async fn summary(&self, queue: &QueueListing, deadline: Instant) -> Summary {
         let (described, dead_letters) =
             tokio::join!(self.describe(queue, deadline), self.dead_letters(queue, deadline));
-        Summary { listing: queue.clone(), described, dead_letters }
+        self.summary_of(queue, described, dead_letters)
+    }
+
+    /// Combines the counts that were looked up for a queue.
+    pub(super) fn summary_of(
+        &self,
+        queue: &QueueListing,
+        described: Option<QueueDescription>,
+        dead_letters: Option<u64>,
+    ) -> Summary {
+        Summary { listing: queue.clone(), described, dead_letters, is_suspended: self.suspended.contains(&queue.name) }
+    }
+
+    /// Checks whether all counts of a queue are known, including that of its dead letters.
+    pub(super) fn is_complete(&self, queue: &Summary) -> bool {
+        queue.described.is_some() && (queue.dead_letters.is_some() || self.dead_letter_queue(&queue.listing).is_none())
     }
 
     /// Counts the dead letters of a queue: see [`Summary::dead_letters`].
     pub(crate) async fn dead_letters(&self, queue: &QueueListing, deadline: Instant) -> Option<u64> {
-        let holder = self.get(&format!("{}{DLQ_SUFFIX}", queue.name)).filter(|_| queue.dead_letter_topic.is_some())?;
-        Some(self.describe(holder, deadline).await?.partitions.iter().map(unsettled).sum())
+        Some(self.describe(self.dead_letter_queue(queue)?, deadline).await?.partitions.iter().map(unsettled).sum())
     }
 
+    fn dead_letter_queue(&self, queue: &QueueListing) -> Option<&QueueListing> {
+        self.get(&format!("{}{DLQ_SUFFIX}", queue.name)).filter(|_| queue.dead_letter_topic.is_some())
+    }
+
+    /// Describes all partitions of a queue, or none: a sum over some of them would pass for the total.
     async fn describe(&self, queue: &QueueListing, deadline: Instant) -> Option<QueueDescription> {
-        timeout_at(deadline, self.client.listed_queue(queue.clone()).ok()?.describe()).await.ok()?.ok()
+        let queue = self.client.listed_queue(queue.clone()).ok()?;
+        let described = timeout_at(deadline, queue.describe()).await.ok()?.ok()?;
+        queue.missing_partitions(&described).ok()?.is_empty().then_some(described)
     }
 }
 
@@ -103,15 +132,21 @@ impl Summary {
         config(&self.listing, "paused") == "true"
     }
 
-    /// Returns the queue's delivery state: `active`, `paused`, `full` or `unknown`.
+    /// Returns the queue's delivery state: `active`, `paused`, `suspended`, `full` or `unknown`.
     pub(crate) fn state(&self) -> &'static str {
         match self.sum(|partition| partition.is_full.into()) {
             None => "unknown",
             Some(_) if self.is_paused() => "paused",
+            Some(_) if self.is_suspended => "suspended",
             Some(0) => "active",
             Some(_) => "full",
         }
     }
+}
+
+/// Explains the dashes that stand for unknown counts.
+pub(crate) fn note_unknown_counts() {
+    note("some counts are unknown; to find missing brokers, run: tidelog cluster health");
 }
 
 /// Counts the records that can be delivered as soon as a member asks for them.

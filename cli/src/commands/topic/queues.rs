@@ -25,16 +25,11 @@ impl TopicQueue {
         if own.is_empty() {
             return Ok(Vec::new());
         }
-        let (admin, summaries) = (client.admin(), queues.summaries(&own, LOOKUP_TIMEOUT));
-        let (described, summaries) = tokio::join!(admin.describe_topic(topic), summaries);
-        let partition_count = described.ok().map(|topic| topic.partitions.len());
         let queue = |summary: Summary| {
-            // A description omits the partitions that have no leader.
-            let is_complete = summary.described.as_ref().map(|queue| queue.partitions.len()) == partition_count;
-            let backlog = summary.sum(unsettled).filter(|_| is_complete);
+            let backlog = summary.sum(unsettled);
             Self { queue: summary.listing.name, backlog, dead_letter_topic: summary.listing.dead_letter_topic }
         };
-        Ok(summaries.into_iter().map(queue).collect())
+        Ok(queues.summaries(&own, LOOKUP_TIMEOUT).await.into_iter().map(queue).collect())
     }
 }
 

@@ -67,8 +67,11 @@ fn head(queue: &Summary) -> Markup {
             "."
         }
         @if queue.is_paused() { p.problem { "The queue is paused: it delivers no records." } }
+        @if queue.is_suspended {
+            p.problem { "The queue is suspended: its owner lacks permissions, so it writes no dead letters." }
+        }
         @match queue.sum(|partition| partition.is_full.into()) {
-            None => p.problem { "The counts are unknown: the leader of a partition does not answer." },
+            None => p.problem { "The counts are unknown: a partition has no leader, or its leader does not answer." },
             Some(0) => {},
             Some(_) => p.problem { "A partition is full: its new records wait until others are settled." },
         }

@@ -53,7 +53,7 @@ pub(super) async fn section(view: View<'_>, queue: &Queue) -> Markup {
 
 async fn preview(view: View<'_>, queue: &Queue) -> Result<Option<Vec<Move>>, FieldError> {
     let Some(to) = optional(view.parameters, "to", str::parse)? else { return Ok(None) };
-    plan(&view.client.admin(), queue, to).await.map(Some).map_err(FieldError::form)
+    plan(&view.client.admin(), queue, to, |_| true).await.map(Some).map_err(FieldError::form)
 }
 
 /// Moves a queue to the offsets that the user confirmed in the preview, and returns the URL of the queue's page.

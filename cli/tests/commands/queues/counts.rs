@@ -1,6 +1,7 @@
 //! The counts of a queue without members, in commands, the console and metrics.
 
 use crate::broker::Broker;
+use crate::dev_cluster::DevCluster;
 use crate::http::{get, text};
 use crate::process::poll;
 
@@ -45,4 +46,28 @@ fn only_records_that_a_member_would_receive_count_as_ready() {
 
     broker.done("queue delete emails --yes");
     poll("the metrics of the queue are gone", || age().is_none().then_some(()));
+}
+
+/// Regression test: the sums left out the partitions without a leader, and the queue still showed as active.
+#[test]
+fn counts_are_unknown_while_a_partition_has_no_leader() {
+    let cluster = DevCluster::up(3);
+    cluster.done("topic create orders -p 3 -r 1");
+    cluster.wait_until_healthy();
+    cluster.done("queue create emails --topic orders");
+    cluster.produce("orders -p 0", "mail\n");
+    cluster.done("dev kill 3");
+    let described = poll("a partition is missing", || {
+        let run = cluster.run("queue describe emails --output json");
+        run.objects_of("queue").pop().filter(|queue| queue["missing_partitions"][0].is_u64())
+    });
+    let missing = &described["missing_partitions"][0];
+    assert!(cluster.done("queue describe emails").contains(&format!("left out below: {missing}\n")));
+    let listed = cluster.run("queue list --output json");
+    for queue in [&described, &listed.objects_of("queue")[0]] {
+        assert!(queue["state"] == "unknown" && queue["ready"].is_null(), "{queue}");
+    }
+    assert!(listed.stderr.contains("some counts are unknown"), "{listed:?}");
+    assert_eq!(cluster.json("group list --kind queue", "queue")[0]["lag_known"], false);
+    cluster.refuses("queue seek emails --to end --dry-run", &format!("partition {missing} has no leader"));
 }
