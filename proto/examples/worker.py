@@ -2,7 +2,8 @@
 
 To adapt it, replace `handle`. The worker takes a record only when it can start it, renews its locks, asks a handler to
 stop when its record is cancelled or its lock is lost, and keeps its records when a connection breaks or a leader
-changes. SIGINT or SIGTERM lets the running handlers finish; a second signal ends the worker at once.
+changes. SIGINT or SIGTERM lets the running handlers finish; a second signal ends the worker at once. It
+fails if the brokers do not confirm its last outcomes.
 
 All state belongs to the main thread. Streams and handlers have their own threads, and post functions to `events`.
 """
@@ -24,6 +25,8 @@ from tidelog.v1 import queues_pb2 as pb
 
 CONCURRENCY = 4  # The number of handlers that run at the same time.
 RETRY_SECONDS = 0.2
+OFFER_SECONDS = 2  # How long free handlers are reserved for a broker that does not answer.
+CLOSE_SECONDS = 10  # How long a worker that shuts down waits for the confirmation of an outcome.
 FINAL_STATUSES = ("NOT_FOUND", "INVALID_ARGUMENT", "UNIMPLEMENTED", "UNAUTHENTICATED", "PERMISSION_DENIED")
 FINAL_REFUSALS = (errors_pb2.ERROR_CODE_INVALID_RECORD_STATE, errors_pb2.ERROR_CODE_INVALID_REQUEST)
 current = threading.local()  # In a handler, `current.job` is its job.
@@ -73,6 +76,7 @@ class Job:
         self.record, self.lock_seconds = delivered.record, delivered.lock_ms / 1000
         self.id = {"partition": delivered.partition, "offset": delivered.record.offset, "lock_id": delivered.lock_id}
         self.stop, self.is_revoked, self.outcome = threading.Event(), False, None
+        self.is_suspect, self.is_started, self.finished_at = delivered.is_suspect, False, None
         self.locked_until = time.monotonic() + self.lock_seconds
         self.send_at = time.monotonic() + self.lock_seconds / 3
 
@@ -97,7 +101,7 @@ class Stream:
 
     def __init__(self):
         self.requests, self.unanswered, self.delivered = SimpleQueue(), {}, 0
-        self.credit, self.has_available = 0, False
+        self.credit, self.offered_until, self.has_available = 0, 0, False
 
     def send(self, **step):
         self.requests.put(pb.ConsumeRequest(**step))
@@ -117,8 +121,10 @@ class Worker:
             while self.left > 0 or self.jobs:
                 self.send_due()
                 self.ask_for_records()
+                self.check_shutdown()
+                is_busy = self.jobs or any(stream.credit for stream in self.streams.values())
                 with suppress(Empty):
-                    self.events.get(timeout=RETRY_SECONDS if self.jobs else None)()
+                    self.events.get(timeout=RETRY_SECONDS if is_busy else None)()
         finally:
             for stream in self.streams.values():
                 stream.send(leave=pb.ConsumeLeave())  # Releases records that are still on their way.
@@ -129,6 +135,12 @@ class Worker:
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, signal.SIG_DFL)
         self.events.put(partial(setattr, self, "left", 0))
+
+    def check_shutdown(self):
+        """Ends a worker that shuts down, if its handlers have finished and no broker confirms their outcomes."""
+        now = time.monotonic()
+        if self.left <= 0 and all(job.outcome and now >= job.finished_at + CLOSE_SECONDS for job in self.jobs):
+            sys.exit(f"unconfirmed outcomes: {len(self.jobs)}; the queue may deliver their records again")
 
     def brokers(self, channel):
         cluster = broker_pb2_grpc.BrokerStub(channel).Metadata(cluster_pb2.MetadataRequest(), timeout=30)
@@ -147,7 +159,8 @@ class Worker:
         """Opens a stream. The same member ID and the list of held records let the worker keep its locks."""
         stream = self.streams[address] = Stream()
         held = [pb.AcquiredRecords(**job.id) for job in self.jobs if not job.is_revoked]
-        stream.send(open=pb.ConsumeOpen(queue=self.queue, member_id=self.member_id, client_id="python", acquired=held))
+        member = {"member_id": self.member_id, "client_id": "python", "reports_starts": CONCURRENCY > 1}
+        stream.send(open=pb.ConsumeOpen(queue=self.queue, acquired=held, **member))
         stream.thread = in_background(self.read, address, stream)
         self.send_all_soon()
 
@@ -169,12 +182,20 @@ class Worker:
 
     def ask_for_records(self):
         """Offers the free handlers to the brokers that have records, in turn. A broker returns what it cannot use."""
+        now = time.monotonic()
         for address, stream in list(self.streams.items()):
-            free = min(CONCURRENCY, self.left) - len(self.jobs) - sum(other.credit for other in self.streams.values())
+            free = self.free_handlers() - sum(it.credit for it in self.streams.values() if now < it.offered_until)
             if free > 0 and stream.has_available and not stream.credit:
-                stream.credit, stream.has_available = free, False
+                stream.credit, stream.offered_until, stream.has_available = free, now + OFFER_SECONDS, False
                 stream.send(drain_records=stream.delivered + free)
                 self.streams[address] = self.streams.pop(address)
+
+    def free_handlers(self):
+        return min(CONCURRENCY, self.left) - len(self.jobs)
+
+    def current_suspect(self):
+        """Returns the one suspect that may run. If two ran, a crash would count against both."""
+        return next((job for job in self.jobs if job.is_suspect), None)
 
     def send_due(self):
         """Sends renewals and outcomes to all brokers, until one confirms them: only the partition's leader does."""
@@ -182,12 +203,15 @@ class Worker:
         for job in self.jobs:
             if now >= job.locked_until:
                 job.stop.set()  # No renewal was confirmed in time, so another member may have the record.
+            if (job.stop.is_set() or self.left <= 0) and not job.is_started and not job.outcome:
+                self.finish(job, {"release": pb.Release()})
             if now >= job.send_at and (job.outcome or not job.is_revoked):
                 self.sequence += 1
-                item = pb.Settlement(**job.id, **(job.outcome or {"renew": pb.Renew()}))
+                is_waiting = job.is_suspect and job is not self.current_suspect()
+                item = pb.Settlement(**job.id, **(job.outcome or {"renew": pb.Renew(is_waiting=is_waiting)}))
                 job.send_at = now + min(1, job.lock_seconds / 6)
                 for stream in self.streams.values():
-                    stream.unanswered[self.sequence] = job, now, bool(job.outcome)
+                    stream.unanswered[self.sequence] = job, now, bool(job.outcome), is_waiting
                     stream.send(settle=pb.Settlements(sequence=self.sequence, items=[item]))
 
     def send_all_soon(self):
@@ -197,8 +221,14 @@ class Worker:
     def receive(self, address, stream, response):
         stream.delivered += len(response.records)
         for delivered in response.records:
+            has_room = self.free_handlers() > 0  # Not if the record answers an offer that has ended.
             self.jobs.append(job := Job(delivered))
-            in_background(self.work, job)
+            if not has_room:
+                job.stop.set()
+            elif job.is_suspect:
+                job.send_at = 0  # It starts once a renewal has told the leader so.
+            else:
+                self.start(job)
         if response.drained:
             stream.credit = 0
         stream.has_available |= response.has_available
@@ -214,23 +244,31 @@ class Worker:
             self.send_all_soon()  # A new leader releases the records that are not reported to it.
             in_background(self.find_brokers, self.channels[address])
 
-    def work(self, job):
-        self.events.put(partial(self.finish, job, job.run()))
+    def start(self, job):
+        job.is_started = True
+        in_background(lambda: self.events.put(partial(self.finish, job, job.run())))
 
     def finish(self, job, outcome):
-        job.outcome, job.send_at = outcome, 0
+        job.outcome, job.send_at, job.finished_at = outcome, 0, time.monotonic()
 
-    def answered(self, job, sent_at, is_outcome, error):
+    def answered(self, job, sent_at, is_outcome, is_waiting, error):
         if job not in self.jobs or (error and error.code not in FINAL_REFUSALS):
             return  # For example NOT_LEADER. `send_due` tries again.
         if is_outcome:
             self.jobs.remove(job)
             if error:  # Another member may process the record.
                 print(f"partition {job.id['partition']}, offset {job.id['offset']}: {error.message}", file=sys.stderr)
-            else:
+            elif job.is_started:
                 self.left -= 1
+            if job.is_suspect and (suspect := self.current_suspect()):
+                suspect.send_at = 0
         elif not error and not job.outcome:
             job.locked_until, job.send_at = sent_at + job.lock_seconds, sent_at + job.lock_seconds / 3
+            if not (job.is_started or job.stop.is_set()):
+                if not is_waiting:
+                    self.start(job)
+                elif job is self.current_suspect():
+                    job.send_at = 0  # Its turn came after this renewal was sent.
 
 
 def main(address, queue, count=sys.maxsize):

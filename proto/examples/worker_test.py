@@ -69,3 +69,38 @@ may_end.set()
 running.join(60)
 assert not running.is_alive() and (sorted(started), stopped) == (list("abcde"), ["b", "c"]), (started, stopped)
 assert [status(name).get("result") for name in "ade"] == list("ade")
+
+# A record that crashes its worker takes no running record of another partition or broker with it.
+CRASHING = """
+import os, sys, worker
+def handle(record):
+    worker.check_stop(0.2 if record.value == b"crash" else 1)
+    if record.value == b"crash":
+        os._exit(9)
+worker.handle = handle
+worker.main(*sys.argv[1:])
+"""
+tidelog("topic create crashes -p 3")
+tidelog("queue create crashes --topic crashes --attempts 2 --backoff 0 -c reconnect_timeout_ms=0")
+for partition, value in enumerate((b"crash", b"a", b"b")):
+    subprocess.run([program, "produce", "crashes", "-p", str(partition)], input=value, check=True, capture_output=True)
+for _ in range(3):
+    assert subprocess.run([sys.executable, "-c", CRASHING, address, "crashes"], cwd=sys.path[0]).returncode == 9
+tasks = {partition: f"crashes/{partition}/0" for partition in range(3)}
+until("the crashing record is dead", lambda: status(0)["state"] == "dead")
+assert [status(1)["attempts"], status(2)["attempts"]] == [0, 0]
+
+# A broker that hangs does not keep the free handlers, and a shutdown does not wait for it forever.
+member, worker.OFFER_SECONDS, worker.CLOSE_SECONDS = worker.Worker("none"), 0, 0
+member.streams = {name: worker.Stream() for name in ("hanging", "other")}
+for stream in member.streams.values():
+    stream.has_available = True
+member.ask_for_records()
+assert member.streams["other"].credit == worker.CONCURRENCY
+member.jobs, member.left = [worker.Job(worker.pb.DeliveredRecord())], 0
+member.finish(member.jobs[0], {"accept": worker.pb.Accept()})
+try:
+    member.check_shutdown()
+    raise AssertionError("the worker keeps waiting")
+except SystemExit as end:
+    assert "unconfirmed outcomes: 1" in end.code

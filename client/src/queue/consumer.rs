@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::definition::Queue;
@@ -45,6 +46,8 @@ pub struct QueueConsumer {
     deliveries: mpsc::UnboundedReceiver<Result<Vec<Job>, QueueError>>,
     received: VecDeque<Job>,
     commands: mpsc::UnboundedSender<Command>,
+    /// The background task, which returns the result of closing.
+    task: JoinHandle<Result<(), QueueError>>,
 }
 
 impl Queue {
@@ -98,8 +101,8 @@ impl QueueConsumerBuilder {
         let (commands, receiver) = mpsc::unbounded_channel();
         let (sender, deliveries) = mpsc::unbounded_channel();
         let (member_id, prefetch) = (self.settings.member_id.clone(), self.settings.prefetch);
-        tokio::spawn(MemberTask::new(self.queue, self.settings, commands.downgrade(), sender).run(receiver));
-        QueueConsumer { member_id, prefetch, deliveries, received: VecDeque::new(), commands }
+        let task = tokio::spawn(MemberTask::new(self.queue, self.settings, commands.downgrade(), sender).run(receiver));
+        QueueConsumer { member_id, prefetch, deliveries, received: VecDeque::new(), commands, task }
     }
 }
 
@@ -111,6 +114,9 @@ impl QueueConsumer {
     }
 
     /// Waits for the next record. Skips prefetched records that were revoked or cancelled. Cancel-safe.
+    ///
+    /// Of the records that the queue suspects of crashing its members, the next is returned only after the previous one
+    /// is settled.
     ///
     /// # Errors
     /// If the consumer has stopped for good, for example because the queue was deleted. Later calls return `None`.
@@ -162,12 +168,22 @@ impl QueueConsumer {
     /// records are released for redelivery, even if the application still holds their jobs.
     ///
     /// A dropped consumer leaves in the background, after the application has settled or dropped its last job.
-    pub async fn close(mut self) {
+    ///
+    /// This method reports no failure. After [`Job::accept_nowait`], call [`QueueConsumer::close_checked`] instead.
+    pub async fn close(self) {
+        drop(self.close_checked().await);
+    }
+
+    /// Closes the consumer like [`QueueConsumer::close`], and checks that the pending outcomes are stored.
+    ///
+    /// # Errors
+    /// [`QueueError::Unconfirmed`] if outcomes are still unanswered after 10 s, or a broker has meanwhile refused one
+    /// that was sent without waiting. If the consumer has stopped for good, the error that stopped it.
+    pub async fn close_checked(mut self) -> Result<(), QueueError> {
         self.stop();
-        let (done, closed) = oneshot::channel();
-        if self.commands.send(Command::Close(done)).is_ok() {
-            drop(closed.await);
-        }
+        // Sending fails only if the background task has already ended, and its result is then ready.
+        drop(self.commands.send(Command::Close));
+        (&mut self.task).await.unwrap_or_else(|_| Err(CallError::Closed.into()))
     }
 
     /// Requests no more records, and releases the prefetched ones.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::queues_client::QueuesClient;
-use tidelog_proto::queue::{DELAY_MAX, DELIVER_AT, EXPIRES_AT, PRIORITY, PRIORITY_MAX, TIME_MS_MIN};
+use tidelog_proto::queue::{DELAY_MAX, DELIVER_AT, EXPIRES_AT, ONLY_FOR_QUEUE, PRIORITY, PRIORITY_MAX, TIME_MS_MIN};
 
 use super::definition::{Queue, QueueListing};
 use super::error::QueueError;
@@ -25,6 +25,10 @@ impl Queue {
     /// Checks that the queue could deliver a record. Calls a broker only for the first delayed record, and before it
     /// rejects one, because the configs may have changed.
     pub(super) async fn check_task(&self, record: &Record) -> Result<(), QueueError> {
+        if values(record, ONLY_FOR_QUEUE).last().is_some_and(|name| name != self.name().as_bytes()) {
+            let expected = "the name of the queue to which the task is submitted";
+            return Err(QueueError::InvalidHeader { header: ONLY_FOR_QUEUE, expected });
+        }
         let known = *self.limits.lock();
         if known.check(record, wall_clock_ms()).is_ok() {
             return Ok(());
@@ -66,16 +70,21 @@ impl TaskLimits {
     }
 }
 
-/// Returns the number in the last header of this name. Like a broker, ignores empty headers and checks all others.
+/// Returns the number in the last header of this name. Like a broker, checks all of them.
 fn number(
     record: &Record,
     header: &'static str,
     expected: &'static str,
     is_valid: impl Fn(i64) -> bool,
 ) -> Result<Option<i64>, QueueError> {
-    let values = record.headers.iter().filter(|(key, _)| key == header).filter_map(|(_, value)| value.as_deref());
-    values.filter(|value| !value.is_empty()).try_fold(None, |_, value| {
+    values(record, header).try_fold(None, |_, value| {
         let number = str::from_utf8(value).ok().and_then(|text| text.trim().parse().ok());
         number.filter(|number| is_valid(*number)).map(Some).ok_or(QueueError::InvalidHeader { header, expected })
     })
+}
+
+/// Returns the values of the headers of this name. Like a broker, ignores empty ones.
+fn values<'a>(record: &'a Record, header: &'static str) -> impl Iterator<Item = &'a [u8]> {
+    let named = record.headers.iter().filter(move |(key, _)| key == header);
+    named.filter_map(|(_, value)| value.as_deref()).filter(|value| !value.is_empty())
 }

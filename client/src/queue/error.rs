@@ -81,16 +81,16 @@ pub enum QueueError {
     },
     /// Retention would delete the task before it is due.
     #[error(
-        "the task is delayed by {}, but it is kept for only {}; raise the queue's retention_hold_ms or the topic's \
-         retention_ms",
-        rounded(*.delay),
+        "the delay is {} too long: the task is kept for only {}; raise the topic's retention_ms, or the queue's \
+         retention_hold_ms and, if it is set, the topic's queue_hold_max_ms",
+        rounded(.delay.saturating_sub(*.max)),
         rounded(*.max)
     )]
     #[non_exhaustive]
     DelayBeyondRetention {
         /// The requested delay.
         delay: Duration,
-        /// The topic's `retention_ms` plus the queue's `retention_hold_ms`.
+        /// The topic's `retention_ms` plus the queue's `retention_hold_ms`, as limited by `queue_hold_max_ms`.
         max: Duration,
     },
     /// The queue's `ttl_ms`, which counts from the append, would end before the task is due.
@@ -117,6 +117,17 @@ pub enum QueueError {
         header: &'static str,
         /// A description of the valid values.
         expected: &'static str,
+    },
+    /// The consumer has closed, and the brokers have not confirmed all of its accepts, retries and rejections.
+    #[error(
+        "the brokers did not confirm {count} {}; the queue may deliver {} again",
+        if *.count == 1 { "outcome" } else { "outcomes" },
+        if *.count == 1 { "its record" } else { "their records" }
+    )]
+    #[non_exhaustive]
+    Unconfirmed {
+        /// The number of these outcomes.
+        count: usize,
     },
     /// A rate is too low, or not a number.
     #[error("the rate must be a positive number of records per second, and at least one record per day")]
@@ -184,6 +195,7 @@ impl QueueError {
             | Self::DelayBeyondTtl { .. }
             | Self::ExpiredWhenDue
             | Self::InvalidHeader { .. }
+            | Self::Unconfirmed { .. }
             | Self::InvalidRate
             | Self::ForeignTask { .. }
             | Self::TaskFailed { .. } => false,

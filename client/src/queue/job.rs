@@ -51,7 +51,8 @@ impl Job {
     }
 
     /// Accepts the record like [`Job::accept`], but does not wait for the broker's confirmation. If accepting fails,
-    /// the record is delivered again.
+    /// the record is delivered again. [`QueueConsumer::close_checked`](crate::QueueConsumer::close_checked) reports the
+    /// accepts that are unconfirmed at the end.
     pub fn accept_nowait(mut self) {
         self.send(ACCEPT, Reply::None);
     }

@@ -1,6 +1,7 @@
 //! The background task of a queue consumer.
 //!
 //! - `held` (tracks records and outcomes) and `credit` (splits the prefetch among brokers) are I/O-free state machines
+//! - `suspects` holds back the records that may crash the application, so that they run one at a time
 //! - `task`, `streams` and `liveness` do the I/O; `command` is what jobs and the consumer send to the task
 
 pub(super) mod command;
@@ -10,4 +11,5 @@ mod held;
 mod held_tests;
 mod liveness;
 mod streams;
+mod suspects;
 pub(super) mod task;

@@ -36,8 +36,9 @@ impl Queue {
     ///
     /// # Errors
     /// If the record is not stored, or its outcome is unknown. A record that the queue could never deliver is not
-    /// stored: one that expires before it is due, is delayed beyond retention, or has an invalid delivery header. A
-    /// limit that was lowered after the queue was opened may be missed.
+    /// stored: one that expires before it is due, is delayed beyond retention, has an invalid delivery header, or is
+    /// reserved for another queue. The check ignores the queue's filter, and may miss that the queue was deleted, or a
+    /// limit was lowered, after the queue was opened.
     pub async fn submit(&self, record: Record) -> Result<Task, QueueError> {
         self.check_task(&record).await?;
         let stored = self.send(record).await?.await?;

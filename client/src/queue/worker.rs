@@ -89,10 +89,10 @@ impl Worker {
     }
 
     /// Runs like [`Worker::run`] until `shutdown` resolves. Then releases the prefetched records, and waits for the
-    /// running handlers and their settlements.
+    /// running handlers, and up to 10 s for the brokers to confirm their outcomes.
     ///
     /// # Errors
-    /// See [`Worker::run`].
+    /// [`QueueError::Unconfirmed`] if the last outcomes may not be stored, or an error of [`Worker::run`].
     pub async fn run_until<F, R, T>(self, shutdown: impl Future<Output = ()>, handle: F) -> Result<(), QueueError>
     where
         F: Fn(JobContext) -> R,
@@ -130,8 +130,7 @@ impl Worker {
         };
         consumer.stop();
         while running.join_next().await.is_some() {}
-        consumer.close().await;
-        ended
+        ended.and(consumer.close_checked().await)
     }
 }
 

@@ -4,6 +4,7 @@ mod exec;
 mod guard;
 mod intake;
 mod process;
+mod session;
 
 use std::time::Duration;
 
@@ -39,7 +40,10 @@ const WRITTEN_TOGETHER: usize = 1_000;
 ///
 /// If a record is cancelled or its lock is lost, your command gets SIGTERM, and SIGKILL 5 seconds later. If tidelog
 /// itself gets SIGINT, SIGTERM or SIGHUP, it lets running commands finish; a second SIGINT or SIGTERM kills them. If
-/// tidelog is killed or crashes, running commands get SIGKILL. All signals go to the command's process group.
+/// tidelog is killed or crashes, running commands get SIGKILL. All signals also go to the command's children, and
+/// those that a failed command leaves behind get SIGKILL.
+///
+/// At its end, tidelog waits up to 10 seconds for the brokers to confirm the last outcomes, and fails if they do not.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Exit codes of the command:
   0           accept: the record is processed
@@ -114,7 +118,7 @@ impl Consume {
             self.exec.as_ref().map(|_| Guard::start(self.jobs)).transpose().map_err(QueueCommandError::NoShell)?;
         let consumer = queue.consumer().client_id(&self.client_id).prefetch(self.prefetch()).build();
         let mut intake = Intake::new(consumer, interrupt, self.count, self.idle_timeout, self.rate)?;
-        let ended = if let Some((command, guard)) = self.exec.as_ref().zip(guard.as_ref()) {
+        if let Some((command, guard)) = self.exec.as_ref().zip(guard.as_ref()) {
             let exec = Exec {
                 queue: &self.queue,
                 command,
@@ -123,15 +127,14 @@ impl Consume {
                 is_json: output == OutputFormat::Json,
                 guard,
             };
-            exec.run(&mut intake, self.jobs, &mut Output::new(output)).await
+            exec.run(intake, self.jobs, &mut Output::new(output)).await
         } else {
-            tokio::select! {
+            let ended = tokio::select! {
                 ended = write(&mut intake, RecordOutput::new(format)) => ended,
                 () = closed() => Ok(()),
-            }
-        };
-        intake.close().await;
-        ended
+            };
+            ended.and(intake.close().await)
+        }
     }
 
     /// Returns how many records this member may hold at once. The default is kept low, because other members cannot

@@ -105,7 +105,9 @@ fn a_task_that_can_never_run_is_rejected() {
     let broker = Broker::with_queue("", "--priority");
     broker.done("queue create brief --topic orders --ttl 1m");
     for (arguments, message) in [
-        ("emails --delay 30d", "kept for only 14 days; raise the queue's retention_hold_ms"),
+        ("emails --delay 30d", "16 days too long: the task is kept for only 14 days; raise"),
+        ("emails --delay 337h", "the topic's queue_hold_max_ms"),
+        ("emails -H tidelog-only-for-queue:brief", "must be the name of the queue"),
         ("brief --delay 1h", "raise the queue's ttl_ms"),
         ("brief -H tidelog-deliver-at:4000000000000 --wait", "the maximum is 3650"),
         ("emails --at 2020-01-01T00:00:00Z --ttl 1h", "would expire"),

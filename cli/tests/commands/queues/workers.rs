@@ -8,6 +8,9 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::broker::Broker;
 use crate::process::{Process, poll};
 
+/// A script that reports if it is not stopped.
+const SURVIVOR: &str = "echo started; sleep 20; echo survived";
+
 /// Starts a worker that runs each record as a script. `signals` is an option of `env` that sets how it treats signals.
 fn worker(broker: &Broker, signals: &str) -> Process {
     let (plain, mut command) = (broker.command("queue consume emails -j 2 --exec sh"), Command::new("env"));
@@ -26,12 +29,56 @@ fn commands_and_their_children_end_with_a_killed_worker() {
     let broker = Broker::with_queue("", "");
     let mut worker = worker(&broker, "--default-signal=HUP");
     let mut lines = worker.lines();
-    for _ in 0..2 {
-        broker.done("queue submit emails -v 'trap \"\" TERM; (echo started; sleep 20; echo survived) & wait'");
+    // `timeout` moves its command to a process group of its own.
+    for script in [format!("trap \"\" TERM; ({SURVIVOR}) & wait"), format!("timeout 60 sh -c \"{SURVIVOR}\"; true")] {
+        broker.done(&format!("queue submit emails -v '{script}'"));
         assert_eq!(lines.next().unwrap(), "started");
     }
     kill_process_group(Pid::from_child(&worker.0), Signal::KILL).unwrap();
     assert_eq!(lines.next(), None);
+}
+
+#[test]
+fn children_in_other_process_groups_end_with_a_cancelled_or_failed_command() {
+    let broker = Broker::with_queue("", "--attempts 1");
+    let mut worker = worker(&broker, "--default-signal=HUP");
+    let mut lines = worker.lines();
+    for (rest, state) in [("; true", "cancelled"), ("& exit 75", "dead")] {
+        let id = broker.done(&format!("queue submit emails -v 'timeout 60 sh -c \"{SURVIVOR}\" {rest}'"));
+        assert_eq!(lines.next().unwrap(), "started");
+        if state == "cancelled" {
+            broker.done(&format!("queue cancel {id}"));
+        }
+        poll("the task ends", || (broker.task(&id)["state"] == state).then_some(()));
+    }
+    worker.signal(Signal::TERM);
+    assert_eq!((worker.wait(), lines.next()), (0, None));
+}
+
+/// Regression test: without `--exec`, the worker reported success; with it, the worker waited for the broker forever.
+#[test]
+fn a_worker_that_ends_during_an_outage_fails_with_the_number_of_unconfirmed_outcomes() {
+    let broker = Broker::with_queue("", "");
+    broker.done("queue create plain --topic orders");
+    let go = broker.path("go");
+    // The record fills the pipe, so the plain worker cannot accept it before the test reads on.
+    broker.done(&format!(
+        "queue submit plain --file {}",
+        broker.file("value", format!("first\n{}", "x".repeat(500_000)))
+    ));
+    let script = format!("echo first; until [ -e {go} ]; do sleep 0.02; done");
+    let lines = [format!("queue consume emails --exec '{script}'"), "queue consume plain".to_owned()];
+    let mut workers = lines.map(|line| broker.spawn(&line));
+    let mut outputs = workers.each_mut().map(Process::lines);
+    assert!(outputs.iter_mut().all(|lines| lines.next().unwrap() == "first"));
+    let (_, _dir) = broker.end(Signal::KILL);
+    std::fs::write(go, "").unwrap();
+    workers.iter().for_each(|worker| worker.signal(Signal::TERM));
+    assert!(outputs[1].next().is_some());
+    for worker in &mut workers {
+        let (code, errors) = (worker.wait(), worker.errors());
+        assert!(code == 1 && errors.contains("the brokers did not confirm 1 outcome;"), "{code}: {errors}");
+    }
 }
 
 #[test]
@@ -64,7 +111,26 @@ fn a_record_that_crashes_its_worker_takes_no_prefetched_record_with_it() {
     broker.produce("orders -p 0", "kill -9 $WORKER\ntrue\n");
     broker.produce("orders -p 1", "true\n");
     broker.produce("orders -p 2", "true\n");
-    let start = || broker.spawn("queue consume emails --prefetch 4 --exec 'WORKER=$PPID sh'");
+    only_the_first_record_dies(&broker, "--prefetch 4");
+}
+
+/// Regression test: each partition had a suspect running at every crash, and all of them were charged.
+#[test]
+fn a_record_that_crashes_its_worker_takes_no_running_record_of_another_partition_with_it() {
+    let broker = Broker::with("");
+    broker.done("topic create orders -p 4");
+    broker.done("queue create emails --topic orders --attempts 2 --backoff 0 -c reconnect_timeout_ms=0");
+    broker.produce("orders -p 0", "sleep 0.2; kill -9 $WORKER\n");
+    for partition in 1..4 {
+        broker.produce(&format!("orders -p {partition}"), "sleep 1\n");
+    }
+    only_the_first_record_dies(&broker, "-j 4");
+}
+
+/// Restarts a worker until the four records of the queue are settled.
+#[track_caller]
+fn only_the_first_record_dies(broker: &Broker, flags: &str) {
+    let start = || broker.spawn(&format!("queue consume emails {flags} --exec 'WORKER=$PPID sh'"));
     let mut worker = start();
     let counts = poll("all records are settled", || {
         if worker.0.try_wait().unwrap().is_some() {

@@ -17,9 +17,8 @@ pub(crate) enum Command {
     SettleAll(Vec<Settlement>),
     /// Stops new deliveries by taking back the flow control credit from all brokers.
     Stop,
-    /// Leaves the queue once the brokers have answered all settlements. The enclosed sender is then dropped, which
-    /// wakes the caller of `close`.
-    Close(oneshot::Sender<()>),
+    /// Leaves the queue once the brokers have answered all settlements.
+    Close,
 }
 
 /// A request to settle one delivered record, or to renew its lock.
@@ -46,6 +45,13 @@ pub(crate) struct BatchReply {
     first_error: Option<SettleError>,
     /// Sends the combined result to the caller; `None` once the result is sent.
     sender: Option<Sender>,
+}
+
+impl Settlement {
+    /// Checks whether this reports work that is repeated if it is not stored. A lost renewal or release costs only time.
+    pub(super) const fn is_verdict(&self) -> bool {
+        !matches!(self.outcome, Outcome::Renew(_) | Outcome::Release(_))
+    }
 }
 
 impl BatchReply {

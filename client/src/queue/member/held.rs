@@ -38,6 +38,9 @@ pub(super) struct Held {
     last_sequence: u64,
     /// For each partition, the highest lock ID seen so far and the broker that issued it.
     newest: BTreeMap<u32, (u64, BrokerId)>,
+    /// The number of refused outcomes whose answer the application did not ask for. `None` until the consumer stops,
+    /// because an occasional lost lock in a long run is no failure of its shutdown.
+    refused: Option<usize>,
 }
 
 impl Held {
@@ -49,6 +52,21 @@ impl Held {
     /// Checks whether all settlements are answered.
     pub(super) fn is_settled(&self) -> bool {
         self.unsent.is_empty() && self.sent.is_empty()
+    }
+
+    /// Checks whether a delivery is unsettled, or its settlement is unanswered.
+    pub(super) fn contains(&self, id: DeliveryId) -> bool {
+        self.jobs.contains_key(&id) || self.unanswered().any(|settlement| settlement.id == id)
+    }
+
+    /// Starts to count refused outcomes for [`Held::unconfirmed`].
+    pub(super) fn count_refusals(&mut self) {
+        self.refused.get_or_insert(0);
+    }
+
+    /// Returns the number of accepts, retries and rejections that are unanswered, or count as refused.
+    pub(super) fn unconfirmed(&self) -> usize {
+        self.unanswered().filter(|settlement| settlement.is_verdict()).count() + self.refused.unwrap_or(0)
     }
 
     /// Checks whether any settlement message sent to `broker` is still unanswered.
@@ -174,6 +192,8 @@ impl Held {
                 }
                 Some(error) => {
                     self.interrupt(id, Interruption::Revoked);
+                    let is_unnoticed = settlement.is_verdict() && matches!(settlement.reply, Reply::None);
+                    self.refused = self.refused.map(|count| count + usize::from(is_unnoticed));
                     settlement.reply.send(Err(SettleError::Refused(error)));
                 }
             }
@@ -185,6 +205,10 @@ impl Held {
     pub(super) fn lose_stream(&mut self, broker: BrokerId) {
         let lost: Vec<_> = self.sent.extract_if(.., |(to, _), _| *to == broker).flat_map(|(_, sent)| sent).collect();
         lost.into_iter().for_each(|settlement| self.resend(settlement));
+    }
+
+    fn unanswered(&self) -> impl Iterator<Item = &Settlement> {
+        self.unsent.iter().chain(self.sent.values().flatten())
     }
 
     fn resend(&mut self, settlement: Settlement) {

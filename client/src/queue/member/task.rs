@@ -12,13 +12,14 @@ use std::time::Duration;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::consume_request::Step;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::command::Command;
 use super::credit::Credits;
 use super::held::Held;
 use super::streams::{EVENTS_MAX, Event, Streams};
+use super::suspects::Suspects;
 use crate::CallError;
 use crate::queue::definition::Queue;
 use crate::queue::error::QueueError;
@@ -73,6 +74,7 @@ pub(crate) struct MemberTask {
     streams: Streams,
     credits: Credits,
     held: Held,
+    suspects: Suspects,
     topic_id: Option<TopicId>,
     /// The last known leader of each partition.
     routes: Vec<Option<(BrokerId, LeaderEpoch)>>,
@@ -85,8 +87,6 @@ pub(crate) struct MemberTask {
     retries: BTreeMap<Timer, (u32, Instant)>,
     is_stopped: bool,
     is_closing: bool,
-    /// Dropped together with this task, which tells the caller of `close` that the task has ended.
-    closed: Option<oneshot::Sender<()>>,
 }
 
 impl MemberTask {
@@ -104,6 +104,7 @@ impl MemberTask {
             deliveries,
             credits: Credits::default(),
             held: Held::default(),
+            suspects: Suspects::default(),
             topic_id: None,
             routes: Vec::new(),
             leaders: BTreeSet::new(),
@@ -112,22 +113,24 @@ impl MemberTask {
             retries: BTreeMap::new(),
             is_stopped: false,
             is_closing: false,
-            closed: None,
         }
     }
 
-    /// Runs until the consumer is closed or dropped, or the queue is gone.
-    pub(crate) async fn run(mut self, commands: mpsc::UnboundedReceiver<Command>) {
+    /// Runs until the consumer is closed or dropped, or the queue is gone. Returns the result of closing it.
+    pub(crate) async fn run(mut self, commands: mpsc::UnboundedReceiver<Command>) -> Result<(), QueueError> {
         let served = self.serve(commands).await;
+        let count = self.held.unconfirmed();
         // Dropping the old `Held` marks the remaining jobs as revoked. Do that before leaving, because the brokers then
         // pass the records to other consumers.
         self.held = Held::default();
-        if let Err(error) = served {
+        if let Err(error) = &served {
             // Sending fails only if the application has stopped or dropped the consumer, so the failure is ignored.
-            drop(self.deliveries.send(Err(error)));
+            drop(self.deliveries.send(Err(error.clone())));
         }
         // A timeout can be ignored: the brokers then handle this consumer like one whose connection was lost.
         let _ = timeout(LEAVE_TIMEOUT, self.streams.leave()).await;
+        served?;
+        if count == 0 { Ok(()) } else { Err(QueueError::Unconfirmed { count }) }
     }
 
     async fn serve(&mut self, mut commands: mpsc::UnboundedReceiver<Command>) -> Result<(), QueueError> {
@@ -139,6 +142,7 @@ impl MemberTask {
         }
         self.follow_metadata()?;
         loop {
+            self.pass_suspect();
             self.send();
             if self.is_closing && (self.held.is_settled() || !self.timers.contains_key(&Timer::Close)) {
                 return Ok(());
@@ -172,18 +176,27 @@ impl MemberTask {
         match command {
             Some(Command::Settle(settlement)) => self.held.settle(settlement),
             Some(Command::SettleAll(all)) => all.into_iter().for_each(|settlement| self.held.settle(settlement)),
-            Some(Command::Stop) => self.is_stopped = true,
-            Some(Command::Close(closed)) => {
-                self.closed = Some(closed);
-                self.start_closing();
+            Some(Command::Stop) => {
+                self.is_stopped = true;
+                self.held.count_refusals();
             }
-            None => self.start_closing(),
+            Some(Command::Close) | None => self.start_closing(),
         }
     }
 
     fn start_closing(&mut self) {
         self.is_closing = true;
         self.start_timer(Timer::Close, CLOSE_TIMEOUT);
+    }
+
+    /// Passes the next suspect to the consumer, if it is its turn.
+    fn pass_suspect(&mut self) {
+        if self.is_stopped {
+            self.suspects.release();
+        } else if let Some(job) = self.suspects.take_due(&self.held) {
+            // Sending fails if the consumer is stopped. The job is then dropped, which releases its record.
+            drop(self.deliveries.send(Ok(vec![job])));
+        }
     }
 
     /// Sends the pending settlements, and then grants the brokers credit for the part of the prefetch that is now free.
@@ -302,7 +315,11 @@ impl MemberTask {
 
     fn take_message(&mut self, broker: BrokerId, message: v1::ConsumeResponse) {
         self.credits.receive(broker, &message);
-        let jobs = self.take_records(broker, message.records);
+        let mut jobs = self.take_records(broker, message.records);
+        // Without renewals, the lock of a waiting suspect would expire.
+        if self.settings.auto_renew {
+            self.suspects.hold_back(&mut jobs);
+        }
         for (records, why) in [(message.revoked, Interruption::Revoked), (message.cancelled, Interruption::Cancelled)] {
             for v1::RevokedRecord { partition, offset, lock_id } in records {
                 self.held.interrupt(DeliveryId { partition, offset, lock_id }, why);

@@ -2,7 +2,8 @@
 //!
 //! If a member is lost or stops renewing, any of its records may be the cause, and it may not have started some of
 //! them. So the records are released, and no attempt is counted. A record that was released this way several times is a
-//! *suspect*. A partition delivers one suspect at a time, and a further loss counts against that suspect.
+//! *suspect*. A partition delivers one suspect at a time, and a further loss counts against that suspect. A member
+//! that reports starts runs one suspect at a time, so the suspects of other partitions and brokers are not charged.
 //!
 //! Suspicion is not replicated. A new leader starts again, and `RELEASES_FREE` bounds the repetitions.
 
@@ -72,6 +73,8 @@ impl Dispatcher {
     /// Ends the deliveries of a member that did not reconnect in time. `holds_one` says that the member holds a single
     /// record in all partitions that this broker leads.
     pub(crate) fn fail_all(&mut self, holder: &Holder, holds_one: bool, now: Now) {
+        // A member that reports starts may run further records from other brokers.
+        let holds_one = holds_one && !holder.reports_starts;
         // Judge all records first: ending the delivery of one suspect changes which one is current.
         let judged = self.held_by(holder).into_iter().map(|offset| (offset, holds_one || self.is_suspect(offset)));
         for (offset, is_singled_out) in judged.collect::<Vec<_>>() {

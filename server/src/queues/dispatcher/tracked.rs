@@ -40,7 +40,7 @@ pub(crate) struct Holder {
     pub(crate) member_id: Arc<str>,
     pub(crate) client_id: String,
     /// Whether the member reports when it starts a record. Otherwise a record counts as started once it is delivered.
-    reports_starts: bool,
+    pub(super) reports_starts: bool,
     /// The total size of the records that the member holds. Atomic because each partition's dispatcher updates it.
     bytes: AtomicUsize,
 }

@@ -106,3 +106,23 @@ async fn a_worker_survives_a_hung_handler_and_a_panic_before_the_future() {
     reaches(&submit(&queue, Record::task("panic")).await, RecordState::Dead).await;
     assert_eq!(queue.request(Record::task("2"), PATIENCE).await, Ok("4".into()));
 }
+
+/// Regression test: the worker reported a clean shutdown although its accept was never stored.
+#[tokio::test]
+async fn a_shutdown_fails_if_outcomes_are_not_confirmed() {
+    let (running, _client, queue) = start(&[]).await;
+    submit(&queue, Record::task("a")).await;
+    let ((report, mut started), may_end) = (mpsc::channel(1), Arc::new(Semaphore::new(0)));
+    let outage = async {
+        started.recv().await;
+        running.stop().await;
+        may_end.add_permits(1);
+    };
+    let handle = |_| {
+        report.try_send(()).unwrap();
+        let may_end = Arc::clone(&may_end);
+        async move { may_end.acquire().await.map(drop).map_err(Failure::retry) }
+    };
+    let ended = queue.worker().run_until(outage, handle).await;
+    assert!(matches!(ended, Err(QueueError::Unconfirmed { count: 1, .. })), "{ended:?}");
+}

@@ -5,8 +5,9 @@ use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::Stdio;
 
-use futures_util::StreamExt as _;
+use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::json;
 use tidelog_client::{Interruption, Job, SettleError, TaskId};
 use tidelog_proto::queue::RESULT_BYTES_MAX;
@@ -15,6 +16,7 @@ use tokio::process::Command;
 use super::guard::Guard;
 use super::intake::Intake;
 use super::process::{self, Exit};
+use super::session;
 use crate::commands::queue::task::task_id;
 use crate::error::{CommandError, QueueCommandError};
 use crate::records::output_format::OutputRecord;
@@ -67,22 +69,45 @@ struct Report {
     settled: Result<(), SettleError>,
 }
 
+/// An outcome that is sent, and waits for the broker's answer.
+struct Settling(LocalBoxFuture<'static, Report>);
+
+impl Settling {
+    /// Polls `settle` once, so that the consumer has the outcome before it can be closed.
+    fn start(settle: impl Future<Output = Report> + 'static) -> Self {
+        let mut settle = settle.boxed_local();
+        Self((&mut settle).now_or_never().map_or(settle, |report| std::future::ready(report).boxed_local()))
+    }
+}
+
 impl Exec<'_> {
-    /// Runs the command for each record, at most `at_once` at the same time. Returns after all commands have ended.
+    /// Runs the command for each record, at most `at_once` at the same time. After all commands have ended, closes the
+    /// intake.
     pub(super) async fn run(
         &self,
-        intake: &mut Intake,
+        mut intake: Intake,
         at_once: usize,
         output: &mut Output,
     ) -> Result<(), CommandError> {
-        let mut running = FuturesUnordered::new();
+        let (mut running, mut settling) = (FuturesUnordered::new(), FuturesUnordered::new());
         let (mut is_ending, mut failure) = (false, None);
         while !is_ending || !running.is_empty() {
-            let (is_idle, has_room) = (running.is_empty(), running.len() < at_once);
+            let busy = running.len() + settling.len();
+            let next = async {
+                if busy < at_once {
+                    return intake.next(busy == 0).await;
+                }
+                intake.ended().await;
+                Ok(None)
+            };
             let step = tokio::select! {
                 biased;
-                Some(report) = running.next() => write(report, output),
-                next = intake.next(is_idle), if has_room && !is_ending => next.map(|job| match job {
+                Some(report) = settling.next() => write(report, output),
+                Some(Settling(report)) = running.next() => {
+                    settling.push(report);
+                    Ok(())
+                }
+                next = next, if !is_ending => next.map(|job| match job {
                     Some(job) => running.push(self.process(job)),
                     None => is_ending = true,
                 }),
@@ -90,10 +115,15 @@ impl Exec<'_> {
             failure = failure.or(step.err());
             is_ending |= failure.is_some() || output.is_closed();
         }
-        failure.map_or(Ok(()), Err)
+        // Closing limits the wait for the remaining answers, which would otherwise last as long as an outage.
+        let closed = intake.close().await;
+        while let Some(report) = settling.next().await {
+            failure = failure.or(write(report, output).err());
+        }
+        failure.map_or(closed, Err)
     }
 
-    async fn process(&self, job: Job) -> Report {
+    async fn process(&self, job: Job) -> Settling {
         let (task, attempt) = (task_id(self.queue, job.record()), job.attempt());
         let mut formatted = Vec::new();
         self.input.iter().for_each(|format| format.write(job.record(), &mut formatted));
@@ -105,21 +135,24 @@ impl Exec<'_> {
             (Ok(None), _) => (Verdict::Revoked, "the lock is lost, so the command was stopped".to_owned()),
             (Err(error), _) => (Verdict::NotRun, error.to_string()),
         };
-        let settled = match (verdict, ended) {
-            (Verdict::Accepted, Ok(Some(exit))) if self.stores_result => job.accept_with(exit.stdout).await,
-            (Verdict::Accepted, _) => job.accept().await,
-            (Verdict::Failed, _) => job.retry(&reason).await,
-            (Verdict::Rejected, _) => job.reject(&reason).await,
-            (Verdict::Released | Verdict::NotRun | Verdict::Cancelled, _) => job.release().await,
-            (Verdict::Revoked, _) => Ok(()),
-        };
-        Report { task, attempt, verdict, reason, settled }
+        let result = ended.ok().flatten().filter(|_| self.stores_result).map(|exit| exit.stdout);
+        Settling::start(async move {
+            let settled = match (verdict, result) {
+                (Verdict::Accepted, Some(result)) => job.accept_with(result).await,
+                (Verdict::Accepted, None) => job.accept().await,
+                (Verdict::Failed, _) => job.retry(&reason).await,
+                (Verdict::Rejected, _) => job.reject(&reason).await,
+                (Verdict::Released | Verdict::NotRun | Verdict::Cancelled, _) => job.release().await,
+                (Verdict::Revoked, _) => Ok(()),
+            };
+            Report { task, attempt, verdict, reason, settled }
+        })
     }
 
     fn command(&self, task: &TaskId, job: &Job) -> Command {
         let record = job.record();
         let key = record.key.as_deref().unwrap_or_default();
-        let mut command = process::shell(self.command);
+        let mut command = session::shell(self.command, self.guard.group());
         command
             .env("TIDELOG_QUEUE", self.queue)
             .env("TIDELOG_TASK", task.to_string())
@@ -184,7 +217,8 @@ fn write(Report { task, attempt, verdict, reason, settled }: Report, output: &mu
         output.line("", || object)?;
         output.flush()?;
     } else if let Err(error) = settled {
-        note(format_args!("task {task}, attempt {attempt}: the outcome ({outcome}) is not stored: {error}"));
+        let state = if error == SettleError::Closed { "confirmed" } else { "stored" };
+        note(format_args!("task {task}, attempt {attempt}: the outcome ({outcome}) is not {state}: {error}"));
     } else if ![Verdict::Accepted, Verdict::NotRun].contains(&verdict) {
         note(format_args!("task {task}, attempt {attempt}: {outcome} ({})", printable(&reason)));
     }

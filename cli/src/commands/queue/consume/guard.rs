@@ -1,8 +1,9 @@
 //! Kills the running commands when tidelog ends, even if it is killed or crashes. Their locks are no longer renewed, so
 //! they would run next to their own repetitions.
 //!
-//! The guard is a shell that reads the process groups of the commands from a pipe. Only tidelog holds the other end, so
-//! the input ends exactly when tidelog does. The shell then kills the groups that are still listed.
+//! The guard is a shell that reads the process IDs of the commands from a pipe. Only tidelog holds the other end, so
+//! the input ends exactly when tidelog does. The shell then kills the commands that are still listed, with their
+//! process groups and sessions.
 
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
@@ -11,25 +12,32 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::process::Pid;
 
-/// Each line of input is the number of a slot, followed by a process group, or by nothing if the slot is free again.
-/// The argument is the number of slots.
+/// Each line of input is the number of a slot, followed by the ID of a command, or by nothing if the slot is free again.
+/// The argument is the number of slots. In `/proc/PID/stat`, the group and the session are the third and fourth fields
+/// after the name, which may contain line breaks.
 const SCRIPT: &str = r#"trap '' HUP INT QUIT TERM
-while read -r slot group; do eval "group_$slot=\$group"; done
-slot=0
+while read -r slot leader; do eval "leader_$slot=\$leader"; done
+slot=0 leaders=
 while [ $slot -lt $1 ]; do
-    eval "group=\$group_$slot"
-    [ -z "$group" ] || kill -s KILL -- "-$group"
+    eval "leader=\$leader_$slot"
+    [ -z "$leader" ] || { kill -s KILL -- "$leader" "-$leader"; leaders="$leaders $leader"; }
     slot=$((slot + 1))
+done
+[ -z "$leaders" ] || for stat in /proc/[0-9]*/stat; do
+    last=
+    while read -r line; do last=$line; done <"$stat"
+    set -- ${last##*)}
+    case "$leaders " in *" $4 "*) kill -s KILL -- "-$3" ;; esac
 done"#;
 
-/// The shell that kills the watched process groups once this value is dropped, or the process ends.
+/// The shell that kills the watched commands once this value is dropped, or the process ends.
 #[derive(Debug)]
 pub(super) struct Guard {
     shell: Child,
     free_slots: Mutex<Vec<usize>>,
 }
 
-/// Keeps a process group listed with the guard until it is dropped.
+/// Keeps a command listed with the guard until it is dropped.
 #[derive(Debug)]
 pub(super) struct Watch<'a> {
     guard: &'a Guard,
@@ -37,7 +45,7 @@ pub(super) struct Watch<'a> {
 }
 
 impl Guard {
-    /// Starts a guard for at most `slots` process groups at a time.
+    /// Starts a guard for at most `slots` commands at a time.
     pub(super) fn start(slots: usize) -> io::Result<Self> {
         let mut command = Command::new("sh");
         // An empty environment cannot fill a slot. A process group of its own keeps the guard alive when a terminal or
@@ -48,11 +56,16 @@ impl Guard {
         Ok(Self { shell, free_slots: Mutex::new((0..slots).collect()) })
     }
 
-    /// Lists a process group. Fails if the guard has been killed.
-    pub(super) fn watch(&self, group: Pid) -> io::Result<Watch<'_>> {
+    /// Returns the process group of the guard, which receives no signals from a terminal.
+    pub(super) fn group(&self) -> Pid {
+        Pid::from_child(&self.shell)
+    }
+
+    /// Lists a command by the leader of its session. Fails if the guard has been killed.
+    pub(super) fn watch(&self, leader: Pid) -> io::Result<Watch<'_>> {
         let slot = self.free_slots().pop().ok_or_else(|| io::Error::other("too many commands are running"))?;
         let watch = Watch { guard: self, slot };
-        self.send(&format!("{slot} {}\n", group.as_raw_nonzero())).map(|()| watch)
+        self.send(&format!("{slot} {}\n", leader.as_raw_nonzero())).map(|()| watch)
     }
 
     fn send(&self, line: &str) -> io::Result<()> {

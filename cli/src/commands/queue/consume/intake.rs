@@ -69,8 +69,7 @@ impl Intake {
         };
         let job = tokio::select! {
             biased;
-            () = self.interrupt.asked() => None,
-            Some(_) = OptionFuture::from(self.hangups.as_mut().map(Signal::recv)) => None,
+            () = signalled(&mut self.interrupt, self.hangups.as_mut()) => None,
             job = next => job,
         };
         self.left = self.left.map(|left| left - 1);
@@ -78,9 +77,24 @@ impl Intake {
         Ok(job.transpose()?)
     }
 
-    /// Sends the pending acknowledgements, releases prefetched records and leaves the queue.
-    pub(super) async fn close(self) {
-        self.consumer.close().await;
+    /// Waits until the command must end, without taking a record.
+    pub(super) async fn ended(&mut self) {
+        if self.left != Some(0) {
+            signalled(&mut self.interrupt, self.hangups.as_mut()).await;
+        }
+    }
+
+    /// Sends the pending outcomes, releases prefetched records and leaves the queue. Fails if the brokers do not
+    /// confirm the outcomes in time.
+    pub(super) async fn close(self) -> Result<(), CommandError> {
+        Ok(self.consumer.close_checked().await?)
+    }
+}
+
+async fn signalled(interrupt: &mut Interrupt, hangups: Option<&mut Signal>) {
+    tokio::select! {
+        () = interrupt.asked() => {}
+        Some(_) = OptionFuture::from(hangups.map(Signal::recv)) => {}
     }
 }
 

@@ -1,18 +1,18 @@
-//! Runs a shell command in its own process group. This lets tidelog signal the command together with its children, and
-//! keeps Ctrl-C at the terminal from reaching them.
+//! Runs a shell command, and stops it together with its children.
 
 use std::io::{self, Write as _};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use futures_util::future::maybe_done;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal};
 use tidelog_proto::queue::RESULT_BYTES_MAX;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::guard::Guard;
+use super::session::signal;
 
 /// The time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,26 +35,18 @@ pub(super) struct Exit {
     pub(super) last_error: Option<String>,
 }
 
-/// Returns a command that runs `script` in a shell, for [`run`]. The shell first waits for a line of input, so that the
-/// script never runs before the guard knows its process group.
-pub(super) fn shell(script: &str) -> Command {
-    let mut command = Command::new("sh");
-    command.args(["-c", r#"read -r _ && exec sh -c "$0""#, script]);
-    command
-}
-
-/// Runs a command with `input` on its standard input, and forwards its standard error. If `stop` completes first,
-/// terminates the command, waits for it to exit, and returns `None`.
+/// Runs a [shell](super::session::shell) with `input` on its standard input, and forwards its standard error. If `stop`
+/// completes first, terminates the command, waits for it to exit, and returns `None`.
 pub(super) async fn run(
     guard: &Guard,
     mut command: Command,
     input: &[u8],
     stop: impl Future,
 ) -> io::Result<Option<Exit>> {
-    let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).process_group(0).spawn()?;
-    let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
-    let group = group.ok_or_else(|| io::Error::other("the process has no ID"))?;
-    let watch = guard.watch(group)?;
+    let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let leader = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+    let leader = leader.ok_or_else(|| io::Error::other("the process has no ID"))?;
+    let watch = guard.watch(leader)?;
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let (mut result, mut errors) = (Vec::new(), Vec::new());
     let status = {
@@ -80,10 +72,17 @@ pub(super) async fn run(
             _ = stop => None,
             never = async { pipes.as_mut().await; std::future::pending().await } => never,
         };
-        if status.is_some() {
+        if let Some(status) = &status {
             _ = timeout(DRAIN_TIMEOUT, pipes).await;
+            // The children of a failed command would run next to its retry.
+            if !status.as_ref().is_ok_and(ExitStatus::success) {
+                signal(leader, Signal::KILL);
+            }
         } else {
-            signal(group, Signal::TERM);
+            if !signal(leader, Signal::TERM) {
+                // The process has not reached its session yet, so the script has not started.
+                drop(child.start_kill());
+            }
             // The shell may exit before its children do. The children keep the pipes open, so also wait for the
             // pipes to close.
             drop(
@@ -93,7 +92,7 @@ pub(super) async fn run(
                 })
                 .await,
             );
-            signal(group, Signal::KILL);
+            signal(leader, Signal::KILL);
             drop(child.wait().await);
         }
         status
@@ -102,11 +101,6 @@ pub(super) async fn run(
     let errors = String::from_utf8_lossy(&errors);
     let last_error = errors.rsplit(['\n', '\r']).map(str::trim).find(|line| !line.is_empty()).map(str::to_owned);
     Ok(status.transpose()?.map(|status| Exit { status, stdout: result, last_error }))
-}
-
-fn signal(group: Pid, signal: Signal) {
-    // Ignore the error, which means that all processes of the group have already exited.
-    _ = kill_process_group(group, signal);
 }
 
 /// Reads a pipe to its end.

@@ -67,6 +67,18 @@ fn a_member_that_reports_starts_fails_only_the_records_that_it_has_started() {
     }
 }
 
+/// Regression test: a long job was charged for every crash that a record from another broker caused.
+#[test]
+fn a_started_record_is_not_charged_for_a_loss_before_it_is_a_suspect() {
+    let mut leader = Leader::new("", &[""]);
+    leader.members[0] = Holder::new("a", "test", true);
+    for attempt in [1, 1, 1, 1, 2] {
+        assert_eq!(prefetch(&mut leader)[0].attempt, attempt);
+        leader.dispatcher.note_start(at(0));
+        leader.lose(0);
+    }
+}
+
 #[test]
 fn uncounted_losses_are_limited_even_if_leaders_forget_their_suspects() {
     let mut leader = Leader::new("attempts_max=1", &[""; 2]);
