@@ -62,12 +62,12 @@ fn counts_are_unknown_while_a_partition_has_no_leader() {
         run.objects_of("queue").pop().filter(|queue| queue["missing_partitions"][0].is_u64())
     });
     let missing = &described["missing_partitions"][0];
-    assert!(cluster.done("queue describe emails").contains(&format!("left out below: {missing}\n")));
+    assert!(cluster.run("queue describe emails").stdout.contains(&format!("left out below: {missing}\n")));
     let listed = cluster.run("queue list --output json");
     for queue in [&described, &listed.objects_of("queue")[0]] {
         assert!(queue["state"] == "unknown" && queue["ready"].is_null(), "{queue}");
     }
     assert!(listed.stderr.contains("some counts are unknown"), "{listed:?}");
-    assert_eq!(cluster.json("group list --kind queue", "queue")[0]["lag_known"], false);
+    assert_eq!(cluster.run("group list --kind queue --output json").objects_of("queue")[0]["lag_known"], false);
     cluster.refuses("queue seek emails --to end --dry-run", &format!("partition {missing} has no leader"));
 }
