@@ -48,7 +48,7 @@ pub(crate) struct BatchReply {
 }
 
 impl Settlement {
-    /// Checks whether this reports work that is repeated if it is not stored. A lost renewal or release costs only time.
+    /// Checks whether this reports work that is repeated if it is not stored, unlike a renewal or a release.
     pub(super) const fn is_verdict(&self) -> bool {
         !matches!(self.outcome, Outcome::Renew(_) | Outcome::Release(_))
     }

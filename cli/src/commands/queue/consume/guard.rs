@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::process::Pid;
 
-/// Each line of input is the number of a slot, followed by the ID of a command, or by nothing if the slot is free again.
+/// Each line of input is the number of a slot, followed by the ID of a command, or by nothing if the slot is free.
 /// The argument is the number of slots. In `/proc/PID/stat`, the group and the session are the third and fourth fields
 /// after the name, which may contain line breaks.
 const SCRIPT: &str = r#"trap '' HUP INT QUIT TERM
