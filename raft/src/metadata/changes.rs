@@ -7,10 +7,10 @@ use std::sync::Arc;
 use tidelog_proto::ids::{BrokerId, TopicId};
 
 use super::shared_map::SharedMap;
-use super::{MetadataState, Topic};
+use super::{MetadataState, Queue, Topic};
 
-/// A topic before and after a change. `None` where it does not exist.
-type Changed<'a> = (Option<&'a Arc<Topic>>, Option<&'a Arc<Topic>>);
+/// A topic or a queue before and after a change. `None` where it does not exist.
+type Changed<'a, T> = (Option<&'a Arc<T>>, Option<&'a Arc<T>>);
 
 type Topics = SharedMap<TopicId, Arc<Topic>>;
 
@@ -26,8 +26,14 @@ pub(super) struct Totals {
 impl MetadataState {
     /// Lists the topics that were created, changed or deleted since `earlier`, each as it was then and as it is now.
     /// After a snapshot was installed, that may include topics without a change.
-    pub fn changed_topics<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = Changed<'a>> {
+    pub fn changed_topics<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = Changed<'a, Topic>> {
         changed(&earlier.topics, &self.topics)
+    }
+
+    /// Lists the changed queues like [`MetadataState::changed_topics`]. A queue that was deleted and created again is
+    /// listed once, with two different numbers.
+    pub fn changed_queues<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = Changed<'a, Queue>> {
+        changed(&earlier.queues, &self.queues)
     }
 
     /// Lists the topics that have a partition being reassigned or wait for more replicas, ordered by ID.
@@ -66,7 +72,10 @@ impl Totals {
     }
 }
 
-fn changed<'a>(before: &'a Topics, after: &'a Topics) -> impl Iterator<Item = Changed<'a>> {
+fn changed<'a, K: Ord + Clone, T>(
+    before: &'a SharedMap<K, Arc<T>>,
+    after: &'a SharedMap<K, Arc<T>>,
+) -> impl Iterator<Item = Changed<'a, T>> {
     let gone = before.unshared(after).filter(|(id, _)| !after.contains_key(id)).map(|(_, old)| (Some(old), None));
     let there = after.unshared(before).filter_map(|(id, new)| match before.get(id) {
         Some(old) if Arc::ptr_eq(old, new) => None,

@@ -39,7 +39,9 @@ pub struct MetadataState {
     pub(super) partition_count: usize,
     /// First producer ID that is not allocated.
     pub(super) next_producer_id: ProducerId,
-    pub(super) queues: Arc<BTreeMap<GroupId, Arc<Queue>>>,
+    pub(super) queues: Arc<SharedMap<GroupId, Arc<Queue>>>,
+    /// Number of start offsets in all queues.
+    pub(super) queue_partition_count: usize,
     /// The numeric ID of the most recently created queue; 0 if none was ever created.
     pub(super) last_queue: u32,
     pub(super) security: Arc<Security>,
@@ -89,6 +91,7 @@ impl MetadataState {
             partition_count: 0,
             next_producer_id: ProducerId::new(0),
             queues: Arc::default(),
+            queue_partition_count: 0,
             last_queue: 0,
             security: Arc::default(),
         }
@@ -229,7 +232,7 @@ impl MetadataState {
 
     /// Lists the queues, ordered by name.
     pub fn queues(&self) -> impl ExactSizeIterator<Item = &Arc<Queue>> {
-        self.queues.values()
+        self.queues.iter().map(|(_, queue)| queue)
     }
 
     /// Returns the users, roles, tokens and access settings.

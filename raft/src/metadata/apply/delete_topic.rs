@@ -15,8 +15,8 @@ impl MetadataState {
         let topic = Arc::clone(self.changeable_topic(topic_id)?);
         MetadataLimit::DeletedTopics.check(self.deleted.len() + 1)?;
 
-        if self.queues.values().any(|queue| queue.topic_id == topic_id) {
-            Arc::make_mut(&mut self.queues).retain(|_, queue| queue.topic_id != topic_id);
+        for queue in self.queues().filter(|queue| queue.topic_id == topic_id).cloned().collect::<Vec<_>>() {
+            self.delete_queue(&queue.name)?;
         }
         Arc::make_mut(&mut self.topics).remove(&topic_id);
         Arc::make_mut(&mut self.names).remove(&topic.name);

@@ -35,8 +35,7 @@ impl MetadataState {
             },
             None => {
                 MetadataLimit::Queues.check(self.queues.len() + 1)?;
-                let starts = self.queues.values().map(|queue| queue.starts.len()).sum::<usize>();
-                MetadataLimit::QueuePartitions.check(starts + command.starts.len())?;
+                MetadataLimit::QueuePartitions.check(self.queue_partition_count + command.starts.len())?;
                 let topic = self.changeable_topic(command.topic_id)?;
                 if command.starts.len() > topic.partitions.len() {
                     let (expected, found) = (command.starts.len(), topic.partitions.len());
@@ -47,6 +46,7 @@ impl MetadataState {
                 command.dead_letter_topic.map(|topic_id| self.changeable_topic(topic_id)).transpose()?;
                 let configs = QueueConfigs::default().altered(&command.configs)?;
                 self.last_queue = self.last_queue.checked_add(1).ok_or(MetadataError::QueuesUsedUp)?;
+                self.queue_partition_count += command.starts.len();
                 Queue {
                     number: QueueNumber::new(self.last_queue),
                     name: name.clone(),
@@ -77,9 +77,8 @@ impl MetadataState {
 
     /// Deletes a queue. The leaders of its topic's partitions remove the delivery state.
     pub(super) fn delete_queue(&mut self, name: &GroupId) -> Result<MetadataOutcome, MetadataError> {
-        if !self.queues.contains_key(name) {
-            return Err(MetadataError::UnknownQueue { name: name.clone() });
-        }
+        let queue = self.queues.get(name).ok_or_else(|| MetadataError::UnknownQueue { name: name.clone() })?;
+        self.queue_partition_count -= queue.starts.len();
         Arc::make_mut(&mut self.queues).remove(name);
         Ok(MetadataOutcome::QueueDeleted(name.clone()))
     }

@@ -74,6 +74,7 @@ impl MetadataState {
             deleted: decode_entries(stored.deleted_topics)?,
             totals: Arc::default(),
             next_producer_id: Stored::restored(stored.next_producer_id, "next_producer_id")?,
+            queue_partition_count: queues.iter().map(|queue| queue.starts.len()).sum(),
             queues: Arc::new(queues.into_iter().map(|queue| (queue.name.clone(), Arc::new(queue))).collect()),
             last_queue: stored.last_queue,
             security: Arc::new(Option::restored(stored.security, "security")?.unwrap_or_default()),

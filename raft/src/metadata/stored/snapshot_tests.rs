@@ -272,6 +272,7 @@ fn snapshot_of_a_cluster_at_its_limits_fits() {
             configs: QueueConfigs::default(),
             owner: None,
         };
+        cluster.state.queue_partition_count += queue.starts.len();
         queues.insert(queue.name.clone(), Arc::new(queue));
     }
     cluster.state.last_queue = u32::try_from(count).unwrap();

@@ -1,10 +1,10 @@
 //! Runs one task for each queue of the cluster. A change of the metadata wakes only the tasks that it concerns.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidelog_proto::group::GroupId;
-use tidelog_raft::metadata::{MetadataState, Queue, Topic};
+use tidelog_raft::metadata::{MetadataState, Queue};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 
@@ -22,9 +22,9 @@ struct Running {
     outdated: Arc<Notify>,
 }
 
-/// What the tasks have seen of the metadata: each queue with its topic, ordered by name.
+/// The metadata that the tasks have seen.
 #[derive(Default)]
-struct Known(BTreeMap<GroupId, (Arc<Queue>, Option<Arc<Topic>>)>);
+struct Known(MetadataState);
 
 /// What a change of the metadata means for the task of a queue.
 #[derive(Debug)]
@@ -74,34 +74,25 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 impl Known {
-    /// Catches up with the metadata, and returns what the tasks must do. An unchanged queue costs a comparison of two
-    /// pointers: its own, and that of its topic.
+    /// Catches up with the metadata, and returns what the tasks must do. Looks at all queues only if an existing topic
+    /// has changed.
     fn follow(&mut self, now: &MetadataState) -> Vec<Change> {
-        let (mut changes, mut existing) = (Vec::new(), now.queues().peekable());
-        for (name, (queue, topic)) in &mut self.0 {
-            while let Some(new) = existing.next_if(|new| !Arc::ptr_eq(new, queue) && new.name < *name) {
-                changes.push(Change::Start(Arc::clone(new)));
-            }
-            let Some(same) = existing.next_if(|same| same.number == queue.number) else {
-                changes.push(Change::Stop(name.clone()));
-                continue;
-            };
-            let current = now.topic(same.topic_id);
-            if !Arc::ptr_eq(same, queue) || current.map(Arc::as_ptr) != topic.as_ref().map(Arc::as_ptr) {
-                (*queue, *topic) = (Arc::clone(same), current.cloned());
-                changes.push(Change::Refresh(name.clone()));
-            }
-        }
-        changes.extend(existing.cloned().map(Change::Start));
-        for change in &changes {
-            match change {
-                Change::Start(queue) => {
-                    self.0.insert(queue.name.clone(), (Arc::clone(queue), now.topic(queue.topic_id).cloned()));
+        let mut changes = Vec::new();
+        for changed in now.changed_queues(&self.0) {
+            match changed {
+                (Some(old), Some(new)) if old.number == new.number => changes.push(Change::Refresh(new.name.clone())),
+                (old, new) => {
+                    changes.extend(old.map(|old| Change::Stop(old.name.clone())));
+                    changes.extend(new.cloned().map(Change::Start));
                 }
-                Change::Refresh(_) => {}
-                Change::Stop(name) => drop(self.0.remove(name)),
             }
         }
+        let topics: BTreeSet<_> = now.changed_topics(&self.0).filter_map(|(old, new)| Some(old.and(new)?.id)).collect();
+        if !topics.is_empty() {
+            let concerned = now.queues().filter(|queue| topics.contains(&queue.topic_id));
+            changes.extend(concerned.map(|queue| Change::Refresh(queue.name.clone())));
+        }
+        self.0 = now.clone();
         changes
     }
 }
