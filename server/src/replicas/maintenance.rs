@@ -49,7 +49,7 @@ pub(super) fn ticks() -> Interval {
 
 /// Starts to rebuild damaged replicas: this broker's own, and those that its followers have reported.
 async fn replace_lost(node: &Node) {
-    if status::active(node).iter().any(|partition| partition.group.is_lost()) {
+    if status::waiting(node).iter().any(|partition| partition.group.is_lost()) {
         node.reconcile_again.notify_one();
     }
     for (identity, replica) in node.peers().take_lost() {
@@ -79,7 +79,7 @@ pub(crate) async fn watch_disk(node: Arc<Node>) {
 /// Returns how long the most delayed write has been stalled; `None` if none is. Considers the running Raft groups that
 /// this broker leads, including the metadata group.
 pub(crate) fn stalled_for(node: &Node) -> Option<Duration> {
-    let open = status::active(node);
+    let open = status::waiting(node);
     let is_led = |open: &OpenPartition| open.group.leadership().borrow().is_serving;
     let led = open.iter().filter_map(|open| open.group.stalled_for().filter(|_| is_led(open)));
     let metadata = node.metadata.stalled_for().filter(|_| node.metadata.leadership().borrow().is_serving);

@@ -118,13 +118,13 @@ async fn only_replicas_in_use_are_examined() {
     until("all replicas are idle", async || {
         sleep(Duration::from_millis(1100)).await;
         status::age(node);
-        status::active(node).is_empty()
+        status::active_count(node) == 0
     })
     .await;
     let before = log_bytes();
 
     assert_eq!(append(&broker, 0).await, Some(Offset::ZERO));
-    assert_eq!(status::active(node).len(), 1);
+    assert_eq!(status::active_count(node), 1);
     assert!(log_bytes() > before);
 }
 

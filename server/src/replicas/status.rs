@@ -17,6 +17,9 @@ use super::open_partition::OpenPartition;
 /// How long a replica counts as active after its last activity. By then, a lag or a stall that began with it shows.
 const ACTIVE_FOR: Duration = Duration::from_secs(15);
 
+/// How long after its last activity a replica may start to wait for its disk: appends are reported once a second.
+const RECENT_FOR: Duration = Duration::from_millis(2100);
+
 /// How often all replicas are examined. This finds the changes that no replica reports, such as a repaired segment.
 const REFRESH_ALL: Duration = Duration::from_secs(120);
 
@@ -75,10 +78,20 @@ fn known(node: &Node) -> MutexGuard<'_, Known> {
     known
 }
 
-/// Returns the replicas that are in use or in trouble.
-pub(super) fn active(node: &Node) -> Vec<Arc<OpenPartition>> {
-    let (known, open) = (known(node), node.partitions());
-    known.active.keys().filter_map(|partition| open.get(partition).cloned()).collect()
+/// Returns the replicas that wait for their disk, or are damaged. Must be called every second.
+pub(super) fn waiting(node: &Node) -> Vec<Arc<OpenPartition>> {
+    let (mut known, open, now) = (known(node), node.partitions(), Instant::now());
+    let recent = known.active.iter_mut().filter(|(_, since)| now - **since < RECENT_FOR);
+    let waiting = recent.filter_map(|(partition, since)| {
+        let open = open.get(partition).filter(|open| is_waiting(open))?;
+        *since = now;
+        Some(Arc::clone(open))
+    });
+    waiting.collect()
+}
+
+fn is_waiting(open: &OpenPartition) -> bool {
+    open.group.stalled_for().is_some() || open.group.is_lost()
 }
 
 /// Calls `look` with the current status of all open replicas.
@@ -99,11 +112,20 @@ pub(crate) fn look<T>(node: &Node, look: impl FnOnce(&BTreeMap<LogIdentity, Stat
         };
         let status = Status::of(&open);
         let is_busy = status.entries_behind.iter().any(|(_, entries)| *entries > 0);
-        let is_settled = !status.is_troubled() && !is_busy && open.group.stalled_for().is_none();
+        let is_settled = !status.is_troubled() && !is_busy;
         statuses.insert(*partition, status);
-        now - *since < ACTIVE_FOR || !is_settled || open.group.is_lost()
+        if is_waiting(&open) {
+            *since = now;
+        }
+        now - *since < ACTIVE_FOR || !is_settled
     });
     look(statuses)
+}
+
+/// Counts the replicas that are examined.
+#[cfg(test)]
+pub(super) fn active_count(node: &Node) -> usize {
+    known(node).active.len()
 }
 
 /// Lets the time of all activity pass.
