@@ -6311,14 +6311,16 @@ pub struct ChangeRecordsRequest {
     #[prost(uint32, tag = "2")]
     pub partition: u32,
     /// The records, at most 1,000. An offset at or above the high watermark fails the call with OFFSET_OUT_OF_RANGE.
-    ///
-    /// For a duplicate, every action but RECORD_ACTION_RESET changes the first record with its message ID. A duplicate that
-    /// the queue has not read yet is recognized only if it is the single record of the request.
     #[prost(uint64, repeated, tag = "3")]
     pub offsets: ::prost::alloc::vec::Vec<u64>,
     /// The change.
     #[prost(enumeration = "RecordAction", tag = "4")]
     pub action: i32,
+    /// Whether a duplicate stands for the first record with its message ID, for every action but RECORD_ACTION_RESET. A
+    /// duplicate that the queue has not read yet is recognized only if it is the single record of the request. Brokers
+    /// before 0.3.0 ignore this field.
+    #[prost(bool, tag = "5")]
+    pub follow_duplicates: bool,
 }
 /// The changes are durable.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -81,7 +81,7 @@ impl Queue {
         for offsets in offsets.chunks(RECORDS_PER_CALL_MAX) {
             let change = |tries| {
                 let (queue, offsets) = (self.name().to_owned(), offsets.to_vec());
-                let request = v1::ChangeRecordsRequest { queue, partition, offsets, action };
+                let request = v1::ChangeRecordsRequest { queue, partition, offsets, action, follow_duplicates: true };
                 self.cluster.call_once(leader, tries, &QueuesClient::change_records, request)
             };
             let answer = self.cluster.retried(change).await?;

@@ -107,8 +107,8 @@ pub(super) async fn change(
     offsets.dedup();
     offsets.last().map_or(Ok(()), |last| check_below(*last, end, end))?;
     let (mut left, mut response) = (queue.terms(offsets).await?, v1::ChangeRecordsResponse::default());
-    // A reset is the way to deliver a duplicate itself. Every other action on a duplicate means the original.
-    let follows_duplicates = action != RecordAction::Reset;
+    // A reset is the way to deliver a duplicate itself.
+    let follows_duplicates = request.follow_duplicates && action != RecordAction::Reset;
     if let ([(offset, Some(terms))], true) = (&left[..], follows_duplicates) {
         queue.recognize_duplicate(*offset, terms).await?;
     }
