@@ -155,6 +155,14 @@ impl Observed {
     }
 }
 
+/// Kills a broker. Returns the time in which its last records may arrive.
+fn kill(cluster: &DevCluster, broker: u32) -> Range<Instant> {
+    tell(&format!("broker {broker} is killed"));
+    let killed_at = Instant::now();
+    cluster.done(&format!("dev kill {broker}"));
+    killed_at..Instant::now() + Duration::from_secs(1)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_reads_every_record_across_joins_leaves_and_crashes() {
     let cluster = DevCluster::up(3);
@@ -196,11 +204,7 @@ async fn group_reads_every_record_across_joins_leaves_and_crashes() {
                 None => {
                     cluster.wait_until_healthy();
                     let broker = random.u32(1..=3);
-                    tell(&format!("broker {broker} is killed"));
-                    let killed_at = Instant::now();
-                    cluster.done(&format!("dev kill {broker}"));
-                    // Records that were fetched before may still arrive for a moment.
-                    observed.kills.push(killed_at..Instant::now() + Duration::from_secs(1));
+                    observed.kills.push(kill(&cluster, broker));
                     down = Some(broker);
                 }
             },

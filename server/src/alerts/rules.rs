@@ -71,14 +71,8 @@ fn check_rules(node: &Node) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut wrong = |rule, message| findings.push(Finding { rule, group: None, message });
 
-    if let Some(shortage) = node.path.disk_shortage() {
-        wrong(AlertRule::DiskSpace, format!("the broker rejects records: {shortage}"));
-    } else if let Some((free_bytes, total_bytes)) = node.path.metrics.disk() {
-        let free_percent = free_bytes.saturating_mul(100) / total_bytes;
-        if free_percent < config.alert_disk_free_percent {
-            let limit = config.alert_disk_free_percent;
-            wrong(AlertRule::DiskSpace, format!("{free_percent} % of the disk is free, less than {limit} %"));
-        }
+    if let Some(message) = lack_of_space(node) {
+        wrong(AlertRule::DiskSpace, message);
     }
 
     if let Some(warning) = node.path.gate.exposure() {
@@ -150,6 +144,16 @@ fn check_rules(node: &Node) -> Vec<Finding> {
     findings.extend(crate::queues::owner::findings(node));
     findings.extend(lagging_groups(node, config.alert_group_lag_seconds));
     findings
+}
+
+/// Describes the free space of the disk, if there is too little.
+fn lack_of_space(node: &Node) -> Option<String> {
+    if let Some(shortage) = node.path.disk_shortage() {
+        return Some(format!("the broker rejects records: {shortage}"));
+    }
+    let (free_bytes, total_bytes) = node.path.metrics.disk()?;
+    let (free_percent, limit) = (free_bytes.saturating_mul(100) / total_bytes, node.config.alert_disk_free_percent);
+    (free_percent < limit).then(|| format!("{free_percent} % of the disk is free, less than {limit} %"))
 }
 
 /// Returns the lagging groups that this broker coordinates, the largest lag first.
