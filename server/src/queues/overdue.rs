@@ -1,4 +1,4 @@
-//! Gives queues time to write their dead letters before retention ends their holds.
+//! Delays the end of a hold, so that its queue has time to write the dead letters.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

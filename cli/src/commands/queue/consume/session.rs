@@ -1,4 +1,4 @@
-//! Gives each command a session of its own, and signals all processes in it. A process group is not enough, because
+//! Runs each command in a session of its own, and signals all processes in it. A process group is not enough, because
 //! `timeout` and shells with job control create further groups.
 
 use std::collections::BTreeSet;
