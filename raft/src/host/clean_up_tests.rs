@@ -208,8 +208,9 @@ async fn idle_partition_expires_its_producers_once() {
     }
 }
 
-/// Regression: every run listed the snapshots of every partition and queued a request for its writer.
-#[tokio::test]
+/// Regression: every run listed the snapshots of every partition and queued a request for its writer. A runtime
+/// with one thread would run blocking work inline, and so hide it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn clean_up_with_nothing_to_do_waits_for_no_other_thread() {
     let (machine, _host, group) = start(SimulatedEnvironment::new(9)).await;
     for _ in 0..5 {
