@@ -1,7 +1,7 @@
 //! Measures a leader's progress in time: which entries its followers should have by now, and whether it commits.
 //!
 //! Heartbeats between brokers take another path than entries, so they cannot show this. A leader samples its log once a
-//! second while entries are new or uncommitted. An idle leader has no timer.
+//! second while entries are new, uncommitted or missing on a follower. An idle leader has no timer.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -102,13 +102,19 @@ pub(crate) async fn follow_progress(open: &Open, changed: impl Fn()) {
 async fn sample(open: &Open, changed: &impl Fn()) {
     let (mut metrics, mut samples) = (open.raft.data_metrics(), Samples::default());
     loop {
-        let [end, committed_end, applied_end] = {
+        let [end, committed_end, applied_end, replicated_end] = {
             let metrics = metrics.borrow_and_update();
-            [metrics.last_log, metrics.local_committed, metrics.last_applied].map(end_of)
+            let others = metrics.replication.iter().flatten().filter(|(replica, _)| **replica != open.replica);
+            let replicated = others.map(|(_, matched)| *matched).min().unwrap_or(metrics.last_log);
+            [metrics.last_log, metrics.local_committed, metrics.last_applied, replicated].map(end_of)
         };
         // A leader that hears no majority claims nothing anyway. It gets the full time once the majority is back.
         let is_cut_off = *open.is_cut_off.borrow();
         samples.note(end, applied_end, is_cut_off);
+        samples.settle(replicated_end);
+        if applied_end < end {
+            open.log.note_activity();
+        }
         open.progress.due_end.store(samples.due_end(), Ordering::Relaxed);
         open.progress.is_stuck.store(samples.is_stuck(), Ordering::Relaxed);
         // If the followers cannot write either, a leader with a full disk stays, and serves reads.
@@ -154,6 +160,13 @@ impl Samples {
         self.waited = if is_waiting { self.waited.saturating_add(1) } else { 0 };
     }
 
+    /// Makes all entries due at once, if the log has not grown since the last sample and every follower has them.
+    fn settle(&mut self, replicated_end: u64) {
+        if self.ends.iter().take(2).eq(&[replicated_end; 2]) {
+            self.ends = [replicated_end; LAG_SAMPLES + 1].into();
+        }
+    }
+
     fn due_end(&self) -> u64 {
         self.ends.get(LAG_SAMPLES).copied().unwrap_or(0)
     }
@@ -175,6 +188,17 @@ mod tests {
             samples.due_end()
         });
         assert_eq!(due_ends, [0, 0, 0, 0, 0, 1, 1, 2]);
+    }
+
+    #[test]
+    fn quiet_log_needs_no_more_samples_once_every_follower_has_it() {
+        let mut samples = Samples::default();
+        let due_ends = [(1, 1), (2, 2), (3, 2), (3, 2), (3, 3), (4, 3)].map(|(end, replicated_end)| {
+            samples.note(end, end, false);
+            samples.settle(replicated_end);
+            samples.due_end()
+        });
+        assert_eq!(due_ends, [0, 0, 0, 0, 3, 3]);
     }
 
     #[test]

@@ -36,6 +36,14 @@ pub struct GroupHealth {
     pub out_of_sync: Vec<BrokerId>,
 }
 
+impl GroupHealth {
+    /// Checks whether the group has no leader or is under-replicated.
+    #[must_use]
+    pub fn is_troubled(&self) -> bool {
+        !self.is_led || !self.out_of_sync.is_empty()
+    }
+}
+
 /// Starts the task that publishes the leadership and the progress of a replica, and reports when it stops.
 pub(super) fn monitor(
     peers: &Peers,

@@ -17,9 +17,9 @@ pub(crate) struct Trouble {
 
 /// Returns the groups in trouble that have a replica on this broker. The metadata group comes first.
 pub(crate) fn troubles(node: &Node) -> Vec<Trouble> {
-    let trouble = |identity, GroupHealth { is_led, out_of_sync, .. }: &GroupHealth| {
-        let trouble = || Trouble { identity, is_led: *is_led, out_of_sync: out_of_sync.clone() };
-        (!is_led || !out_of_sync.is_empty()).then(trouble)
+    let trouble = |identity, health: &GroupHealth| {
+        let trouble = || Trouble { identity, is_led: health.is_led, out_of_sync: health.out_of_sync.clone() };
+        health.is_troubled().then(trouble)
     };
     let mut troubles = Vec::from_iter(trouble(METADATA_LOG, &node.metadata.health()));
     status::look(node, |statuses| {

@@ -116,8 +116,7 @@ async fn only_replicas_in_use_are_examined() {
     let node = broker.node();
     let log_bytes = || status::look(node, |statuses| statuses.values().map(|status| status.log_bytes).sum::<u64>());
     until("all replicas are idle", async || {
-        sleep(Duration::from_millis(1100)).await;
-        status::age(node);
+        status::look(node, |_| ());
         status::active_count(node) == 0
     })
     .await;

@@ -14,11 +14,9 @@ use tokio::time::Instant;
 use super::Node;
 use super::open_partition::OpenPartition;
 
-/// How long a replica counts as active after its last activity. By then, a lag or a stall that began with it shows.
-const ACTIVE_FOR: Duration = Duration::from_secs(15);
-
-/// How long after its last activity a replica may start to wait for its disk: appends are reported once a second.
-const RECENT_FOR: Duration = Duration::from_millis(2100);
+/// How long a replica counts as active after its last activity: appends are reported once a second. A replica that
+/// lags or waits for its disk stays active.
+const ACTIVE_FOR: Duration = Duration::from_millis(2100);
 
 /// How often all replicas are examined. This finds the changes that no replica reports, such as a repaired segment.
 const REFRESH_ALL: Duration = Duration::from_secs(120);
@@ -44,11 +42,6 @@ impl Status {
             log_bytes: open.log_bytes(),
             producer_count: open.group.producer_count(),
         }
-    }
-
-    /// Checks whether the group has no leader or is under-replicated.
-    fn is_troubled(&self) -> bool {
-        !self.health.is_led || !self.health.out_of_sync.is_empty()
     }
 }
 
@@ -81,7 +74,7 @@ fn known(node: &Node) -> MutexGuard<'_, Known> {
 /// Returns the replicas that wait for their disk, or are damaged. Must be called every second.
 pub(super) fn waiting(node: &Node) -> Vec<Arc<OpenPartition>> {
     let (mut known, open, now) = (known(node), node.partitions(), Instant::now());
-    let recent = known.active.iter_mut().filter(|(_, since)| now - **since < RECENT_FOR);
+    let recent = known.active.iter_mut().filter(|(_, since)| now - **since < ACTIVE_FOR);
     let waiting = recent.filter_map(|(partition, since)| {
         let open = open.get(partition).filter(|open| is_waiting(open))?;
         *since = now;
@@ -112,7 +105,7 @@ pub(crate) fn look<T>(node: &Node, look: impl FnOnce(&BTreeMap<LogIdentity, Stat
         };
         let status = Status::of(&open);
         let is_busy = status.entries_behind.iter().any(|(_, entries)| *entries > 0);
-        let is_settled = !status.is_troubled() && !is_busy;
+        let is_settled = !status.health.is_troubled() && !is_busy;
         statuses.insert(*partition, status);
         if is_waiting(&open) {
             *since = now;
@@ -126,11 +119,4 @@ pub(crate) fn look<T>(node: &Node, look: impl FnOnce(&BTreeMap<LogIdentity, Stat
 #[cfg(test)]
 pub(super) fn active_count(node: &Node) -> usize {
     known(node).active.len()
-}
-
-/// Lets the time of all activity pass.
-#[cfg(test)]
-pub(super) fn age(node: &Node) {
-    known(node).active.values_mut().for_each(|since| *since -= ACTIVE_FOR);
-    look(node, |_| ());
 }
