@@ -191,6 +191,7 @@ impl Broker {
     pub fn stop(self) -> BoxFuture<'static, Result<(), BrokerError>> {
         async move {
             self.node.transfer_leadership(2).await;
+            self.kafka.wait_for_new_members().await;
             self.node.peers().end_streams();
             let ended = self.process.shutdown().await;
             self.kafka.stopped().await;

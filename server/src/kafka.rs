@@ -40,17 +40,33 @@ mod topic_configs;
 mod topics;
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::data_plane::ended;
 use crate::replicas::Node;
 
+/// The time in which a member that has received its assignment fetches the offsets of its group.
+const FETCHES_OFFSETS_WITHIN: Duration = Duration::from_secs(1);
+
+/// What all connections share.
+#[derive(Debug)]
+struct Shared {
+    large_requests: Arc<Semaphore>,
+    /// When a member of a group last received its assignment.
+    last_assignment: Mutex<Option<Instant>>,
+}
+
 /// Serves the connections of Kafka clients, until the broker ends its streams or this is dropped.
 #[derive(Debug)]
-pub(crate) struct KafkaServer(JoinSet<()>);
+pub(crate) struct KafkaServer {
+    task: JoinSet<()>,
+    shared: Arc<Shared>,
+}
 
 impl KafkaServer {
     pub(crate) fn start(node: &Arc<Node>) -> Self {
@@ -58,13 +74,15 @@ impl KafkaServer {
         if node.config.kafka {
             drop(node.path.kafka.set(sender));
         }
-        let (node, large_requests) = (Arc::clone(node), Arc::new(Semaphore::new(frames::LARGE_REQUESTS_BYTES)));
-        Self(JoinSet::from_iter([async move {
+        let large_requests = Arc::new(Semaphore::new(frames::LARGE_REQUESTS_BYTES));
+        let shared = Arc::new(Shared { large_requests, last_assignment: Mutex::default() });
+        let (node, for_connections) = (Arc::clone(node), Arc::clone(&shared));
+        let task = JoinSet::from_iter([async move {
             let (mut connections, mut ending) = (JoinSet::new(), node.path.ending());
             loop {
                 tokio::select! {
                     Some(stream) = accepted.recv() => {
-                        connections.spawn(connection::serve(Arc::clone(&node), stream, Arc::clone(&large_requests)));
+                        connections.spawn(connection::serve(Arc::clone(&node), stream, Arc::clone(&for_connections)));
                     }
                     Some(_) = connections.join_next() => {}
                     () = ended(&mut ending) => break,
@@ -74,11 +92,21 @@ impl KafkaServer {
             let drained = async { while connections.join_next().await.is_some() {} };
             drop(timeout(node.config.shutdown_timeout, drained).await);
             connections.shutdown().await;
-        }]))
+        }]);
+        Self { task, shared }
+    }
+
+    /// Waits until the members that have just received an assignment have fetched their offsets, or learned that their
+    /// coordinator has moved. If the port is closed before, franz-go reports an error to its application.
+    pub(crate) async fn wait_for_new_members(&self) {
+        let last_assignment = *self.shared.last_assignment.lock();
+        if let Some(assigned) = last_assignment {
+            sleep_until(assigned + FETCHES_OFFSETS_WITHIN).await;
+        }
     }
 
     /// Waits until the accepted requests are answered, after the broker has ended its streams.
     pub(crate) async fn stopped(mut self) {
-        self.0.join_next().await;
+        self.task.join_next().await;
     }
 }

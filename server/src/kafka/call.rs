@@ -9,6 +9,7 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicName};
 use tonic::Request;
 
+use super::Shared;
 use super::failure::Failure;
 use crate::access::Access;
 use crate::admin::AdminService;
@@ -17,6 +18,7 @@ use crate::replicas::Node;
 /// A request that is being served.
 pub(super) struct Call {
     pub(super) node: Arc<Node>,
+    pub(super) shared: Arc<Shared>,
     pub(super) access: Access,
     pub(super) version: i16,
     pub(super) client_id: String,

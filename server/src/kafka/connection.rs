@@ -11,10 +11,10 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Fuse, FusedFuture as _};
 use tidelog_proto::security::AccessMode;
 use tokio::io::{AsyncWriteExt as _, BufReader, ReadHalf, WriteHalf};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::transport::server::Connected as _;
 
+use super::Shared;
 use super::apis::{self, APIS};
 use super::call::Call;
 use super::codec::{Api as _, Writer, api_versions, fetch as fetch_messages, produce};
@@ -54,7 +54,7 @@ struct Client {
     fetching: Fetching,
     produce_turn: Turn,
     fetch_turn: Turn,
-    large_requests: Arc<Semaphore>,
+    shared: Arc<Shared>,
     /// The read of the next request, which owns the input until it has completed.
     reading: Fuse<BoxFuture<'static, Result<(Frame, Input), Closing>>>,
     /// A request that arrived while the one before it was served.
@@ -64,7 +64,7 @@ struct Client {
 }
 
 /// Serves a connection until it ends.
-pub(super) async fn serve(node: Arc<Node>, stream: Connection, large_requests: Arc<Semaphore>) {
+pub(super) async fn serve(node: Arc<Node>, stream: Connection, shared: Arc<Shared>) {
     let (caller, _counted) = (stream.connect_info(), node.path.metrics.stream("Kafka"));
     let (input, output) = tokio::io::split(stream);
     let mut client = Client {
@@ -76,7 +76,7 @@ pub(super) async fn serve(node: Arc<Node>, stream: Connection, large_requests: A
         fetching: Fetching::default(),
         produce_turn: Turn::of(Rate::ProduceBytes),
         fetch_turn: Turn::of(Rate::FetchBytes),
-        large_requests,
+        shared,
         reading: Fuse::terminated(),
         next: None,
         probes: 0,
@@ -125,7 +125,7 @@ impl Client {
 
     /// Begins to read the next request.
     fn read(&mut self, mut input: Input) {
-        let (config, large_requests) = (&self.node.config, Arc::clone(&self.large_requests));
+        let (config, large_requests) = (&self.node.config, Arc::clone(&self.shared.large_requests));
         let is_known = self.sasl.caller().is_some() || self.caller.origin.certificate.is_some();
         let limits = if is_known || self.node.path.gate.settings().0 != AccessMode::Login {
             Limits { bytes_max: REQUEST_BYTES_MAX, idle: IDLE, transfer: config.request_timeout }
@@ -161,7 +161,14 @@ impl Client {
             return self.write(Some(response)).await.and(outcome);
         }
         let (access, version, address) = (self.access(api.name)?, header.version, self.caller.origin.address);
-        let call = Call { node: Arc::clone(&self.node), access, version, client_id: header.client_id.clone(), address };
+        let call = Call {
+            node: Arc::clone(&self.node),
+            shared: Arc::clone(&self.shared),
+            access,
+            version,
+            client_id: header.client_id.clone(),
+            address,
+        };
         self.read(input);
         match api.usage {
             Usage::Produce => {

@@ -167,6 +167,7 @@ pub(super) async fn sync(call: &Call, request: sync_group::Request) -> sync_grou
     };
     match synced.await {
         Ok(synced) => {
+            *call.shared.last_assignment.lock() = Some(Instant::now());
             let (protocol_type, protocol_name) = (Some(synced.protocol_type), Some(synced.protocol));
             sync_group::Response { protocol_type, protocol_name, assignment: synced.assignment, ..Default::default() }
         }

@@ -61,11 +61,14 @@ async fn a_group_keeps_its_generation_and_offsets_through_a_restart() {
         assignments,
         ..Default::default()
     };
+    let assigned = Instant::now();
     assert_eq!(client.call(sync.clone()).await.assignment, "all");
     for (id, generation, expected) in [(member_id(), 2, &[22][..]), (String::new(), -1, &[25]), (member_id(), 1, &[])] {
         assert_eq!(errors(&client.call(commit(&id, generation, "note")).await), expected);
     }
     broker.stop().await.unwrap();
+    // Regression: the port was closed before a new member had fetched its offsets.
+    assert!(assigned.elapsed() >= crate::kafka::FETCHES_OFFSETS_WITHIN);
 
     let (broker, _unused) = start(&[("data_dir", dir.path().to_str().unwrap())]).await;
     let mut client = Client::of(&broker).await;
