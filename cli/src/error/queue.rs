@@ -1,6 +1,6 @@
 //! Errors of `tidelog queue`.
 
-use tidelog_client::{CallError, ErrorCode, QueueError, TaskId};
+use tidelog_client::{AdminError, CallError, ErrorCode, QueueError, TaskId};
 
 use crate::terminal::{Counted, next_step};
 
@@ -53,6 +53,11 @@ pub(super) fn queue_message(error: &QueueError) -> String {
         (QueueError::Call(CallError::Status { address, grpc_status: UNIMPLEMENTED, .. }), _) => {
             return format!("broker {address} has no queues; upgrade all brokers, then run: tidelog cluster upgrade");
         }
+        (
+            QueueError::Call(CallError::Unreachable { .. })
+            | QueueError::Admin(AdminError::Call(CallError::Unreachable { .. })),
+            _,
+        ) => next_step(ErrorCode::RequestTimedOut),
         (QueueError::Admin(_), code) => code.and_then(next_step),
         // Add no advice: the broker's message for a missing queue already has some.
         (_, Some(ErrorCode::GroupIdNotFound)) => None,

@@ -109,9 +109,13 @@ impl Broker {
         let (admin, broker) = (self.connection.admin().await?, self.broker);
         let id = BrokerId::new(broker);
         let can_cancel = admin.describe_cluster().await?.cluster_version >= 3;
-        // The caller may lack the permission to describe topics, which only the note needs.
-        let all = partitions(&admin).await.unwrap_or_default();
+        let all = partitions(&admin).await;
         admin.replace_broker(id).await?;
+        // The caller may lack the permission to describe topics, which only the note needs.
+        let all = all.unwrap_or_else(|error| {
+            note(format_args!("cannot check whether broker {broker} has the only replica of a partition: {error}"));
+            Vec::new()
+        });
         let alone = all.into_iter().filter(|(_, partition)| partition.replicas == [id]);
         let alone: BTreeSet<_> = alone.map(|(topic, it)| Group::Partition(topic, it.partition.get())).collect();
         if !alone.is_empty() {

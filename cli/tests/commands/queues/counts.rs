@@ -69,6 +69,5 @@ fn counts_are_unknown_while_a_partition_has_no_leader() {
     }
     assert!(listed.stderr.contains("some counts are unknown"), "{listed:?}");
     assert_eq!(cluster.run("group list --kind queue --output json").objects_of("queue")[0]["lag_known"], false);
-    // The message depends on whether the client still knows the killed broker as the leader.
-    cluster.refuses("queue seek emails --to end --dry-run", "error: ");
+    cluster.refuses("queue seek emails --to end --dry-run", "run: tidelog cluster health");
 }
