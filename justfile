@@ -16,21 +16,30 @@ fix:
     cargo fmt --all
     cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 
-# Run the tests whose names contain FILTER
+# Run the quick tests whose names contain FILTER
 test *FILTER:
     cargo test --workspace -- {{ FILTER }}
 
+# Run what the quick tests leave out: all seeds of the log, and long faults of real clusters
+long:
+    tests/prove/long
+
+# Simulate N clusters with consumer groups, and N with queues
+simulate N='100':
+    cargo run --release --locked -p tidelog-simulation -- 0 --seeds {{ N }}
+    cargo run --release --locked -p tidelog-simulation -- 0 --seeds {{ N }} --queues
+
 # Compare N random runs of a log with its model, and print failing seeds
 model-cases N='100000':
-    TIDELOG_CASES={{ N }} cargo test --release -p tidelog-tests log_model
+    TIDELOG_CASES={{ N }} cargo test -p tidelog-log-tests log_model
 
 # Crash N random runs of a log, and print failing seeds
 crash-seeds N='100000':
-    TIDELOG_CRASH_SEEDS={{ N }} cargo test --release -p tidelog-tests crash_seeds
+    TIDELOG_CRASH_SEEDS={{ N }} cargo test -p tidelog-log-tests crash_seeds
 
 # Crash a log at every point of every operation
 crash-points:
-    TIDELOG_CRASH_POINTS=1 cargo test --release -p tidelog-tests log_crash::points
+    TIDELOG_ALL_SEEDS=1 TIDELOG_CRASH_POINTS=1 cargo test -p tidelog-log-tests log_crash::points
 
 # Search for violated guarantees for MINUTES, and record the results in target/campaign/ledger.md
 prove MINUTES='60' *ARGS:
@@ -47,11 +56,11 @@ planted *NAMES:
 
 # Kill, pause, isolate and restart brokers under load, and transfer leaderships, as often as ROUNDS defines
 faults ROUNDS='50,20,20,20,20':
-    TIDELOG_FAULTS={{ ROUNDS }} cargo test --release -p tidelog --test commands while_brokers_fail -- --nocapture
+    TIDELOG_FAULTS={{ ROUNDS }} cargo test --release -p tidelog --test commands while_brokers_fail -- --ignored --nocapture
 
 # Start, stop, kill and pause members of a consumer group for SECONDS while brokers fail
 groups SECONDS='300':
-    TIDELOG_GROUP_SECONDS={{ SECONDS }} cargo test --release -p tidelog --test commands -- --nocapture group_reads_every_record members_resume_at
+    TIDELOG_GROUP_SECONDS={{ SECONDS }} cargo test --release -p tidelog --test commands -- --include-ignored --nocapture group_reads_every_record members_resume_at
 
 # Fail system calls of three brokers for ROUNDS rounds, and check their recovery and `cluster health`
 heal ROUNDS='200':
@@ -64,7 +73,7 @@ scale:
 
 # Move a partition of MIB mebibytes to another broker under load, and print the effect on the load
 moves MIB='2048':
-    TIDELOG_MOVED_MIB={{ MIB }} cargo test --release -p tidelog --test commands a_large_partition -- --nocapture
+    TIDELOG_MOVED_MIB={{ MIB }} cargo test --release -p tidelog --test commands a_large_partition -- --ignored --nocapture
 
 # Measure Tidelog, the limits of this machine and installed peers; writes target/bench/report.html
 bench *ARGS:
@@ -91,6 +100,15 @@ group-load *ARGS: (soak "--only" "groups,members" ARGS)
 ci:
     .ci/run
 
+# Compare the functions and instructions of the release build with packaging/weights.txt; `--record` updates that file
+weigh *ARGS:
+    cargo build --release --locked -p tidelog
+    packaging/weigh "${CARGO_TARGET_DIR:-target}/release/tidelog" {{ ARGS }}
+
+# Update the features that the test kit enables, after a change of dependencies
+features:
+    tests/testkit/features
+
 # Create an archive and a Debian package in target/package
 package:
     cargo build --release --locked -p tidelog
@@ -116,7 +134,7 @@ console:
 
 # Update the documents that are generated from the code
 documents:
-    TIDELOG_UPDATE_DOCUMENTS=1 cargo test --workspace --test integration generated
+    TIDELOG_UPDATE_DOCUMENTS=1 cargo test -p tidelog-tests generated
 
 # Update the Rust code that is generated from the .proto files
 api-code:
@@ -128,7 +146,7 @@ api-listing:
 
 # Add new commands, flags, configs, metrics, JSON fields, routes and calls to the lists of released names
 promises:
-    TIDELOG_ADD_PROMISES=1 cargo test --workspace --test integration --test commands --bin tidelog released
+    TIDELOG_ADD_PROMISES=1 cargo test --workspace --tests released
 
 # Freeze the client's public API in tests/compat/client_api.rs; only for a release
 client-api:

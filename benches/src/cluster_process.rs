@@ -2,8 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use tidelog_testkit::{BrokerProcess, PATIENCE};
+
 use crate::Outcome;
-use crate::broker_process::BrokerProcess;
+use crate::broker_process;
+use crate::process_usage::ProcessUsage;
 
 const BROKERS: usize = 3;
 
@@ -24,7 +27,7 @@ impl ClusterProcess {
         let mut cluster = Self { dir: dir.to_owned(), brokers: Vec::new(), addresses: Vec::new() };
         for number in 0..BROKERS {
             let broker = cluster.start_broker(number, "127.0.0.1:0")?;
-            cluster.addresses.push(broker.address().to_owned());
+            cluster.addresses.push(broker.address.clone());
             cluster.brokers.push(broker);
         }
         Ok(cluster)
@@ -33,10 +36,10 @@ impl ClusterProcess {
     fn start_broker(&self, number: usize, listen: &str) -> Outcome<BrokerProcess> {
         let id = (number + 1).to_string();
         let first = self.addresses.first().map(String::as_str);
-        let configs = [("node_id", id.as_str()), ("disk_reserve_bytes", "0"), ("listen", listen)];
+        let configs = [("node_id", id.as_str()), ("listen", listen)];
         let join = first.filter(|_| number > 0).map(|first| ("join", first));
         let configs: Vec<(&str, &str)> = configs.into_iter().chain(join).collect();
-        BrokerProcess::start(&self.dir.join(&id), &configs)
+        broker_process::start(&self.dir.join(&id), &configs)
     }
 
     /// Returns the addresses of all brokers, for clients.
@@ -50,7 +53,7 @@ impl ClusterProcess {
     /// # Errors
     /// If it does not exit cleanly, or does not start.
     pub fn restart(&mut self, number: usize) -> Outcome<()> {
-        self.brokers.remove(number).stop()?;
+        self.brokers.remove(number).process.stop(PATIENCE)?;
         let broker = self.start_broker(number, &self.addresses[number])?;
         self.brokers.insert(number, broker);
         Ok(())
@@ -61,7 +64,7 @@ impl ClusterProcess {
     /// # Errors
     /// If a broker has exited.
     pub fn cpu_seconds(&self) -> Outcome<f64> {
-        self.brokers.iter().map(|broker| Ok(broker.usage()?.cpu_seconds)).sum()
+        self.brokers.iter().map(|broker| Ok(ProcessUsage::of(broker.process.0.id())?.cpu_seconds)).sum()
     }
 
     /// Shuts all brokers down cleanly.
@@ -70,7 +73,7 @@ impl ClusterProcess {
     /// If a broker does not exit cleanly.
     pub fn stop(self) -> Outcome<()> {
         for broker in self.brokers {
-            broker.stop()?;
+            broker.process.stop(PATIENCE)?;
         }
         Ok(())
     }

@@ -2,10 +2,10 @@
 //!
 //! - [`json_lines`], [`batches`]: the test data
 //! - [`raw`]: the same work without Tidelog
-//! - [`child_process`], [`broker_process`], [`cluster_process`], [`process_usage`], [`samples`]: broker processes
+//! - [`broker_process`], [`cluster_process`], [`process_usage`], [`samples`]: broker processes
 //! - [`rounds`], [`spread`]: measurements in turns, and their summary
 //! - [`program`], [`interrupt`]: the flags and setup that all programs share, and a clean exit after a signal
-//! - [`machine`], [`report`], [`bars`]: tables, charts and JSON
+//! - [`machine`], [`report`]: tables, charts and JSON
 //!
 //! The benchmarks are in `benches/*.rs` and `src/bin`.
 
@@ -13,10 +13,8 @@
 
 use std::error::Error;
 
-pub mod bars;
 pub mod batches;
 pub mod broker_process;
-pub mod child_process;
 pub mod cluster_process;
 pub mod interrupt;
 pub mod json_lines;

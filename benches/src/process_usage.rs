@@ -40,7 +40,10 @@ impl ProcessUsage {
 }
 
 /// Returns the CPU seconds that the running processes of another process group have used.
-pub(crate) fn group_cpu_seconds(group_id: u32) -> io::Result<f64> {
+///
+/// # Errors
+/// If `/proc` cannot be read.
+pub fn group_cpu_seconds(group_id: u32) -> io::Result<f64> {
     let ticks = |entry: io::Result<fs::DirEntry>| {
         let stat = fs::read_to_string(entry.ok()?.path().join("stat")).ok()?;
         let group: u32 = stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(2)?.parse().ok()?;

@@ -8,8 +8,8 @@ use std::process::ExitCode;
 use clap::{Args, ValueEnum};
 
 use crate::machine::Machine;
-use crate::report::Report;
-use crate::{Outcome, bars, interrupt};
+use crate::report::{Report, bars};
+use crate::{Outcome, interrupt};
 
 /// The flags of every program.
 #[derive(Clone, Debug, Args)]

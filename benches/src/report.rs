@@ -1,13 +1,17 @@
 //! Formats results as tables, a page with charts, and JSON.
 
+pub mod bars;
+
 use std::fmt;
 
 use serde_json::{Value, json};
 
-use crate::bars::{self, escaped};
+use self::bars::escaped;
 use crate::machine::Machine;
-use crate::rounds::Column;
 use crate::spread::Spread;
+
+/// A table column: a heading, and a function that computes the column's value from one round's measurements.
+pub type Column = (&'static str, fn(&[f64]) -> f64);
 
 /// One table.
 #[derive(Clone, Debug)]

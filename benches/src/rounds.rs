@@ -1,14 +1,12 @@
 //! Measures several systems in turn, so that disturbances on the machine affect all of them.
 
+pub use crate::report::Column;
 use crate::report::Row;
 use crate::spread::Spread;
 use crate::{Outcome, interrupt};
 
 /// A function that measures one system once, including setup and cleanup. It returns the measured values.
 pub type Turn<'a> = dyn FnMut() -> Outcome<Vec<f64>> + 'a;
-
-/// A table column: a heading, and a function that computes the column's value from one round's measurements.
-pub type Column = (&'static str, fn(&[f64]) -> f64);
 
 /// The results of all rounds. A round measures each compared system once.
 #[derive(Clone, Debug)]

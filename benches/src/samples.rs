@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::broker_process::{self, BrokerProcess};
+use tidelog_testkit::BrokerProcess;
+
+use crate::broker_process;
 use crate::process_usage::ProcessUsage;
 use crate::report::Row;
 use crate::spread::Spread;
@@ -34,7 +36,8 @@ impl Samples {
         let mut taken = Vec::new();
         loop {
             interrupt::check()?;
-            let usage = broker.usage().map_err(|error| format!("the broker has exited: {error}"))?;
+            let usage =
+                ProcessUsage::of(broker.process.0.id()).map_err(|error| format!("the broker has exited: {error}"))?;
             taken.push((Instant::now(), usage));
             let left = end.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -55,7 +58,7 @@ impl Samples {
         seconds: [u64; N],
     ) -> Outcome<(Value, [Self; N])> {
         thread::scope(|scope| {
-            let load = scope.spawn(|| broker_process::run(broker.address(), arguments));
+            let load = scope.spawn(|| broker_process::run(&broker.address, arguments));
             let samples = seconds.map(|seconds| Self::take(broker, seconds));
             let printed = load.join().unwrap_or_else(|_| Err("the thread of the load panicked".into()))?;
             let samples: Vec<Self> = samples.into_iter().collect::<Outcome<_>>()?;

@@ -1,11 +1,12 @@
 //! Errors of commands, with their remedies.
 
+mod backup;
+mod cluster;
 mod context;
 mod dev;
 pub(crate) mod interrupted;
 mod queue;
 mod replay;
-mod resume;
 mod security;
 #[cfg(test)]
 mod tests;
@@ -17,25 +18,25 @@ use std::path::{Path, PathBuf};
 
 use tidelog_client::{
     AdminError, BrokerId, CallError, ConsumeError, ConsumerConfigError, ErrorCode, OffsetCheck, ProducerConfigError,
-    QueueError, SendError, Subject,
+    QueueError,
 };
+use tidelog_console::views::error::{RequestError, Resume};
 use tidelog_log::inspect::{DumpError, ExportError, VerifyError};
 use tidelog_proto::batch::BatchError;
+use tidelog_proto::text::Counted;
+use tidelog_records::RunError;
 use tidelog_server::BrokerError;
-use tidelog_server::config::{ConfigError, Source};
+use tidelog_server::config::ConfigError;
 
+pub(crate) use self::backup::BackupError;
+pub(crate) use self::cluster::ClusterError;
 pub(crate) use self::context::ContextError;
 pub(crate) use self::dev::DevError;
 pub(crate) use self::interrupted::Interrupted;
-use self::queue::queue_message;
-pub(crate) use self::queue::{QueueCommandError, UNIMPLEMENTED};
+pub(crate) use self::queue::QueueCommandError;
 pub(crate) use self::replay::ReplayError;
-pub(crate) use self::resume::Resume;
 pub(crate) use self::security::SecurityError;
 pub(crate) use self::usage::UsageError;
-use crate::commands::backup::BackupError;
-use crate::commands::cluster::ClusterError;
-use crate::terminal::{Counted, ExitStatus, next_step};
 
 /// The error that ends a command.
 #[derive(Debug, thiserror::Error)]
@@ -53,8 +54,8 @@ pub(crate) enum CommandError {
     /// The demo has no text to produce.
     #[error("there is no text to produce; name a file or a directory that has some")]
     NoText,
-    #[error("cannot write to the standard output: {0}; check the disk, or the program that reads the output")]
-    Output(io::Error),
+    #[error("{0}")]
+    Run(RunError),
     #[error("{path}: {error}")]
     Io { path: PathBuf, error: io::Error },
     #[error("{0}")]
@@ -66,18 +67,9 @@ pub(crate) enum CommandError {
     /// A variable that configures logging has an invalid value.
     #[error("{variable} is {text:?}, which is not a {wanted} is valid")]
     Logging { variable: &'static str, text: String, wanted: &'static str },
-    /// The operating system refused to start a thread or to install a signal handler.
-    #[error("cannot start threads or handle signals: {0}; check ulimit -u")]
-    Runtime(io::Error),
     /// The first signal ended the command before its work was complete.
     #[error("{0}")]
     Incomplete(#[from] Interrupted),
-    /// The second signal ended the command without a clean shutdown.
-    #[error("ended at once by a second signal")]
-    Interrupted,
-    /// The command's thread panicked. The panic message is on the standard error.
-    #[error("the command failed because of a bug; please report the message above")]
-    Broken,
     #[error("{0}")]
     Context(#[from] ContextError),
     #[error("{0}")]
@@ -96,8 +88,8 @@ pub(crate) enum CommandError {
     /// The user did not confirm a deletion.
     #[error("{what} is not deleted; to use another cluster, add --context NAME")]
     NotConfirmed { what: String },
-    #[error("{0}{hint}", hint = admin_hint(.0))]
-    Admin(AdminError),
+    #[error("{0}")]
+    Request(#[from] RequestError),
     #[error(
         "broker {broker} is not a member of the cluster; start it with tidelog serve --node-id {broker} --data-dir DIR \
          --join {address}"
@@ -107,23 +99,8 @@ pub(crate) enum CommandError {
     NothingToRecover { partition: String, leader: BrokerId },
     #[error("no replica of {partition} responds; to list the offline brokers, run: tidelog cluster health")]
     NoReplicaAnswers { partition: String },
-    #[error(
-        "there is no topic {topic}; to create it, run: tidelog topic create {topic}; to list all topics, run: \
-         tidelog topic list"
-    )]
-    UnknownTopic { topic: String },
-    #[error("topic {topic} has no partition {partition}; its partition count is {partition_count}")]
-    UnknownPartition { topic: String, partition: u32, partition_count: usize },
     #[error("{0}")]
     ProducerConfig(#[from] ProducerConfigError),
-    /// `tidelog produce` stopped early. The message names the first record that was not stored, the cause, and the
-    /// option for resuming at that record.
-    #[error("{0}")]
-    Produce(String),
-    #[error("{0}")]
-    Send(#[from] SendError),
-    #[error("{}", queue_message(.0))]
-    Queue(#[from] QueueError),
     #[error("{0}")]
     QueueCommand(#[from] QueueCommandError),
     #[error("{0}")]
@@ -158,14 +135,6 @@ pub(crate) enum CommandError {
 }
 
 impl CommandError {
-    /// Returns the exit status for this error. If only the command line is at fault, this is the usage error status.
-    pub(crate) const fn exit_status(&self) -> ExitStatus {
-        match self {
-            Self::Usage(_) | Self::Config(ConfigError::Value { source: Source::Flag(_), .. }) => ExitStatus::WrongUsage,
-            _ => ExitStatus::Failed,
-        }
-    }
-
     /// Returns the error for refused credentials, if a connection has failed for that reason.
     pub(crate) fn unauthenticated(error: &CallError) -> Option<Self> {
         let CallError::Refused { error, .. } = error else { return None };
@@ -193,13 +162,23 @@ impl CommandError {
 
 impl From<AdminError> for CommandError {
     fn from(error: AdminError) -> Self {
+        Self::Request(error.into())
+    }
+}
+
+impl From<QueueError> for CommandError {
+    fn from(error: QueueError) -> Self {
+        Self::Request(error.into())
+    }
+}
+
+impl From<RunError> for CommandError {
+    fn from(error: RunError) -> Self {
         match error {
-            AdminError::Refused { subject: Subject::Topic(topic), error }
-                if error.code == Some(ErrorCode::UnknownTopicOrPartition) =>
-            {
-                Self::UnknownTopic { topic: topic.to_string() }
-            }
-            error => Self::Admin(error),
+            RunError::Admin(error) => error.into(),
+            RunError::Queue(error) => error.into(),
+            RunError::Io(path, error) => Self::Io { path, error },
+            error => Self::Run(error),
         }
     }
 }
@@ -240,14 +219,6 @@ fn connect_hint(addresses: &str, error: &CallError) -> String {
         "or select another with --bootstrap HOST:PORT"
     };
     format!("; check that a broker runs at {addresses}, {remedies}")
-}
-
-fn admin_hint(error: &AdminError) -> String {
-    let AdminError::Refused { subject, error } = error else { return String::new() };
-    if let (Subject::Partition(topic, _), Some(ErrorCode::UnknownTopicOrPartition)) = (subject, error.code) {
-        return format!("; to list its partitions, run: tidelog topic describe {topic}");
-    }
-    error.code.and_then(next_step).map_or_else(String::new, |step| format!("; {step}"))
 }
 
 fn config_message(error: &ConfigError) -> String {

@@ -1,69 +1,7 @@
-//! The `tidelog` binary: reads the command line and runs one command.
+//! The `tidelog` binary.
 
 #![forbid(unsafe_code)]
 
-mod commands;
-mod console;
-mod error;
-mod flags;
-mod options;
-mod ranges;
-mod records;
-mod session;
-mod terminal;
-
-use std::hint;
-use std::io::Write as _;
-use std::process::ExitCode;
-
-use clap::{CommandFactory as _, Parser};
-
-use commands::Command;
-use error::CommandError;
-pub(crate) use options::{Options, Outcome};
-use terminal::ExitStatus;
-
-/// Partitioned, replicated commit log with durable acknowledgements.
-#[derive(Debug, Parser)]
-#[command(version, arg_required_else_help = true, after_help = exit_codes())]
-struct Cli {
-    #[command(flatten)]
-    options: Options,
-    #[command(subcommand)]
-    command: Command,
-}
-
-fn main() -> ExitCode {
-    commands::shell::completions::answer_shell(Cli::command);
-    keep_freed_memory();
-    // If the command line is invalid, the process exits here with code 2.
-    let cli = Cli::try_parse().unwrap_or_else(|error| flags::foreign::with_equivalent(error).exit());
-    let status = match cli.command.run(cli.options, Cli::command) {
-        Ok(Outcome::Done) => ExitStatus::Done,
-        Ok(Outcome::Damaged | Outcome::Denied) => ExitStatus::Failed,
-        Ok(Outcome::NotHealthy) => ExitStatus::NotHealthy,
-        Err(error) => {
-            complain(&error);
-            error.exit_status()
-        }
-    };
-    ExitCode::from(status.number())
-}
-
-/// Makes glibc keep the memory of freed batches for reuse, which avoids page faults. glibc returns free memory to the
-/// system once it exceeds twice the largest block ever freed, so allocating and freeing one large block raises that
-/// threshold. The block is never written, so it takes no physical memory.
-fn keep_freed_memory() {
-    drop(hint::black_box(Vec::<u8>::with_capacity(8 * 1024 * 1024)));
-}
-
-/// Returns the exit codes for the help text.
-fn exit_codes() -> String {
-    let codes = ExitStatus::ALL.map(|status| format!("{} {}", status.number(), status.meaning()));
-    format!("Exit codes: {}", codes.join("; "))
-}
-
-/// Writes the error to standard error. Does not panic if standard error is closed.
-fn complain(error: &CommandError) {
-    drop(writeln!(std::io::stderr(), "error: {error}"));
+fn main() -> std::process::ExitCode {
+    tidelog::main()
 }

@@ -1,9 +1,10 @@
 //! The connection to a cluster, and the runtime of a command.
 
-mod brokers;
+mod confirmation;
 pub(crate) mod connection;
 mod contexts;
 pub(crate) mod credential_files;
+pub(crate) mod dev_cluster;
 pub(crate) mod http;
 mod http_port;
 pub(crate) mod producer_options;
@@ -12,9 +13,11 @@ pub(crate) mod sessions;
 pub(crate) mod state_file;
 mod trust;
 
-pub(crate) use self::brokers::{ANSWER_TIMEOUT, Brokers, POLL_INTERVAL};
+pub(crate) use tidelog_console::views::brokers::{ANSWER_TIMEOUT, Brokers, POLL_INTERVAL};
+pub(crate) use tidelog_records::runtime::Interrupt;
+
+pub(crate) use self::confirmation::Confirmation;
 pub(crate) use self::connection::{ChosenBy, Cluster, Connection};
 pub(crate) use self::contexts::{Contexts, contexts_path};
 pub(crate) use self::producer_options::ProducerOptions;
-pub(crate) use self::running::Interrupt;
 pub(crate) use self::trust::Trust;

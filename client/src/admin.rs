@@ -16,25 +16,26 @@ pub(crate) mod users;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 pub use cluster::{
     Alert, BrokerDescription, BrokerRemoval, BrokerStatus, ClusterDescription, ClusterUpgrade, DataDirStatus,
     DiskCheck, Election, Traffic, TroubledPartition,
 };
 pub use configs::{ConfigChange, ConfigEntry, ConfigSource};
 pub use error::{AdminError, Subject};
+use futures_util::future::BoxFuture;
 pub use groups::{CommittedOffset, GroupDescription, GroupLag, GroupListing, GroupMember, GroupPartition};
-pub use offsets::{CheckedOffset, Lag, ReaderPlace};
+pub use offsets::{CheckedOffset, Lag, OffsetCommit, ReaderPlace};
+use parking_lot::Mutex;
 pub use records::{ListedOffset, OffsetSpec};
-use tidelog_proto::api::v1::security_client::SecurityClient;
+use tidelog_proto::api::grpc::{Method, Payload};
 use tidelog_proto::api::{FieldError, TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::TopicName;
-use tonic::{Response, Status};
+use tonic::Status;
 pub use topics::{CreatedTopic, NewTopic, PartitionDescription, ReplicaDescription, TopicDescription, TopicListing};
 
 use crate::cluster::{Cluster, Target};
-use crate::connection::channel::Channel;
-use crate::connection::pool::Stub;
 use crate::{BrokerError, CallError};
 
 /// Manages topics, configs, records, consumer groups, brokers, users and their permissions.
@@ -54,43 +55,59 @@ impl Admin {
 
     /// Sends a request about one topic, partition, broker or group, or about the cluster. Retries on any retriable
     /// error, including errors reported inside the response body. `read` parses the response.
-    async fn about<S: Stub, Q: Clone, T, A>(
+    async fn about<Q: Payload, T, A: Send>(
         &self,
         subject: Subject,
         target: Target<'_>,
-        call: impl AsyncFn(&mut S, Q) -> Result<Response<T>, Status>,
+        method: Method<Q, T>,
         request: Q,
-        read: impl Fn(T) -> Result<A, Refusal>,
+        read: impl Fn(T) -> Result<A, Refusal> + Sync,
     ) -> Result<A, AdminError> {
-        let (call, request, read) = (&call, &request, &read);
-        let address = self.cluster.bootstrap_text();
-        let address = &address;
-        let answer = self.cluster.retried(|tries| async move {
-            let answer = match self.cluster.call_once(target, tries, call, request.clone()).await {
-                Err(CallError::Refused { error, .. }) if is_final(&error) => return Ok(Err(error)),
-                answer => answer?,
-            };
-            match read(answer) {
-                Ok(value) => Ok(Ok(value)),
-                Err(Refusal::Field(error)) => Err(CallError::Malformed { address: address.clone(), error }),
-                Err(Refusal::Broker(error)) if is_final(&error) => Ok(Err(error)),
-                Err(Refusal::Broker(error)) => Err(CallError::Refused { address: address.clone(), error }),
+        let value = Mutex::new(None);
+        let keep = |response| Ok(read(method.decode(response)?).map(|read| *value.lock() = Some(read)));
+        self.about_untyped(subject, target, method.path(), Arc::new(request), &keep).await?;
+        Ok(value.into_inner().expect("a successful call has read its response"))
+    }
+
+    /// Does the work of [`Admin::about`], and is compiled only once. `keep` decodes, parses and stores the response.
+    fn about_untyped<'a>(
+        &'a self,
+        subject: Subject,
+        target: Target<'a>,
+        path: &'static str,
+        request: Arc<dyn Payload>,
+        keep: &'a (dyn Fn(Bytes) -> Result<Result<(), Refusal>, Status> + Sync),
+    ) -> BoxFuture<'a, Result<(), AdminError>> {
+        Box::pin(async move {
+            let (cluster, request) = (&self.cluster, &request);
+            let answer = cluster.retried(|tries| async move {
+                let (from, response) = match cluster.send(target, tries, path, Arc::clone(request)).await {
+                    Err(CallError::Refused { error, .. }) if is_final(&error) => return Ok(Err(error)),
+                    answer => answer?,
+                };
+                let address = || cluster.bootstrap_text();
+                match keep(response).map_err(|status| cluster.connections.error(&from, &status))? {
+                    Ok(()) => Ok(Ok(())),
+                    Err(Refusal::Field(error)) => Err(CallError::Malformed { address: address(), error }),
+                    Err(Refusal::Broker(error)) if is_final(&error) => Ok(Err(error)),
+                    Err(Refusal::Broker(error)) => Err(CallError::Refused { address: address(), error }),
+                }
+            });
+            match answer.await {
+                Ok(Ok(())) => Ok(()),
+                Ok(Err(error)) | Err(CallError::Refused { error, .. }) => Err(self.refused(subject, error).await),
+                Err(error) => Err(AdminError::Call(error)),
             }
-        });
-        match answer.await {
-            Ok(Ok(value)) => Ok(value),
-            Ok(Err(error)) | Err(CallError::Refused { error, .. }) => Err(self.refused(subject, error).await),
-            Err(error) => Err(AdminError::Call(error)),
-        }
+        })
     }
 
     /// Sends a change of users, rules, tokens or access settings.
-    async fn change_security<Q: Clone>(
+    async fn change_security<Q: Payload>(
         &self,
-        call: impl AsyncFn(&mut SecurityClient<Channel>, Q) -> Result<Response<v1::SecurityChanged>, Status>,
+        method: Method<Q, v1::SecurityChanged>,
         request: Q,
     ) -> Result<(), AdminError> {
-        self.about(Subject::Cluster, Target::Any, call, request, |_| Ok(())).await
+        self.about(Subject::Cluster, Target::Any, method, request, |_| Ok(())).await
     }
 
     /// Returns the error of a refused request. `UNKNOWN_TOPIC_OR_PARTITION` is ambiguous, so this refreshes the

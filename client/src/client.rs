@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 
+use crate::cluster::metadata_cache::{MetadataCache, MetadataSettings};
 use crate::cluster::{Cluster, LONG_POLLS_MAX};
 use crate::connection::backoff::Backoff;
 use crate::connection::bootstrap;
 use crate::connection::connector::Connector;
 use crate::connection::pool::{ConnectionSettings, Connections, KEEP_ALIVE_INTERVAL};
-use crate::metadata::cache::{MetadataCache, MetadataSettings};
 use crate::queue::{QueueOwner, list_owned_queues, list_queues};
 use crate::setters::setters;
 use crate::{

@@ -1,19 +1,25 @@
 //! The client's view of a cluster: connections, metadata, and calls with retries.
 
+pub(crate) mod metadata_cache;
+
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use metadata_cache::{MetadataCache, MetadataError};
+use parking_lot::Mutex;
+use tidelog_proto::api::grpc::{Method, Payload};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicName};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout};
-use tonic::{Response, Status};
+use tonic::Status;
 
 use crate::connection::backoff::Backoff;
-use crate::connection::pool::{Connections, Stub};
+use crate::connection::pool::Connections;
 use crate::metadata::Metadata;
-use crate::metadata::cache::{MetadataCache, MetadataError};
 use crate::{BrokerError, CallError};
 
 /// The maximum number of concurrent long polls. It is half the number of calls that a broker allows per connection by
@@ -51,18 +57,64 @@ impl Cluster {
         self.bootstrap.join(",")
     }
 
+    /// Calls a broker, with the retries and the timeout of [`Cluster::retried`].
+    pub(crate) async fn call<Q: Payload, R: Send>(
+        &self,
+        target: Target<'_>,
+        method: Method<Q, R>,
+        request: Q,
+    ) -> Result<R, CallError> {
+        let value = Mutex::new(None);
+        let keep = |response| method.decode(response).map(|response| *value.lock() = Some(response));
+        self.call_untyped(target, method.path(), Arc::new(request), &keep).await?;
+        Ok(value.into_inner().expect("a successful call has decoded its response"))
+    }
+
+    /// Does the work of [`Cluster::call`], and is compiled only once. `keep` decodes and stores the response.
+    fn call_untyped<'a>(
+        &'a self,
+        target: Target<'a>,
+        path: &'static str,
+        request: Arc<dyn Payload>,
+        keep: &'a (dyn Fn(Bytes) -> Result<(), Status> + Sync),
+    ) -> BoxFuture<'a, Result<(), CallError>> {
+        Box::pin(self.retried(move |tries| {
+            let sent = self.send(target, tries, path, Arc::clone(&request));
+            async move {
+                let (address, response) = sent.await?;
+                keep(response).map_err(|status| self.connections.error(&address, &status))
+            }
+        }))
+    }
+
     /// Calls a broker once. Applies no timeout. `tries` is the number of earlier tries.
-    pub(crate) async fn call_once<S: Stub, Q, T>(
+    pub(crate) async fn call_once<Q: Payload, R>(
         &self,
         target: Target<'_>,
         tries: u32,
-        call: &impl AsyncFn(&mut S, Q) -> Result<Response<T>, Status>,
+        method: Method<Q, R>,
         request: Q,
-    ) -> Result<T, CallError> {
-        let address = self.address(target, tries).await?;
-        let mut stub = S::on(self.connections.channel(&address)?);
-        let answer = call(&mut stub, request).await;
-        answer.map(Response::into_inner).map_err(|status| self.connections.error(&address, &status))
+    ) -> Result<R, CallError> {
+        let (address, response) = self.send(target, tries, method.path(), Arc::new(request)).await?;
+        method.decode(response).map_err(|status| self.connections.error(&address, &status))
+    }
+
+    /// Does the work of [`Cluster::call_once`], and is compiled only once. Returns the address of the broker and its
+    /// encoded response.
+    pub(crate) fn send<'a>(
+        &'a self,
+        target: Target<'a>,
+        tries: u32,
+        path: &'static str,
+        request: Arc<dyn Payload>,
+    ) -> BoxFuture<'a, Result<(String, Bytes), CallError>> {
+        Box::pin(async move {
+            let address = self.address(target, tries).await?;
+            match self.connections.channel(&address)?.unary(path, request).await {
+                Ok(response) => Ok((address, response)),
+                Err(status) => Err(self.connections.error(&address, &status)),
+            }
+        })
     }
 
     /// Runs `attempt` until it succeeds, fails with a final error, or reaches the request timeout or the retry limit.
@@ -166,8 +218,10 @@ impl Cluster {
     /// Returns the address of some broker. Successive tries rotate through the brokers, starting with the bootstrap
     /// addresses.
     fn any_address(&self, snapshot: &Metadata, tries: u32) -> String {
-        let mut known: Vec<&str> = snapshot.brokers().map(|(_, address)| &**address).collect();
-        known.sort_by_key(|address| self.bootstrap.iter().all(|configured| configured != address));
+        let is_configured = |address: &&str| self.bootstrap.iter().any(|configured| configured == address);
+        let (mut known, others): (Vec<_>, Vec<_>) =
+            snapshot.brokers().map(|(_, address)| &**address).partition(is_configured);
+        known.extend(others);
         if known.is_empty() {
             known = self.bootstrap.iter().map(String::as_str).collect();
         }

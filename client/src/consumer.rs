@@ -27,7 +27,6 @@ use fetch::fetcher::{FetchSettings, Fetcher};
 use fetch::partition::{Assignment, Slot};
 use fetch::task::FetchTask;
 use futures_util::Stream;
-pub use group::commands::OffsetCommit;
 use group::commit_position::{CommitPosition, PartitionLease};
 pub use group::membership::AutoCommit;
 use group::membership::GroupSettings;
@@ -41,8 +40,9 @@ use tidelog_proto::filter::Filter;
 use tidelog_proto::ids::Offset;
 use tokio::task::JoinHandle;
 
-use crate::CallError;
 use crate::cluster::Cluster;
+use crate::spawn::spawn;
+use crate::{CallError, OffsetCommit};
 
 /// How long a group member may keep returning records before it yields to the other tasks on its thread.
 const TURN: Duration = Duration::from_millis(50);
@@ -95,7 +95,7 @@ impl Consumer {
     ) -> Self {
         let fetching = Arc::new(ConsumerShared::new(Fetcher::new(settings, assignments, filter)));
         let member = group.map(|group| MemberHandle::start(Arc::clone(&cluster), Arc::clone(&fetching), group));
-        let task = tokio::spawn(FetchTask::new(cluster, Arc::clone(&fetching), rack).run());
+        let task = spawn(FetchTask::new(cluster, Arc::clone(&fetching), rack).run());
         Self { fetching, current: None, member, turn_ends: TURN, task: Some(task) }
     }
 

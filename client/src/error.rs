@@ -1,4 +1,6 @@
-//! Errors that brokers return, and errors that fail an entire call.
+//! Errors that brokers return, errors that fail an entire call, and the errors of the producer.
+//! They contain each other.
 
 pub(crate) mod broker;
 pub(crate) mod call;
+pub(crate) mod produce;

@@ -39,12 +39,15 @@
 // A released type that is exhaustive can never grow: see tests/compat/README.md.
 #![deny(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
+mod address;
 mod admin;
 mod client;
 mod cluster;
 mod connection;
 mod consumer;
 mod error;
+#[cfg(feature = "encryption")]
+mod keyring;
 mod metadata;
 pub mod partitioner;
 mod producer;
@@ -54,6 +57,7 @@ mod record;
 mod scripted_broker_tests;
 mod security;
 mod setters;
+mod spawn;
 #[cfg(test)]
 mod user_tests;
 
@@ -65,22 +69,22 @@ pub use admin::{
     Admin, AdminError, Alert, BrokerDescription, BrokerRemoval, BrokerStatus, CheckedOffset, ClusterDescription,
     ClusterUpgrade, CommittedOffset, ConfigChange, ConfigEntry, ConfigSource, CreatedTopic, DataDirStatus, DiskCheck,
     Election, GroupDescription, GroupLag, GroupListing, GroupMember, GroupPartition, Lag, ListedOffset, NewTopic,
-    OffsetSpec, PartitionDescription, ReaderPlace, ReplicaDescription, Subject, TopicDescription, TopicListing,
-    Traffic, TroubledPartition,
+    OffsetCommit, OffsetSpec, PartitionDescription, ReaderPlace, ReplicaDescription, Subject, TopicDescription,
+    TopicListing, Traffic, TroubledPartition,
 };
 pub use client::{Client, ClientBuilder};
 pub use connection::backoff::Backoff;
 pub use consumer::{
     AssignedPartition, AutoCommit, CommitError, ConsumeError, ConsumedBatch, ConsumedRecord, ConsumedRecords, Consumer,
-    ConsumerBatches, ConsumerBuilder, ConsumerConfigError, NotAssigned, OffsetCommit, OutOfRange, Position, Rebalance,
-    Rebalances, Revocation,
+    ConsumerBatches, ConsumerBuilder, ConsumerConfigError, NotAssigned, OutOfRange, Position, Rebalance, Rebalances,
+    Revocation,
 };
 pub use error::broker::{BrokerError, ExceededLimit, InvalidConfig, Leader, OffsetRange};
 pub use error::call::CallError;
-pub use producer::{
-    Deliveries, Delivery, FailedRecords, Partitioning, ProduceError, Producer, ProducerBuilder, ProducerConfigError,
-    RecordMetadata, SendAllError, SendError,
-};
+pub use error::produce::{FailedRecords, ProduceError, ProducerConfigError, SendError};
+#[cfg(feature = "encryption")]
+pub use keyring::{Keyring, KeyringError};
+pub use producer::{Deliveries, Delivery, Partitioning, Producer, ProducerBuilder, RecordMetadata, SendAllError};
 pub use queue::{
     ChangeSummary, ChangedRecords, DeadLetter, DeadLetterSource, DeadLetters, FailedAttempt, Failure, Interruption,
     Job, JobBatch, JobContext, OpenedQueue, Pace, Queue, QueueBuilder, QueueConsumer, QueueConsumerBuilder,
@@ -90,8 +94,6 @@ pub use queue::{
 };
 pub use record::{Record, RecordRef};
 pub use security::credentials::Credentials;
-#[cfg(feature = "encryption")]
-pub use security::keyring::{Keyring, KeyringError};
 #[cfg(feature = "tls")]
 pub use security::tls::{Tls, TlsError};
 pub use tidelog_proto::api::{Acks, Assignor, IsolationLevel, TraceContext};

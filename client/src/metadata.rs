@@ -1,14 +1,14 @@
 //! Immutable snapshots of the cluster's metadata (brokers, topics and leaders), and how responses are merged into them.
 
-pub(crate) mod cache;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tidelog_proto::api::{self, FieldError, v1};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName};
+use tidelog_proto::small_map::SmallMap;
 
 use crate::{BrokerError, CallError, Leader};
 
@@ -20,16 +20,16 @@ pub(crate) struct Metadata {
     version: u64,
     /// The cluster's id; empty before the first answer.
     cluster_id: String,
-    brokers: BTreeMap<BrokerId, Arc<str>>,
+    brokers: SmallMap<BrokerId, Arc<str>>,
     /// The racks of the brokers that have one.
-    racks: BTreeMap<BrokerId, Arc<str>>,
+    racks: SmallMap<BrokerId, Arc<str>>,
     topics: BTreeMap<TopicName, Arc<Topic>>,
     /// The error to report once all known brokers turn out to belong to another cluster; `None` otherwise.
     replaced: Option<CallError>,
 }
 
 /// The errors that a metadata response reports for individual topics.
-pub(crate) type Errors = BTreeMap<TopicName, BrokerError>;
+pub(crate) type Errors = HashMap<TopicName, BrokerError>;
 
 /// A topic and its partitions, ordered by number.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,7 +144,7 @@ impl Metadata {
             metadata.brokers =
                 brokers.map(|broker| (BrokerId::new(broker.broker_id), Arc::from(broker.address))).collect();
         }
-        let mut errors = BTreeMap::new();
+        let mut errors = Errors::new();
         for topic in response.topics {
             let Ok(name) = TopicName::new(topic.name.as_str()) else { continue };
             if let Some(error) = topic.error {
@@ -200,7 +200,7 @@ impl Metadata {
         metadata.topics.insert(name.clone(), Arc::new(topic));
         // Keep an address that is already known: it came from a metadata response, which is more reliable than the
         // leader hint in an error.
-        metadata.brokers.entry(leader.broker).or_insert_with(|| Arc::from(leader.address.as_str()));
+        metadata.brokers.get_or_insert_with(leader.broker, || Arc::from(leader.address.as_str()));
         Some(metadata)
     }
 }

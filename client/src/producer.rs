@@ -3,7 +3,8 @@
 //! - `accumulator` (records to send, by partition), `window` (batches in flight, by partition) and `dispatch` (which
 //!   batch to send where and when) are state machines without I/O
 //! - `sender_task` and `produce_stream` do the I/O; `shared` is the state that they share with the producer
-//! - `builder`, `delivery`, `deliveries`, `failed_records` and `error` are the public types
+//! - `builder`, `delivery` and `deliveries` are the public types
+//! - `unreported` counts the failures of dropped deliveries
 
 mod accumulator;
 mod batch;
@@ -12,8 +13,6 @@ mod deliveries;
 mod delivery;
 mod dispatch;
 mod encoding;
-mod error;
-mod failed_records;
 #[cfg(test)]
 mod model_tests;
 mod produce_stream;
@@ -21,6 +20,7 @@ mod produce_stream;
 mod send_span;
 mod sender_task;
 mod shared;
+mod unreported;
 mod window;
 
 use std::slice;
@@ -32,8 +32,6 @@ pub use builder::{Partitioning, ProducerBuilder};
 pub use deliveries::{Deliveries, SendAllError};
 pub use delivery::{Delivery, RecordMetadata};
 use dispatch::SendSettings;
-pub use error::{ProduceError, ProducerConfigError, SendError};
-pub use failed_records::FailedRecords;
 #[cfg(feature = "opentelemetry")]
 use send_span::SendSpan;
 use sender_task::{Command, SenderTask};
@@ -44,10 +42,12 @@ use tokio::sync::{SemaphorePermit, mpsc, oneshot};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
 
+use crate::SendError;
 use crate::cluster::Cluster;
+use crate::cluster::metadata_cache::MetadataError;
 use crate::metadata::Topic;
-use crate::metadata::cache::MetadataError;
 use crate::partitioner::Partitioner;
+use crate::spawn::spawn;
 use crate::{CallError, Record, RecordRef};
 
 /// How many `flush` and `close` calls can be queued. Further calls wait for room.
@@ -89,7 +89,7 @@ impl Producer {
         let (batch_bytes, buffer_bytes) = (batches.batch_bytes as usize, batches.buffer_bytes);
         let gathering = Arc::new(ProducerShared::new(batches, partitioner));
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
-        tokio::spawn(SenderTask::new(Arc::clone(&cluster), Arc::clone(&gathering), receiver, sending).run());
+        spawn(SenderTask::new(Arc::clone(&cluster), Arc::clone(&gathering), receiver, sending).run());
         Self { cluster, gathering, commands, batch_bytes, buffer_bytes, max_block }
     }
 

@@ -16,7 +16,7 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::metadata::cache::REFRESH_INTERVAL_MIN;
+use crate::cluster::metadata_cache::REFRESH_INTERVAL_MIN;
 use crate::{
     Acks, Backoff, CallError, Client, Compression, ConsumeError, Consumer, ConsumerConfigError, IsolationLevel,
     OffsetSpec, OutOfRange, Position, Producer, Record, SendError,

@@ -1,8 +1,6 @@
-//! Credentials, TLS, the management of users and rules, and the encryption of values.
+//! Credentials, logins and TLS.
 
 pub(crate) mod credentials;
-#[cfg(feature = "encryption")]
-pub(crate) mod keyring;
 pub(crate) mod login;
 pub(crate) mod secret_file;
 #[cfg(feature = "tls")]

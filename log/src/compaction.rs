@@ -20,7 +20,6 @@ pub(crate) mod install;
 mod key_table;
 pub(crate) mod manifest;
 pub(crate) mod rewrite;
-pub(crate) mod turn;
 
 use std::sync::Arc;
 
@@ -34,9 +33,9 @@ use crate::config::LogConfig;
 use crate::segment::Segment;
 use crate::segment::builder::remove_all_waiting;
 use crate::writer::LogWriter;
+use crate::writer::turn::CompactionTurn;
 use key_table::KeyTable;
 use rewrite::{Output, Rewrite};
-use turn::CompactionTurn;
 
 /// A planned round of compaction. It can run on any thread while the log is read and written.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use tidelog_proto::frame::FrameError;
 use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_proto::segment_header::SegmentHeaderError;
 
-use crate::segment::continuity::{ChainError, FrameChain};
+use crate::continuity::{ChainError, FrameChain};
 
 /// A damaged position in a segment file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

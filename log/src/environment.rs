@@ -11,8 +11,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 #[cfg(test)]
 mod contract_tests;
 pub(crate) mod mapping_cache;
@@ -23,6 +21,8 @@ pub mod simulated;
 pub use mapping_cache::MappingCache;
 pub use real::{RealEnvironment, release_with_silent_syncfs};
 pub use shortage::Shortage;
+
+pub use crate::mapping::Mapping;
 
 /// How many bytes are written at a time when a range is zeroed.
 const ZEROS_BYTES: usize = 256 * 1024;
@@ -253,32 +253,6 @@ pub trait StorageFile: fmt::Debug + Send + Sync {
     /// # Errors
     /// I/O errors.
     fn map(&self, len_bytes: u64) -> io::Result<Arc<dyn Mapping>>;
-}
-
-/// A file mapped for reading. The mapping shows all later writes, and stays readable after the file is unlinked.
-pub trait Mapping: fmt::Debug + Send + Sync {
-    /// Returns the length of the mapping.
-    fn len_bytes(&self) -> u64;
-
-    /// Returns the bytes in `range` as a slice that keeps the mapping alive. The real environment does not copy them.
-    ///
-    /// The bytes in the range must already be written, must lie within the file, and must not change while a slice of
-    /// them exists.
-    ///
-    /// # Errors
-    /// `UnexpectedEof` if the range exceeds the mapping or the file. The simulated environment panics if it exceeds the
-    /// file.
-    fn bytes(self: Arc<Self>, range: Range<u64>) -> io::Result<Bytes>;
-
-    /// Copies a few bytes into `buffer`. A byte that is being written concurrently may have its old or its new value.
-    ///
-    /// # Errors
-    /// `UnexpectedEof` if the range exceeds the mapping or the file. The simulated environment panics if it exceeds the
-    /// file.
-    fn read_exact_at(&self, buffer: &mut [u8], position_bytes: u64) -> io::Result<()>;
-
-    /// Returns whether a range is known to be in memory, so that reading it does not wait for the disk.
-    fn is_in_memory(&self, range: Range<u64>) -> bool;
 }
 
 /// An open directory.

@@ -1,5 +1,4 @@
-//! The index files of a segment, and lookups by offset, Raft index and time.
+//! The index files of a segment.
 
 pub(crate) mod header;
-pub(crate) mod lookup;
 pub(crate) mod sparse;

@@ -21,7 +21,7 @@ mod dump_tests;
 #[cfg(test)]
 mod export_tests;
 #[cfg(test)]
-mod sample_logs;
+mod test_logs;
 #[cfg(test)]
 mod verify_tests;
 

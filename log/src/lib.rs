@@ -51,6 +51,7 @@
 mod checkpoint;
 mod compaction;
 mod config;
+mod continuity;
 mod damage;
 pub mod data_dir;
 pub mod environment;
@@ -59,6 +60,7 @@ mod identity;
 mod index;
 pub mod inspect;
 mod mapped_file;
+mod mapping;
 mod reader;
 mod recovery;
 mod repair;
@@ -76,6 +78,7 @@ mod sample_log;
 
 pub use compaction::{Compaction, CompactionError, CompactionPlan, CompactionStats};
 pub use config::{CleanupPolicy, ConfigError, LogConfig, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
+pub use continuity::{ChainError, SEAL_PAYLOAD};
 pub use damage::{Damage, Fault};
 #[allow(deprecated, reason = "for programs of the first release")]
 pub use former_names::{BeginningHeld, NewBeginning};
@@ -88,6 +91,5 @@ pub use repair::scrub::{ScrubError, ScrubStep, Scrubbed, Scrubber};
 pub use repair::segment_import::{ImportGuard, SegmentImport};
 pub use repair::{Repair, RepairError, RepairedSegment};
 pub use retention::append_times::ActiveSegment;
-pub use segment::continuity::{ChainError, SEAL_PAYLOAD};
 pub use small_file::{SmallFileError, SmallFileFault};
 pub use writer::{AppendError, Appended, LogWriter, PendingSync, WriteError};

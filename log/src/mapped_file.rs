@@ -21,7 +21,7 @@ use bytes::Bytes;
 use memmap2::{MmapOptions, MmapRaw};
 use rustix::param::page_size;
 
-use crate::environment::Mapping;
+use crate::mapping::Mapping;
 
 /// Pages per `mincore` call: enough to check 512 KiB in one call, however the range is aligned.
 const PAGES_ASKED: usize = 256;

@@ -11,13 +11,14 @@ use tidelog_proto::ids::{Offset, RaftIndex};
 
 pub use self::error::ReadError;
 pub use self::place::ReadPlace;
+use crate::continuity::FrameMeta;
 use crate::damage::Damage;
 use crate::identity::{LogIdentity, SegmentName};
 use crate::index::header::SegmentSummary;
-use crate::index::lookup::{cursor_at_index, cursor_at_offset, cursor_at_timestamp, position_of_index};
-use crate::segment::continuity::FrameMeta;
+use crate::segment::committed_end::CommittedEnd;
 use crate::segment::cursor::FrameCursor;
-use crate::view::{CommittedEnd, DamageListener, LogView, PoisonListener, SharedLog};
+use crate::view::lookup::{cursor_at_index, cursor_at_offset, cursor_at_timestamp, position_of_index};
+use crate::view::{DamageListener, LogView, PoisonListener, SharedLog};
 
 /// Reads one partition's log. Clones share all state.
 ///

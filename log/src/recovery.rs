@@ -3,6 +3,7 @@
 
 mod active_segment;
 mod error;
+mod interrupted_install;
 pub(crate) mod torn_tail;
 
 use std::io;
@@ -14,9 +15,11 @@ use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
 
 pub use error::OpenError;
 
+use self::interrupted_install::finish_install;
 use crate::checkpoint::{CHECKPOINT_FILE, Checkpoint};
-use crate::compaction::install::{finish_install, is_our_file};
+use crate::compaction::install::is_our_file;
 use crate::config::LogConfig;
+use crate::continuity::{Density, FrameChain};
 use crate::damage::{Damage, Fault};
 use crate::environment::{Environment, OpenMode, remove_if_there};
 use crate::identity::{
@@ -24,11 +27,10 @@ use crate::identity::{
 };
 use crate::index::header::SegmentSummary;
 use crate::reader::LogReader;
-use crate::repair::takeover::Takeover;
-use crate::segment::continuity::{Density, FrameChain};
+use crate::segment::committed_end::CommittedEnd;
 use crate::segment::scan::{create_file, keep_indexes, scan_sealed};
+use crate::segment::takeover::Takeover;
 use crate::segment::{Segment, SegmentContext, SegmentIndexes, remove_files};
-use crate::view::CommittedEnd;
 use crate::writer::LogWriter;
 
 /// One partition's log on a local disk.
@@ -159,7 +161,7 @@ impl Opening {
         let environment = self.context.environment.as_ref();
         self.files = environment.list_files(&self.context.dir).map_err(|error| self.io_error(error))?;
         let mut names: Vec<_> = self.files.iter().filter_map(|file| SegmentName::parse_log(file)).collect();
-        names.sort();
+        names.sort_unstable();
         let is_known = |file: &&String| {
             file.ends_with(&format!(".{TEMPORARY_ENDING}"))
                 || SegmentName::parse_file(file).is_some_and(|(_, ending)| SEGMENT_ENDINGS.contains(&ending))

@@ -10,7 +10,6 @@ mod scrub_tests;
 pub(crate) mod segment_import;
 #[cfg(test)]
 mod segment_import_tests;
-pub(crate) mod takeover;
 
 use std::io;
 use std::ops::Range;
@@ -20,12 +19,12 @@ use tidelog_proto::frame::Frame;
 use tidelog_proto::ids::RaftIndex;
 
 use crate::compaction::rewrite::Output;
-use crate::compaction::turn::CompactionTurn;
+use crate::continuity::{Density, FrameChain, FrameMeta};
 use crate::segment::Segment;
 use crate::segment::builder::NewSegment;
-use crate::segment::continuity::{Density, FrameChain, FrameMeta};
 use crate::segment::scan::ScanError;
-use crate::writer::write_buffer::Staging;
+use crate::segment::write_buffer::Staging;
+use crate::writer::turn::CompactionTurn;
 use crate::writer::{LogWriter, WriteError};
 
 /// A damaged segment that is being rebuilt. The log stays usable meanwhile, but is not compacted.

@@ -2,13 +2,15 @@
 //! broker's mapping cache.
 
 pub(crate) mod builder;
-pub(crate) mod continuity;
+pub(crate) mod committed_end;
 pub(crate) mod cursor;
 #[cfg(test)]
 mod cursor_tests;
 mod mapping;
 pub(crate) mod scan;
 pub(crate) mod tail;
+pub(crate) mod takeover;
+pub(crate) mod write_buffer;
 
 use std::io;
 use std::ops::Range;

@@ -1,5 +1,7 @@
 //! The readers' view of a log: an immutable snapshot that the writer replaces as a whole.
 
+pub(crate) mod lookup;
+
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -8,6 +10,7 @@ use parking_lot::Mutex;
 use tidelog_proto::ids::{Offset, RaftIndex};
 
 use crate::damage::Damage;
+use crate::segment::committed_end::CommittedEnd;
 use crate::segment::{Segment, SegmentContext};
 
 /// A snapshot of a log. The writer publishes a new one after every change. A reader keeps the one that it loaded.
@@ -61,25 +64,6 @@ impl LogView {
     /// Returns the first offset after a segment.
     pub(crate) fn segment_end_offset(&self, number: usize) -> Offset {
         self.segments.get(number + 1).map_or(self.end.offset, |next| next.base_offset())
-    }
-}
-
-/// Where the committed entries of a log end. Nothing before this point is ever truncated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CommittedEnd {
-    /// First index that may be uncommitted.
-    pub(crate) index: RaftIndex,
-    pub(crate) segment_base_index: RaftIndex,
-    /// The byte position at which the committed entries end. `segment_base_index` identifies the segment.
-    pub(crate) position_bytes: u64,
-}
-
-impl CommittedEnd {
-    /// Returns whether `segment` is committed up to position `end_bytes`.
-    pub(crate) fn covers(&self, segment: &Segment, end_bytes: u64) -> bool {
-        let base_index = segment.base_index();
-        base_index < self.segment_base_index
-            || (base_index == self.segment_base_index && end_bytes <= self.position_bytes)
     }
 }
 

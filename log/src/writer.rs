@@ -8,7 +8,7 @@ mod reset;
 mod roll;
 mod start;
 mod truncate;
-pub(crate) mod write_buffer;
+pub(crate) mod turn;
 mod write_out;
 
 use std::io;
@@ -25,18 +25,19 @@ pub use error::{AppendError, WriteError};
 pub(crate) use write_out::PendingWriteOut;
 
 use crate::checkpoint::{Checkpoint, CleanEnd};
-use crate::compaction::turn::CompactionTurns;
 use crate::config::{ConfigError, LogConfig};
+use crate::continuity::FrameChain;
 use crate::environment::shortage::is_passing;
 use crate::environment::{Directory, StorageFile};
 use crate::identity::{LogIdentity, SegmentName};
 use crate::reader::LogReader;
-use crate::segment::continuity::FrameChain;
+use crate::segment::committed_end::CommittedEnd;
 use crate::segment::scan::create_file;
 use crate::segment::tail::SegmentTail;
+use crate::segment::write_buffer::Staging;
 use crate::segment::{Segment, SegmentContext, SegmentIndexes};
-use crate::view::{CommittedEnd, LogEnd, LogView, SharedLog};
-use crate::writer::write_buffer::Staging;
+use crate::view::{LogEnd, LogView, SharedLog};
+use crate::writer::turn::CompactionTurns;
 
 /// Appends to one partition's log, truncates it, and advances its start.
 ///
@@ -225,7 +226,7 @@ impl LogWriter {
         self.usable()
     }
 
-    /// Frees the write buffer of an idle partition.
+    /// Frees the write buffer. A log that a [`Storage`](crate::storage::Storage) owns has none: all its logs share one.
     pub fn release_buffers(&mut self) {
         self.staging.release();
     }

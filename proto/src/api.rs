@@ -3,6 +3,7 @@
 //!
 //! - [`v1`]: the messages. The features `client` and `server` add the gRPC stubs, and the HTTP bodies for streaming
 //!   record batches
+//! - `grpc`: with either feature, unary calls that are compiled once for all methods
 //! - [`peer`]: the same for the unpublished API between brokers
 //! - [`otlp`]: traces in OpenTelemetry's protocol; [`TraceContext`]: identifies a trace and one of its spans
 //! - [`TopicSelector`], [`Position`], [`Acks`], [`IsolationLevel`]: fields with the same meaning in many messages
@@ -35,17 +36,13 @@ mod error;
 mod error_tests;
 mod field_error;
 mod fields;
+#[cfg(any(feature = "client", feature = "server"))]
+pub mod grpc;
 #[cfg(test)]
 mod listing_tests;
-#[cfg(any(feature = "client", feature = "server"))]
-mod message_stream;
 #[cfg(test)]
 mod payload_tests;
-#[cfg(any(feature = "client", feature = "server"))]
-mod pieces;
 mod position;
-#[cfg(any(feature = "client", feature = "server"))]
-mod received;
 mod records;
 mod status;
 mod topic;
@@ -55,10 +52,10 @@ pub use enums::{Acks, Assignor, IsolationLevel};
 pub use field_error::FieldError;
 pub use fields::{leader_epoch, offset, producer, topic_id};
 #[cfg(any(feature = "client", feature = "server"))]
-pub use message_stream::{Messages, fetch_body, produce_body};
-pub use position::Position;
+pub use grpc::message_stream::{Messages, fetch_body, produce_body};
 #[cfg(any(feature = "client", feature = "server"))]
-pub use received::may_hold;
+pub use grpc::received::may_hold;
+pub use position::Position;
 pub use status::{decode_status_details, encode_status_details, grpc_status};
 pub use topic::TopicSelector;
 pub use trace_context::TraceContext;

@@ -20,6 +20,8 @@ use tidelog_log::environment::simulated::SimulatedEnvironment;
 use tidelog_log::storage::Durability;
 use tidelog_proto::frame::FrameType;
 use tidelog_proto::ids::{BrokerId, Offset, RaftIndex, TopicId};
+use tidelog_state::ReplicaId;
+use tidelog_state::metadata::{ClusterVersion, MetadataCommand, MetadataOutcome};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::machines::{
@@ -27,15 +29,13 @@ use self::machines::{
     reaches, reconnect, replicas, sequenced, three_replicas, until,
 };
 use crate::GroupKind;
-use crate::metadata::group::{MetadataGroup, ProposeError};
-use crate::metadata::{ClusterVersion, MetadataCommand, MetadataOutcome};
+use crate::metadata_group::{MetadataGroup, ProposeError};
 use crate::partition::full_disk_tests::RunningMachine;
 use crate::partition::group::Group;
 use crate::partition::group_tests::values;
 use crate::replica::Bootstrap;
 use crate::replica::leadership_transfer::TransferError;
 use crate::replica::reconfiguration::Reconfiguration;
-use crate::replica_id::ReplicaId;
 use crate::replicated_log::ReplicatedLog;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,17 +3,15 @@
 //! - `failure_detector`: detects failed leaders and starts elections
 //! - `situation`: why a replica lacks a leader, and how long it waits before it acts
 //! - `schedule`: the order of elections, their number at a time, and their back-off
-//! - `pre_vote`: asks the voters before an election, and answers such requests
+//! - `pre_vote`: asks the voters before an election
 //! - `progress`: detects lagging followers, and a leader that cannot commit
 //! - `leader_lease`: renews the leader's lease before a write
 //! - `leadership`: publishes the leader of a group, as a replica knows it
-//! - `history`: the latest elections won by replicas on this broker
 
 pub(crate) mod failure_detector;
-pub(crate) mod history;
 pub(crate) mod leader_lease;
 pub(crate) mod leadership;
-pub(crate) mod pre_vote;
+mod pre_vote;
 pub(crate) mod progress;
 mod schedule;
 pub(crate) mod situation;

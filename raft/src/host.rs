@@ -2,7 +2,6 @@
 
 #[cfg(test)]
 mod clean_up_tests;
-pub(crate) mod directory;
 mod error;
 mod lone_cluster;
 
@@ -19,25 +18,25 @@ use tidelog_log::environment::Environment;
 use tidelog_log::storage::{Durability, LogHandle, Request, Storage, StorageConfig, StorageMetrics};
 use tidelog_log::{Log, LogConfig, LogIdentity, SegmentName};
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicId};
+use tidelog_state::ReplicaId;
+use tidelog_state::metadata::METADATA_LOG;
+use tidelog_state::metadata::{Address, BootId, ClusterId};
 use tokio::sync::{oneshot, watch};
 
 pub use self::error::HostError;
 pub use self::lone_cluster::lone_founder;
-use crate::blocking;
 use crate::consensus::entry_cache::TailBudget;
 use crate::consensus::storage_requests::end_log;
-use crate::host::directory::{DirectoryError, DirectoryIdentity, count_boot, random_id, uncount_boot};
+use crate::directory::{DirectoryError, DirectoryIdentity, count_boot, random_id, uncount_boot};
 use crate::journal::hard_state::HardStates;
 use crate::journal::{self, Journal};
-use crate::metadata::group::{MetadataGroup, metadata_replica};
-use crate::metadata::topic::METADATA_LOG;
-use crate::metadata::{Address, BootId, ClusterId};
+use crate::metadata_group::{MetadataGroup, metadata_replica};
 use crate::partition::group::{Group, GroupKind};
 use crate::peers::{AddressBook, BrokerStart, Connector, Pace, Peers};
 use crate::replica::{self, Bootstrap, OpenGroupError, ReplicaParts};
-use crate::replica_id::ReplicaId;
 use crate::replicated_log::Leadership;
 use crate::snapshot::files::state_dir;
+use crate::tasks::blocking;
 
 /// Segment size of the metadata log. Each segment roll writes a snapshot, so a restart replays at most one segment.
 const METADATA_SEGMENT_BYTES: u64 = 4 * 1024 * 1024;

@@ -15,15 +15,20 @@
 //! - [`peers`]: connections to other brokers, shared by all groups
 //! - [`Stage`]: a stage of a batch on its path through the group, for latency measurements
 //!
-//! Layers, each of which imports only from itself and those below:
+//! Layers, each of which imports only from those below, and from `tidelog-state`:
 //!
 //! ```text
-//! host                                                    opens the replicas of a broker
-//! partition::group, metadata::group, coordinator::handle  a group, by what it stores
-//! replica                                                 opening, proposals, members, repair
-//! peers, election, host::directory                        other brokers, leaders, identity of this broker
-//! consensus, partition, metadata, coordinator, snapshot   what openraft calls: logs and state machines
-//! journal                                                 votes and purge marks
+//! host                          opens the replicas of a broker
+//! partition, metadata_group     a group, by what it stores
+//! replica                       opening, proposals, members, repair
+//! election                      detects failed leaders, and starts elections
+//! peers                         connections to other brokers
+//! state_machine                 applies the entries of each kind of group
+//! snapshot                      the applied state, as bytes and as files
+//! consensus                     openraft's types, and its log store
+//! replicated_log                the interface of a partition
+//! journal, directory, metrics   votes and purge marks; the identity of this broker; counters
+//! producers, tasks              the state of idempotent producers; boxed tasks and blocking work
 //! ```
 //!
 //! ```
@@ -58,44 +63,42 @@
 
 #![forbid(unsafe_code)]
 
-mod blocking;
 mod consensus;
-pub mod coordinator;
+mod directory;
 mod election;
 mod host;
 pub mod journal;
-pub mod metadata;
+mod metadata_group;
 mod metrics;
 mod partition;
 pub mod peers;
-pub mod queues;
+mod producers;
 mod replica;
-mod replica_id;
 mod replicated_log;
 mod snapshot;
+mod state_machine;
+mod tasks;
 
 #[cfg(test)]
 mod cluster_tests;
 
-pub use blocking::blocking;
 pub use consensus::membership::MembershipError;
-pub use coordinator::handle::{CoordinateError, Coordinator};
-pub use election::history::Election;
-pub use host::directory::{DirectoryError, DirectoryIdentity};
+pub use directory::{DirectoryError, DirectoryIdentity};
 pub use host::{Host, HostConfig, HostError, lone_founder};
 pub use journal::hard_state::{HardState, PurgeMark, Vote};
-pub use metadata::group::{MetadataGroup, ProposeError};
-pub use metadata::topic::METADATA_LOG;
+pub use metadata_group::{MetadataGroup, ProposeError};
 pub use metrics::ReplicationMetrics;
-pub use partition::batch_observer::{BatchObserver, ObserveStages, Stage};
+pub use metrics::elections::Election;
+pub use partition::coordinator::{CoordinateError, Coordinator};
 pub use partition::group::{CleanUpError, Group, GroupKind, Hold};
-pub use partition::producer_state::{
-    BATCHES_MAX, ProducedBatch, Producer, Producers, ProducersConfig, SequenceError, Verdict,
-};
+pub use producers::{BATCHES_MAX, ProducedBatch, Producer, Producers, ProducersConfig, SequenceError, Verdict};
 pub use replica::health::GroupHealth;
 pub use replica::leadership_transfer::{TransferDelay, TransferError};
 pub use replica::reconfiguration::{MembershipChangeError, Reconfiguration};
 pub use replica::{Bootstrap, OpenGroupError};
-pub use replica_id::ReplicaId;
+pub use replicated_log::batch_observer::{BatchObserver, ObserveStages, Stage};
 pub use replicated_log::{AppendedBatch, Leadership, Pending, ProduceError, ReplicatedLog};
 pub use snapshot::format::StateError;
+pub use tasks::{blocking, spawn};
+pub use tidelog_state::metadata::METADATA_LOG;
+pub use tidelog_state::{ReplicaId, coordinator, metadata, queues};

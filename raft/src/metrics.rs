@@ -1,10 +1,12 @@
 //! Replication metrics of a broker.
 
+pub(crate) mod elections;
+
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
 use tidelog_log::storage::latency_buckets;
 
-use crate::election::history::Elections;
+use crate::metrics::elections::Elections;
 
 /// Replication and election metrics, summed over all groups of a broker. Clones share the same values.
 #[derive(Clone, Debug)]

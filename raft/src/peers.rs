@@ -47,6 +47,10 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::peer_client::PeerClient;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch};
+use tidelog_proto::small_map::SmallMap;
+use tidelog_state::ReplicaId;
+use tidelog_state::metadata::METADATA_LOG;
+use tidelog_state::metadata::MetadataState;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tonic::Status;
@@ -56,11 +60,9 @@ pub(crate) use self::address_book::AddressBook;
 use self::connector::is_refused;
 pub use self::connector::{Connector, Found, KnownBroker, PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES};
 pub use self::discovery::Stranger;
-pub(crate) use self::groups::{GroupQueue, Groups, Open};
+pub(crate) use self::groups::{Groups, Open};
 pub(crate) use self::network::GroupNetwork;
 pub use self::service::{PeerService, Untrusted};
-use crate::metadata::MetadataState;
-use crate::metadata::topic::METADATA_LOG;
 use crate::metrics::ReplicationMetrics;
 pub use crate::peers::handshake::BrokerStart;
 pub(crate) use crate::peers::heartbeat::{Heartbeats, PeerHeartbeats};
@@ -68,7 +70,6 @@ pub(crate) use crate::peers::led_groups::{LeaderClaim, LedGroups};
 pub(crate) use crate::peers::link_faults::Cuts;
 use crate::peers::rpc_stream::Link;
 pub(crate) use crate::peers::throttle::Pace;
-use crate::replica_id::ReplicaId;
 use crate::replicated_log::Leadership;
 
 /// The interface through which peer requests reach this broker's replica of the metadata group.
@@ -94,7 +95,7 @@ struct Shared {
     addresses: AddressBook,
     connector: Connector,
     /// The link to each other broker. A link is opened on first use and then kept.
-    links: Mutex<BTreeMap<BrokerId, Arc<Link>>>,
+    links: Mutex<SmallMap<BrokerId, Arc<Link>>>,
     groups: Groups,
     cuts: Cuts,
     pace: Pace,
@@ -189,7 +190,7 @@ impl Peers {
     /// Returns the link to a broker. Its streams are opened in the background.
     pub(crate) fn link(&self, to: BrokerId) -> Arc<Link> {
         let mut links = self.0.links.lock();
-        Arc::clone(links.entry(to).or_insert_with(|| Arc::new(Link::new(self, to))))
+        Arc::clone(links.get_or_insert_with(to, || Arc::new(Link::new(self, to))))
     }
 
     /// Lists the other brokers.

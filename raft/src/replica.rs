@@ -25,33 +25,33 @@ use tidelog_log::environment::Environment;
 use tidelog_log::storage::{Durability, LogHandle, Request};
 use tidelog_log::{LogIdentity, LogReader};
 use tidelog_proto::ids::RaftIndex;
+use tidelog_state::ReplicaId;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 pub use self::error::OpenGroupError;
-use crate::blocking;
 use crate::consensus::apply_result::Applied;
 use crate::consensus::entry::Proposal;
 use crate::consensus::entry_cache::TailBudget;
 use crate::consensus::log_store::LogStore;
+use crate::consensus::progress::Progress;
 use crate::consensus::repair_state::Health;
 use crate::consensus::replica_log::ReplicaLog;
 use crate::consensus::responder::WriteResponder;
-use crate::consensus::state_machine::kind::{Machine, MachineKind};
-use crate::consensus::state_machine::{ChosenSnapshot, GroupState, RaftHandle, advance_snapshot};
 use crate::consensus::storage_requests::end_log;
 use crate::consensus::type_config::{LogId, StoredMembership, TypeConfig};
 use crate::election::failure_detector;
 use crate::election::leader_lease::Lease;
-use crate::election::progress::Progress;
 use crate::journal::JournalHandle;
 use crate::journal::hard_state::HardStates;
 use crate::peers::{GroupNetwork, Open, Peers};
 use crate::replica::reconfiguration::RecentEnds;
-use crate::replica_id::ReplicaId;
 use crate::replicated_log::{Leadership, ProduceError};
 use crate::snapshot::files::StateFiles;
 use crate::snapshot::format::{StateContent, StoredState};
+use crate::state_machine::kind::{Machine, MachineKind};
+use crate::state_machine::{ChosenSnapshot, GroupState, RaftHandle, advance_snapshot};
+use crate::tasks::blocking;
 
 /// Everything needed to open a replica.
 pub(crate) struct ReplicaParts {

@@ -1,5 +1,7 @@
 //! The interface through which the rest of a broker reads and writes a replicated partition.
 
+pub(crate) mod batch_observer;
+
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
@@ -13,8 +15,8 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset};
 use tokio::sync::{oneshot, watch};
 
-use crate::partition::batch_observer::BatchObserver;
-use crate::partition::producer_state::SequenceError;
+use crate::producers::SequenceError;
+use crate::replicated_log::batch_observer::BatchObserver;
 
 /// One partition's replicated log, as its local replica sees it.
 ///

@@ -1,25 +1,28 @@
 //! The gRPC service `tidelog.v1.Admin`. Each call is delegated to the module that implements it.
 
 pub(crate) mod brokers;
-pub(crate) mod change;
-pub(crate) mod checks;
-pub(crate) mod describe;
-pub(crate) mod metadata_calls;
-pub(crate) mod producer_ids;
+pub(crate) mod queues;
 pub(crate) mod replicas;
 pub(crate) mod topics;
 
 use std::sync::Arc;
 
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::Permission;
+use tidelog_broker::access::permit::{Denied, Permit};
+use tidelog_broker::cluster::create_topics;
+use tidelog_broker::limits::MESSAGE_BYTES_MAX;
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::CallError;
+use tidelog_grpc::access_layer::access_of;
+use tidelog_grpc::status::respond;
+use tidelog_kafka::administration::Administration;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_server::{Admin, AdminServer};
 use tonic::{Request, Response, Status};
 
-use crate::access::Access;
-use crate::access::permission::Permission;
-use crate::access::permit::{Denied, Permit};
-use crate::replicas::Node;
-use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
+use self::topics::create_partitions::create_assigned_partitions;
+use crate::security::change;
 
 /// Implements `tidelog.v1.Admin`.
 #[derive(Clone, Debug)]
@@ -32,17 +35,6 @@ impl AdminService {
     #[must_use]
     pub fn new(node: Arc<Node>) -> Self {
         Self { node }
-    }
-
-    /// Waits until the node has joined its cluster, then returns it.
-    async fn joined(&self) -> &Node {
-        self.node.joined().await;
-        &self.node
-    }
-
-    /// Returns the node without waiting until it has joined its cluster.
-    async fn joining(&self) -> &Node {
-        &self.node
     }
 
     /// Wraps the service in a gRPC server that limits the size of messages.
@@ -59,19 +51,22 @@ impl AdminService {
 /// The second is `whole` if the function gets one permit for the whole call, or `each` if it needs one for each item.
 macro_rules! admin_calls {
     ($($call:ident($request:ident) -> $response:ident = $node:ident, $authorize:ident, $serve:path;)*) => {
+        $(async fn $call(node: &Node, access: Access, request: v1::$request) -> Result<v1::$response, CallError> {
+            $node(node).await;
+            $serve(node, &$authorize(access.about(&request))?, request).await
+        })*
+
         #[tonic::async_trait]
         impl Admin for AdminService {
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
-                let node = self.$node().await;
-                let access = Access::of(&node.path.gate, &request).about(request.get_ref());
-                $serve(node, &$authorize(access)?, request.into_inner()).await.map(Response::new)
+                respond($call(&self.node, access_of(&self.node.plane.gate, &request), request.into_inner()).await)
             })*
         }
     };
 }
 
 admin_calls! {
-    create_topics(CreateTopicsRequest) -> CreateTopicsResponse = joined, each, topics::create::create_topics;
+    create_topics(CreateTopicsRequest) -> CreateTopicsResponse = joined, each, create_topics::create_topics;
     list_topics(ListTopicsRequest) -> ListTopicsResponse = joined, each, topics::describe::list_topics;
     describe_topics(DescribeTopicsRequest) -> DescribeTopicsResponse = joined, each, topics::describe::describe_topics;
     delete_topics(DeleteTopicsRequest) -> DeleteTopicsResponse = joined, each, topics::delete::delete_topics;
@@ -102,6 +97,30 @@ admin_calls! {
     // Served before the broker has joined its cluster, because an isolated broker must be able to restore its links.
     set_link_cuts(SetLinkCutsRequest) -> SetLinkCutsResponse = joining, whole, brokers::set_link_cuts::set_link_cuts;
 }
+
+/// The administration for Kafka clients.
+pub(crate) const FOR_KAFKA: Administration = Administration {
+    create_topics: |node, access, (request, assigned)| {
+        Box::pin(async move { create_topics::create_assigned_topics(node, &access, request, &assigned).await })
+    },
+    create_partitions: |node, access, (request, assigned)| {
+        Box::pin(async move { create_assigned_partitions(node, &access, request, &assigned).await })
+    },
+    delete_topics: |node, access, request| Box::pin(delete_topics(node, access, request)),
+    delete_records: |node, access, request| Box::pin(delete_records(node, access, request)),
+    describe_configs: |node, access, request| Box::pin(describe_configs(node, access, request)),
+    alter_topic_configs: |node, access, request| Box::pin(alter_topic_configs(node, access, request)),
+    assign_replicas: |node, access, request| Box::pin(assign_replicas(node, access, request)),
+    describe_broker: |node, access, request| Box::pin(describe_broker(node, access, request)),
+    change_security: |node, permit, command| Box::pin(change::apply(node, permit, command)),
+    cluster_secret: |node| Box::pin(async { change::secret(node).await.cloned() }),
+};
+
+async fn joined(node: &Node) {
+    node.joined().await;
+}
+
+async fn joining(_: &Node) {}
 
 fn whole<P: Permission<Target = ()>>(access: Access) -> Result<Permit<P>, Denied> {
     access.permit(())

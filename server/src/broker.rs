@@ -1,14 +1,9 @@
 //! The broker: starts and stops ports, services and partitions in order.
 
 pub(crate) mod advertised_address;
-pub(crate) mod clock_skew;
 pub mod disk_space;
-pub(crate) mod find_cluster;
 pub(crate) mod local_link;
-pub(crate) mod open_files;
-pub(crate) mod platform;
 pub mod process;
-pub(crate) mod start_error;
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,31 +12,32 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tidelog_broker::config::{BrokerConfig, ConfigError, Settings};
+use tidelog_broker::data_plane::DataPlane;
+use tidelog_broker::lifecycle::start_error::StartError;
+use tidelog_broker::partitions::table::ClusterSnapshot;
+use tidelog_broker::replicas::Node;
+use tidelog_grpc::dial::start_error::SecurityStartError;
+use tidelog_grpc::other_brokers::Forwarder;
+use tidelog_grpc::platform::Platform;
+use tidelog_grpc::port;
+use tidelog_grpc::tls::dialer::Dialer;
+use tidelog_kafka::KafkaServer;
 use tidelog_log::environment::{Environment, RealEnvironment};
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{Address, AddressError, RackError};
 use tidelog_raft::{DirectoryIdentity, Host, HostConfig, HostError, blocking};
 
-use crate::admin::AdminService;
+use crate::admin::{AdminService, FOR_KAFKA, queues};
+use crate::alerts::{AlertGauges, rules};
 use crate::broker::advertised_address::advertised;
 use crate::broker::local_link::LocalLink;
-use crate::broker::platform::Platform;
 use crate::broker::process::{BindError, Ended, Ports, Process};
-use crate::broker_service::BrokerService;
-use crate::config::{BrokerConfig, ConfigError, Settings};
-use crate::consumer_groups::GroupsService;
-use crate::data_plane::DataPlane;
-use crate::kafka::KafkaServer;
-use crate::partitions::table::ClusterSnapshot;
-use crate::produce::plain_records::Forwarder;
-use crate::queues::QueuesService;
-use crate::replicas::{Node, StartError};
-use crate::security::SecurityStartError;
 use crate::security::service::SecurityService;
 use crate::security::startup::{self, Prepared};
 use crate::security::trust::TrustService;
-use crate::tls::dialer::Dialer;
-use crate::trace::Exporter;
+use crate::security::{audit_topic, upkeep};
+use crate::trace_exporter::Exporter;
 use crate::transport::grpc;
 use crate::transport::http::Pages;
 
@@ -84,30 +80,31 @@ impl Broker {
             let address = ports.grpc.address().map_err(BrokerError::Io)?;
             let http_address = ports.http.address().map_err(BrokerError::Io)?;
             let Platform { environment, connector, .. } = machine;
-            let path = Arc::new(DataPlane::new(Arc::clone(&config)));
+            let plane = Arc::new(DataPlane::new(Arc::clone(&config)));
             let advertised = advertised_address(&config, address)?;
-            let prepared = startup::prepare(&path, &environment, connector, &advertised).await;
+            let prepared = startup::prepare(&plane, &environment, connector, &advertised).await;
             let Prepared { connector, dialer, first_admin } = prepared.map_err(BrokerError::Security)?;
             // Cannot fail: the forwarder is set only here.
-            drop(path.forwarder.set(Forwarder::new(connector.clone())));
+            drop(plane.other_brokers.set(Forwarder::boxed(connector.clone())));
             let exporter = config.otlp_endpoint.as_ref().map(|collector| {
-                let (exporter, spans) = Exporter::start(collector, config.node_id, &path.metrics);
-                drop(path.spans.set(spans));
+                let (exporter, spans) = Exporter::start(collector, config.node_id, &plane.metrics);
+                drop(plane.spans.set(spans));
                 exporter
             });
-            let node = Node::open(environment.clone(), connector, path.clone(), advertised, settings.described());
+            let node = Node::open(environment.clone(), connector, plane.clone(), advertised, settings.described());
             let node = node.await.map_err(BrokerError::Start)?;
-            disk_space::check(&environment, &path).await;
-            let (routes, health) = grpc::routes(BrokerService::new(Arc::clone(&path), node.clone()));
+            disk_space::check(&environment, &plane).await;
+            let (routes, health) = grpc::with_tools(port::routes(&node, queues::service(Arc::clone(&node))));
             let routes = routes.add_service(AdminService::new(Arc::clone(&node)).into_server());
-            let routes = routes.add_service(GroupsService::new(Arc::clone(&node)).into_server());
-            let routes = routes.add_service(QueuesService::new(Arc::clone(&node)).into_server());
             let routes = routes.add_service(SecurityService::server(Arc::clone(&node)));
             let routes = routes.add_service(TrustService::server(Arc::clone(&node)));
-            let routes = routes.add_service(node.peers().service().into_server());
+            node.plane.metrics.register_collector(AlertGauges(Arc::downgrade(&node)));
+            spawn_once_registered(&node, Box::pin(upkeep::run(Arc::clone(&node))));
+            spawn_once_registered(&node, Box::pin(audit_topic::run(Arc::clone(&node))));
+            spawn_once_registered(&node, Box::pin(rules::run(Arc::clone(&node))));
             // Start serving before joining: other brokers must be able to reach this one for it to join the cluster.
-            let kafka = KafkaServer::start(&node);
-            let process = Process::start(ports, (routes, health), path, environment);
+            let kafka = KafkaServer::start(&node, &FOR_KAFKA);
+            let process = Process::start(ports, (routes, health), plane, environment);
             let broker = Self { process, kafka, node, address, http_address, exporter, dialer };
             if let Err(error) = broker.node.join_or_found(first_admin).await {
                 // Ignore a failure of the shutdown, and report why the start failed.
@@ -119,7 +116,7 @@ impl Broker {
             {
                 exporter.set_cluster(id.to_string());
             }
-            if let Some(warning) = broker.node.path.gate.exposure() {
+            if let Some(warning) = broker.node.plane.gate.exposure() {
                 tracing::warn!("{warning}");
             }
             broker.process.set_ready().await;
@@ -143,14 +140,14 @@ impl Broker {
     /// Returns a function that renders the metrics as the HTTP port serves them. That function returns an empty string
     /// once the broker has stopped.
     pub fn metrics(&self) -> impl Fn() -> String + Send + Sync + 'static {
-        let path = Arc::downgrade(&self.node.path);
-        move || path.upgrade().map(|path| path.metrics_text()).unwrap_or_default()
+        let plane = Arc::downgrade(&self.node.plane);
+        move || plane.upgrade().map(|plane| plane.metrics_text()).unwrap_or_default()
     }
 
     /// Like [`Broker::metrics`], but only for `tidelog_produce_seconds`. Its cost does not grow with topics and queues.
     pub fn latency_metrics(&self) -> impl Fn() -> String + Send + Sync + 'static {
-        let path = Arc::downgrade(&self.node.path);
-        move || path.upgrade().map(|path| path.metrics.latency_text()).unwrap_or_default()
+        let plane = Arc::downgrade(&self.node.plane);
+        move || plane.upgrade().map(|plane| plane.metrics.latency_text()).unwrap_or_default()
     }
 
     /// Serves the web console on the HTTP port, unless the config `console` disables it. Only the first call has an
@@ -164,12 +161,12 @@ impl Broker {
     /// Returns what a console in this process needs to call the cluster.
     #[must_use]
     pub fn local_link(&self) -> LocalLink {
-        LocalLink { gate: Arc::clone(&self.node.path.gate), dialer: self.dialer.clone() }
+        LocalLink { gate: Arc::clone(&self.node.plane.gate), dialer: self.dialer.clone() }
     }
 
     /// Reads the certificates and the keys for JWTs again, without waiting for the next periodic check.
     pub fn reload(&self) {
-        self.node.reloads.send_replace(());
+        upkeep::reloads(&self.node).send_replace(());
     }
 
     /// Returns the broker's node: its replicas and the cluster metadata.
@@ -231,6 +228,16 @@ pub fn recover_metadata(data_dir: &Path) -> BoxFuture<'_, Result<BrokerId, Broke
         Ok(broker_id)
     }
     .boxed()
+}
+
+/// Runs a background task from the broker's registration until its shutdown.
+fn spawn_once_registered(node: &Node, task: BoxFuture<'static, ()>) {
+    let mut registered = node.registered.subscribe();
+    node.spawn(Box::pin(async move {
+        // The wait cannot fail, because the task holds the node.
+        drop(registered.wait_for(|registered| *registered).await);
+        task.await;
+    }));
 }
 
 /// Returns the address that clients and other brokers use to reach this broker, which is bound to `listen`.

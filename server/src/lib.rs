@@ -1,18 +1,14 @@
-//! The broker process: replicated logs served over gRPC.
+//! The broker process: assembles the core, its protocols and its administration.
 //!
 //! - [`Broker`]: a broker, from its configuration to its shutdown
 //! - `TestCluster` (feature `test-cluster`): several brokers in one process, for tests
 //! - [`config`]: file, environment variables and command line flags
-//! - [`transport`]: the gRPC and HTTP ports, connections and request limits
-//! - [`access`], [`security`], [`tls`]: what callers may do, how operators set it, and encryption
-//! - [`broker_service`], [`data_plane`]: the calls of producers and consumers, and the state that they share
-//! - [`produce`], [`fetch`]: sessions that write and read records
-//! - [`kafka`]: Kafka's protocol
-//! - `consumer_groups`: membership, assignment and committed offsets
-//! - [`admin`]: calls of administrators
-//! - [`replicas`]: the replicas on this broker, kept in line with the cluster metadata
-//! - [`partitions`]: the partitions that sessions find by topic and number
-//! - [`metrics`], [`alerts`], `trace`: observability
+//! - [`admin`], [`security`]: calls of administrators, and the setup of security
+//! - [`transport`]: the HTTP port, health checks and reflection
+//! - [`alerts`], `trace_exporter`: alerts and traces
+//!
+//! Nothing here runs for each record, so this crate is compiled without optimisation. Records pass through
+//! `tidelog-grpc` or `tidelog-kafka` to `tidelog-broker`, whose entry points return boxed futures for that reason.
 //!
 //! ```
 //! use tidelog_server::Broker;
@@ -36,33 +32,23 @@
 
 #![forbid(unsafe_code)]
 
-pub mod access;
 pub mod admin;
 pub mod alerts;
-mod blocking_pool;
 pub mod broker;
-pub mod broker_service;
-mod clock;
-pub mod config;
-mod consumer_groups;
-pub mod data_plane;
-pub mod fetch;
-pub mod kafka;
-pub mod metrics;
-pub mod partitions;
-pub mod produce;
-mod queues;
-pub mod replicas;
-mod reply_error;
+#[cfg(test)]
+mod kafka_tests;
+mod released;
 pub mod security;
 #[cfg(any(test, feature = "test-cluster"))]
 mod testing;
-pub mod tls;
-mod trace;
+mod trace_exporter;
 pub mod transport;
+mod web_client;
 
 pub use broker::local_link::LocalLink;
-pub use broker::platform::{ByteStream, Platform, Port};
+pub use released::*;
+pub use tidelog_broker::connections::ByteStream;
+pub use tidelog_grpc::platform::{Platform, Port};
 /// The former name of [`Platform`].
 #[deprecated = "use `Platform`"]
 pub type Machine = Platform;

@@ -1,4 +1,4 @@
-//! Sets up and changes the security of a cluster. [`crate::access`] enforces it.
+//! Sets up and changes the security of a cluster. [`tidelog_broker::access`] enforces it.
 //!
 //! - `startup`: loads the cluster secret and the certificates, and creates the first admin
 //! - `files`: the cluster secret and the remembered requirement in the data directory
@@ -11,8 +11,6 @@
 
 pub(crate) mod audit_topic;
 pub(crate) mod change;
-mod dial;
-mod error;
 mod files;
 pub(crate) mod login;
 pub(crate) mod service;
@@ -24,4 +22,4 @@ pub(crate) mod upkeep;
 pub(crate) mod users;
 mod warnings;
 
-pub use error::SecurityStartError;
+pub use tidelog_grpc::dial::start_error::SecurityStartError;

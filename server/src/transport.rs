@@ -1,13 +1,15 @@
 //! The gRPC and HTTP ports: connections, requests and their limits.
 
-pub(crate) mod call_deadline;
 pub(crate) mod greeting;
 pub mod grpc;
 pub mod health;
 pub mod http;
-pub mod listener;
-mod peer_connection;
-pub(crate) mod raw_body;
-pub mod request_limits;
-mod rewound;
 mod visitors;
+
+/// Has no public items.
+pub mod listener {}
+
+/// The limits of requests.
+pub mod request_limits {
+    pub use tidelog_broker::limits as sizes;
+}

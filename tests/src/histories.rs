@@ -25,6 +25,7 @@ const FAULT: Duration = Duration::from_secs(1);
 const ROUNDS: usize = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes long; `just long` runs it"]
 async fn clients_see_every_guarantee_kept_across_kills_and_cuts() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = TestCluster::start(3).await.unwrap();

@@ -1,4 +1,4 @@
-//! The integration tests of several crates, and the rules of the source tree.
+//! The integration tests of several crates.
 //!
 //! All tests are in one binary, so that only one link step is needed.
 
@@ -14,14 +14,8 @@ mod generated;
 mod guide_example;
 mod histories;
 mod hostile;
-mod instructions;
 mod interop;
-mod log_crash;
-mod log_damage;
-mod log_fixture;
-mod log_model;
 mod promises;
 mod release_examples;
 mod running;
 mod security;
-mod tidy;

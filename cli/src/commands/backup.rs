@@ -6,7 +6,6 @@
 //! DIR/backup.json         written last: a backup without it is incomplete
 //! ```
 
-mod error;
 mod manifest;
 mod partition_files;
 pub(crate) mod restore;
@@ -22,18 +21,17 @@ use tidelog_client::{
     Admin, AdminError, Client, ConfigSource, ErrorCode, GroupPartition, IsolationLevel, Offset, OutOfRange, Position,
     QueueError, TopicDescription,
 };
+use tidelog_console::views::offsets::Place;
+use tidelog_console::views::partitions::offset_at;
+use tidelog_console::views::queues::TopicQueue;
 use tidelog_proto::text::parse_size;
+use tidelog_records::Totals;
 
-pub(crate) use self::error::BackupError;
 use self::manifest::{BackedUpPartition, GroupOffsets, Manifest};
 use self::partition_files::PartitionFiles;
-use crate::commands::topic::queues::TopicQueue;
-use crate::error::{CommandError, Interrupted};
+use crate::error::{BackupError, CommandError, Interrupted};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::ranges::offsets::Place;
-use crate::ranges::read_range::offset_at;
-use crate::records::totals::Totals;
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{ByteCount, Counted, Output, Progress, note};
 
@@ -116,7 +114,7 @@ impl Backup {
     }
 
     async fn offset(&self, client: &Client, partition: u32, place: Place) -> Result<Offset, CommandError> {
-        offset_at(&client.admin(), (&self.topic, partition), place, IsolationLevel::ReadUncommitted).await
+        Ok(offset_at(&client.admin(), (&self.topic, partition), place, IsolationLevel::ReadUncommitted).await?)
     }
 
     /// Creates the directory of the backup and its parents. Fails if the directory exists.
@@ -159,9 +157,7 @@ impl Backup {
             let builder = builder.assign_until(&self.topic, number, Position::Offset(start), end);
             let mut consumer = builder.build().await?;
             while let Some(batch) = consumer.next_batch().await.transpose()? {
-                for record in batch.records()? {
-                    copied.totals.add(&record?);
-                }
+                copied.totals.add_batch(&batch)?;
                 let stored = batch.stored().bytes();
                 files.write(batch.stored().header().base_offset(), stored)?;
                 copied.bytes += stored.len() as u64;

@@ -3,18 +3,15 @@
 //! | File | Content |
 //! |---|---|
 //! | `load` | the flags that define the load, and the topic |
-//! | `schedule` | when each record is due |
-//! | `send`, `read` | the clients |
-//! | `measured` | the results for each second |
+//! | `ranges` | the offsets that consumers read |
 //! | `report`, `chart` | the output |
+//!
+//! The clients are in [`tidelog_records::bench`].
 
 mod chart;
 mod load;
-mod measured;
-mod read;
+mod ranges;
 mod report;
-mod schedule;
-mod send;
 
 use std::fs;
 use std::path::Path;
@@ -22,21 +19,20 @@ use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use futures_util::future::try_join_all;
-use tidelog_client::Client;
+use tidelog_client::{Client, Partitioning};
 use tidelog_proto::text::DurationText;
-use tokio::task::JoinSet;
+use tidelog_records::RunError;
+use tidelog_records::bench::{Clients, Measured, SECOND, Schedule, Senders, follow_all, start_over};
 use tokio::time::{Instant, interval_at};
 
 use self::load::{BenchTopic, Load};
-use self::measured::{Measured, SECOND};
 use self::report::Report;
-use self::schedule::Schedule;
 use crate::error::CommandError;
 use crate::error::interrupted::Interrupted;
+use crate::options::{Options, Outcome};
 use crate::session::producer_options::ProducerOptions;
-use crate::session::running::{self, Interrupt};
+use crate::session::{Interrupt, running};
 use crate::terminal::output::Output;
-use crate::{Options, Outcome};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum BenchCommand {
@@ -76,9 +72,6 @@ pub(crate) struct Sending {
     #[command(flatten)]
     producer: ProducerOptions,
 }
-
-/// The tasks that send, read or wait for acknowledgements.
-type Clients = JoinSet<Result<(), CommandError>>;
 
 /// A running benchmark of any kind.
 struct Run {
@@ -148,28 +141,48 @@ impl BenchCommand {
             Self::Produce(sending) => {
                 let senders = connect(load.clients).await?;
                 let (schedule, measured) = schedule_all(load.clients);
-                send::start(senders, topic, sending, &measured, false, &mut clients).await?;
+                sending.start(senders, topic, &measured, false, &mut clients).await?;
                 (schedule, measured)
             }
             Self::Consume(_) => {
-                let ranges = read::filled(topic).await?;
+                let ranges = ranges::filled(topic).await?;
                 // Start at most one consumer per partition, since any further consumer would be idle.
                 let count = load.clients.min(u32::try_from(ranges.len()).unwrap_or(u32::MAX));
                 let readers = connect(count).await?;
                 let (schedule, measured) = schedule_all(count);
-                read::start_over(&readers, topic, &ranges, &measured, &mut clients);
+                start_over(&readers, topic.name(), &ranges, &measured, &mut clients);
                 (schedule, measured)
             }
             Self::E2e(sending) => {
                 let (readers, senders) = (connect(load.clients).await?, connect(load.clients).await?);
-                let consumers = read::consumers(&readers, topic).await?;
+                let consumers = ranges::consumers(&readers, topic).await?;
                 let (schedule, measured) = schedule_all(load.clients);
-                read::follow_all(consumers, &measured, sending.producer.has_acks(), &mut clients);
-                send::start(senders, topic, sending, &measured, true, &mut clients).await?;
+                follow_all(consumers, &measured, sending.producer.has_acks(), &mut clients);
+                sending.start(senders, topic, &measured, true, &mut clients).await?;
                 (schedule, measured)
             }
         };
         Ok((schedule, measured, clients))
+    }
+}
+
+impl Sending {
+    /// Starts the producing clients. With `is_stamped`, keys carry the send time and the consumers measure latency.
+    async fn start(
+        &self,
+        connected: Vec<Client>,
+        topic: &BenchTopic,
+        measured: &Arc<Measured>,
+        is_stamped: bool,
+        clients: &mut Clients,
+    ) -> Result<(), CommandError> {
+        let senders =
+            Senders::new(topic.name(), topic.partition_count(), self.size, self.producer.batch_bytes, is_stamped);
+        for (number, client) in (0..).zip(connected) {
+            let producer = self.producer.build(&client, &topic.described, Partitioning::Manual).await?;
+            senders.start(number, producer, measured, clients);
+        }
+        Ok(())
     }
 }
 
@@ -197,7 +210,7 @@ impl Run {
                 }
                 ended = clients.join_next() => match ended {
                     None => break,
-                    Some(ended) => failed = ended.unwrap_or(Err(CommandError::Broken)).err(),
+                    Some(ended) => failed = ended.unwrap_or(Err(RunError::Broken)).err(),
                 },
                 _ = ticks.tick() => {
                     self.report_second(reported, options)?;
@@ -208,7 +221,7 @@ impl Run {
         clients.shutdown().await;
         self.topic.delete_if_temporary().await;
         if let Some(error) = failed {
-            return Err(error);
+            return Err(error.into());
         }
         if matches!(command, BenchCommand::E2e(sending) if sending.producer.has_acks() && !is_interrupted) {
             self.measured.give_up_unread();

@@ -1,22 +1,19 @@
 //! `tidelog cluster`: health, brokers, replicas and leaders of the cluster.
 
 mod bundle;
-mod error;
-pub(crate) mod health;
+mod health;
 mod leaders;
 mod members;
 mod moves;
 mod ok_to_stop;
 mod outage;
 mod recover;
-mod replication;
 mod targets;
 mod upgrade;
 
 use clap::Subcommand;
 
 use self::bundle::Bundle;
-pub(crate) use self::error::ClusterError;
 use self::health::Health;
 use self::leaders::TransferLeader;
 use self::moves::{Broker, Reassign};

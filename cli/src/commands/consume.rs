@@ -1,35 +1,31 @@
 //! `tidelog consume`: reads records of topics.
 
-mod last;
-
-use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use clap::Args;
-use futures_util::FutureExt;
 use tidelog_client::{
-    AutoCommit, Client, ConsumedRecord, Consumer, ConsumerBuilder, Filter, IsolationLevel, OutOfRange, PartitionId,
-    Position, TopicName,
+    AutoCommit, Client, Consumer, ConsumerBuilder, Filter, IsolationLevel, Offset, OutOfRange, Position,
 };
+use tidelog_console::views::offsets::{OffsetRange, Place};
+use tidelog_console::views::partitions::{chosen, offset_at};
+use tidelog_records::RunError;
+use tidelog_records::consume::{Copying, End, Last};
+use tidelog_records::format::{FormatParts, OutputRecord};
+use tidelog_records::output::RecordOutput;
 
-use self::last::{LAST_MAX, Last};
 use crate::error::{CommandError, Interrupted, UsageError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::ranges::offsets::{OffsetRange, Place};
-use crate::ranges::read_range::{LeftOut, PartitionSpan, chosen, numbers, resolve, tell_times};
-use crate::records::format_parts::FormatParts;
-use crate::records::output::{RecordOutput, closed, output_record};
-use crate::records::output_format::OutputRecord;
+use crate::ranges::{LeftOut, PartitionSpan, numbers, resolve, tell_times};
 use crate::session::{Connection, Interrupt, running};
-use crate::terminal::Counted;
+use crate::terminal::{Counted, output_record};
+
+/// The largest value of `--last`. It is limited because the records stay in memory until all partitions are read.
+const LAST_MAX: i64 = 100_000;
 
 /// How often a group member commits the offsets of the records that it has printed.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The maximum number of records that a group member prints before it flushes standard output.
-const WRITTEN_TOGETHER: u64 = 10_000;
 
 /// Consume records and write them to standard output.
 ///
@@ -101,14 +97,6 @@ pub(crate) struct Consume {
     connection: Connection,
 }
 
-/// The reason, other than an error, why the command stopped writing records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
-    /// All requested records have been written, or the output was closed.
-    Complete,
-    Interrupted,
-}
-
 impl Consume {
     pub(crate) fn run(mut self, options: Options) -> Result<Outcome, CommandError> {
         let format = output_record(self.format.as_ref(), self.meta_only, options.output)?;
@@ -143,19 +131,13 @@ impl Consume {
         };
         let Some(mut consumer) = consumer else { return Ok(Outcome::Done) };
         self.explain(options);
-        let mut written = 0;
-        let copied = async {
-            match self.group {
-                Some(_) => self.copy_as_member(&mut consumer, &mut output, &mut interrupt, &mut written).await,
-                None => self.copy(&mut consumer, &mut output, &mut interrupt, &mut written).await,
-            }
-        };
-        let ended = tokio::select! {
-            ended = copied => ended,
-            () = closed() => Ok(End::Complete),
-        };
+        let mut copying = Copying { output, interrupt, count: self.count, written: 0 };
+        let ended = copying.run(&mut consumer, self.group.is_some()).await.map_err(|error| match error {
+            RunError::Consume(error) => CommandError::consume(error, self.group.as_deref()),
+            error => error.into(),
+        });
         // Even after a failure, flush the records read so far and leave the consumer group.
-        let flushed = output.flush();
+        let flushed = copying.output.flush().map_err(CommandError::from);
         // All records are read, so closing matters only for the commit of a group.
         let committed = match (consumer.close().await, &self.group) {
             (Err(error), Some(group)) => Err(CommandError::NotCommitted { group: group.clone(), error }),
@@ -164,7 +146,7 @@ impl Consume {
         match ended? {
             End::Interrupted if self.is_bounded() => {
                 committed?;
-                Err(Interrupted::after(Counted(written, "record", "records")).into())
+                Err(Interrupted::after(Counted(copying.written, "record", "records")).into())
             }
             End::Complete | End::Interrupted => flushed.and(committed).map(|()| Outcome::Done),
         }
@@ -189,15 +171,39 @@ impl Consume {
 
     /// Writes the `count` newest records, counted across all selected partitions.
     async fn write_last(&self, client: &Client, count: u32, output: &mut RecordOutput) -> Result<(), CommandError> {
-        let mut last = Last::new(count, self.isolation());
+        let mut last = Last::new(count as usize);
         for topic in &self.topics {
             let described = client.admin().describe_topic(topic).await?;
             for partition in chosen(&described, &numbers(&self.partitions))? {
-                last.read(client, (topic, partition), |builder| self.filtered(builder, None)).await?;
+                self.read_last(client, (topic, partition), count, &mut last).await?;
             }
         }
-        last.records().iter().try_for_each(|record| output.write(record))?;
-        output.flush()
+        Ok(last.write(output)?)
+    }
+
+    /// Reads a partition backwards from its end in offset ranges of growing size. One range may not be enough, because
+    /// offsets can have gaps and the filter can reject records.
+    async fn read_last(
+        &self,
+        client: &Client,
+        (topic, partition): (&str, u32),
+        count: u32,
+        last: &mut Last,
+    ) -> Result<(), CommandError> {
+        let admin = client.admin();
+        let at = |place| offset_at(&admin, (topic, partition), place, self.isolation());
+        let (start, mut end) = (at(Place::Start).await?.get(), at(Place::End).await?.get());
+        let (mut piece, mut found) = (u64::from(count), 0);
+        while start < end && found < count as usize {
+            let from = end.saturating_sub(piece).max(start);
+            let builder = self.filtered(client.consumer().isolation_level(self.isolation()), None);
+            let builder = builder.assign_until(topic, partition, Position::Offset(Offset::new(from)), Offset::new(end));
+            // Retention may delete old records meanwhile.
+            found += last.read(builder.out_of_range(OutOfRange::Earliest).build().await?).await?;
+            (end, piece) = (from, piece.saturating_mul(4));
+        }
+        last.keep_newest();
+        Ok(())
     }
 
     const fn isolation(&self) -> IsolationLevel {
@@ -270,89 +276,5 @@ impl Consume {
         // Commit only records that were written to the output, so that the group reads any unwritten ones again.
         let builder = builder.auto_commit(AutoCommit::Marked, COMMIT_INTERVAL);
         Ok(Some(builder.client_id("tidelog consume").build().await?))
-    }
-
-    /// Writes records, and marks them for the next commit. Stops after --count records, or when the output is closed.
-    async fn copy_as_member(
-        &self,
-        consumer: &mut Consumer,
-        output: &mut RecordOutput,
-        interrupt: &mut Interrupt,
-        written: &mut u64,
-    ) -> Result<End, CommandError> {
-        let mut unwritten = Unwritten::default();
-        while self.count.is_none_or(|count| *written < count) && !output.is_closed() {
-            let next = match consumer.next().now_or_never() {
-                _ if interrupt.is_asked() => {
-                    unwritten.finish(consumer, output)?;
-                    return Ok(End::Interrupted);
-                }
-                Some(next) => next,
-                None => {
-                    unwritten.finish(consumer, output)?;
-                    tokio::select! {
-                        () = interrupt.asked() => return Ok(End::Interrupted),
-                        next = consumer.next() => next,
-                    }
-                }
-            };
-            let Some(record) = next else { break };
-            let record = record.map_err(|error| CommandError::consume(error, self.group.as_deref()))?;
-            output.write(&record)?;
-            unwritten.0.insert((TopicName::clone(&record.topic), record.partition), record);
-            *written += 1;
-            if written.is_multiple_of(WRITTEN_TOGETHER) {
-                unwritten.finish(consumer, output)?;
-            }
-        }
-        unwritten.finish(consumer, output)?;
-        Ok(End::Complete)
-    }
-
-    /// Writes records. Stops after --count records, at the end of the range, or when the output is closed.
-    async fn copy(
-        &self,
-        consumer: &mut Consumer,
-        output: &mut RecordOutput,
-        interrupt: &mut Interrupt,
-        written: &mut u64,
-    ) -> Result<End, CommandError> {
-        let most = self.count.unwrap_or(u64::MAX);
-        while *written < most && !output.is_closed() {
-            let next = match consumer.next_batch().now_or_never() {
-                _ if interrupt.is_asked() => return Ok(End::Interrupted),
-                Some(next) => next,
-                None => {
-                    // No record is available now, so flush the output.
-                    output.flush()?;
-                    tokio::select! {
-                        () = interrupt.asked() => return Ok(End::Interrupted),
-                        next = consumer.next_batch() => next,
-                    }
-                }
-            };
-            let Some(batch) = next else { break };
-            let left = usize::try_from(most - *written).unwrap_or(usize::MAX);
-            for record in batch?.records()?.take(left) {
-                output.write(&record?)?;
-                *written += 1;
-            }
-        }
-        Ok(End::Complete)
-    }
-}
-
-/// For each partition, the last record that a group member has read but not yet flushed to standard output.
-#[derive(Default)]
-struct Unwritten(BTreeMap<(TopicName, PartitionId), ConsumedRecord>);
-
-impl Unwritten {
-    /// Flushes the output, then marks the records for the next commit.
-    fn finish(&mut self, consumer: &Consumer, output: &mut RecordOutput) -> Result<(), CommandError> {
-        output.flush()?;
-        if !output.is_closed() {
-            std::mem::take(&mut self.0).values().for_each(|record| consumer.mark_processed(record));
-        }
-        Ok(())
     }
 }

@@ -1,7 +1,6 @@
 //! `tidelog demo`: produces real text to three brokers, kills a leader, consumes and replays, and checks every record.
 
 mod input;
-mod ledger;
 mod tour;
 
 use std::path::PathBuf;

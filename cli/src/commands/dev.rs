@@ -2,8 +2,6 @@
 
 mod cluster;
 mod majority;
-mod process;
-mod state;
 
 use std::env;
 use std::path::PathBuf;
@@ -12,11 +10,10 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 pub(crate) use self::cluster::DevCluster;
-pub(crate) use self::process::ProcessState;
-pub(crate) use self::state::{DevNode, DevState};
 use crate::error::{CommandError, UsageError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
+use crate::session::dev_cluster::DevState;
 use crate::session::{ChosenBy, Connection, running};
 use crate::terminal::{Output, Table, or_dash};
 

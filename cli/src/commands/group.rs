@@ -1,11 +1,10 @@
 //! `tidelog group`: consumer groups, with one module for each subcommand.
 
-mod behind;
 mod delete;
 pub(crate) mod describe;
 pub(crate) mod list;
 mod offsets_file;
-pub(crate) mod seek;
+mod seek;
 
 use clap::Subcommand;
 

@@ -1,19 +1,18 @@
 //! `tidelog queue`: queues, with one module for each subcommand.
 
 mod consume;
-pub(crate) mod create;
+mod create;
 mod delete;
 mod describe;
-pub(crate) mod dlq;
-mod list;
+mod dlq;
+pub(crate) mod list;
 mod listing;
 mod owner;
-pub(crate) mod policy;
+mod policy;
 mod records;
-pub(crate) mod replay;
-pub(crate) mod seek;
-pub(crate) mod submit;
-pub(crate) mod summary;
+mod replay;
+mod seek;
+mod submit;
 mod task;
 
 use clap::Subcommand;

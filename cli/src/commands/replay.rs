@@ -3,45 +3,31 @@
 //! Partitions are merged by time. The progress is stored in a file. A resumed replay can repeat only the records
 //! written since the progress was last stored.
 
-mod copied;
-mod merge;
-pub(crate) mod pacing;
+mod into;
 mod state;
-mod target;
 
+use std::future::pending;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{Client, IsolationLevel, Position};
-use tidelog_proto::text::DurationText;
-use tokio::time::{Instant, sleep_until};
+use tidelog_console::views::offsets::{OffsetRange, OffsetsError, Place};
+use tidelog_console::views::partitions::chosen;
+use tidelog_records::Totals;
+use tidelog_records::format::FormatParts;
+use tidelog_records::output::closed;
+use tidelog_records::replay::{Break, Merge, Pacer, PartitionState, Rate, ReplayState, Replaying, Speed, Target};
+use tokio::time::Instant;
 
-use crate::commands::replay::pacing::{Pacer, Rate, Speed};
+use self::into::Into;
 use crate::error::{CommandError, ReplayError, UsageError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::ranges::offsets::{OffsetRange, OffsetsError, Place};
-use crate::ranges::read_range::{LeftOut, PartitionSpan, chosen, numbers, resolve, tell_times};
-use crate::ranges::timestamp::Timestamp;
-use crate::records::format_parts::FormatParts;
-use crate::records::output::{closed, output_record};
-use crate::records::totals::{Totals, bytes_of};
+use crate::ranges::{LeftOut, PartitionSpan, numbers, resolve, tell_times};
 use crate::session::{Connection, Interrupt, running, state_file};
-use crate::terminal::{ByteCount, Counted, Progress};
-use merge::Merge;
-use state::{PartitionState, ReplayState};
-use target::{Into, Target};
-
-/// How often the progress is stored, so that the replay can resume.
-const NOTE_INTERVAL: Duration = Duration::from_secs(2);
-
-/// If the next record is due at least this far in the future, the command prints a note that it is waiting.
-const ANNOUNCED_FROM: Duration = Duration::from_secs(30);
-
-/// If the next record is due sooner than this, the command writes it without sleeping.
-const WAIT_MIN: Duration = Duration::from_millis(1);
+use crate::terminal::{ByteCount, Counted, Progress, output_record};
 
 /// Replay a range of a topic to standard output, a file or another topic, at the original speed or faster.
 ///
@@ -118,7 +104,7 @@ impl Replay {
         let from: Place = self.from.parse()?;
         let to: Place = self.to.parse()?;
         if from.is_behind(to) {
-            return Err(OffsetsError::Backwards { from: self.from.clone(), to: self.to.clone() });
+            return Err(OffsetsError::Backwards(self.from.clone(), self.to.clone()));
         }
         Ok(OffsetRange { from, to: Some(to) })
     }
@@ -133,49 +119,30 @@ impl Replay {
         let start = self.start(range, options, state_path.as_ref());
         // An interrupt during startup reports 0 records, since nothing has been replayed yet.
         let interrupted = ReplayError::Interrupted { records: 0, state: None };
-        let (mut state, mut target, mut merge) = interrupt.cancels(interrupted, start).await?;
+        let (state, target, merge) = interrupt.cancels(interrupted, start).await?;
         let progress = Progress::records(state.left(), options.quiet);
-        let (started, mut noted) = (Instant::now(), Instant::now());
-        let mut pacer = Pacer::new(self.speed, self.rate, self.max_wait);
-        let mut is_interrupted = false;
-        let reader_left = closed();
-        tokio::pin!(reader_left);
-        while let Some(record) = merge.next(&mut interrupt).await? {
-            let due = started + pacer.due(record.timestamp_ms, bytes_of(&record));
-            let wait = due.saturating_duration_since(Instant::now());
-            if wait >= WAIT_MIN {
-                target.flush().await?;
-                if wait >= ANNOUNCED_FROM && !options.quiet {
-                    progress.aside(|| announce(wait, record.timestamp_ms));
-                }
-                tokio::select! {
-                    () = interrupt.asked() => is_interrupted = true,
-                    () = &mut reader_left, if matches!(self.into, Into::Stdout) => return Ok(Outcome::Done),
-                    () = sleep_until(due) => {}
-                }
-            }
-            if is_interrupted || interrupt.is_asked() {
-                break;
-            }
-            target.write(&record).await?;
-            state.advance(&record);
-            progress.advance(1);
-            if target.is_closed() {
-                return Ok(Outcome::Done);
-            }
-            if let Some(path) = &state_path
-                && noted.elapsed() >= NOTE_INTERVAL
-            {
-                target.note(&mut state, path).await?;
-                noted = Instant::now();
+        let mut replaying = Replaying {
+            state,
+            merge,
+            target,
+            pacer: Pacer::new(self.speed, self.rate, self.max_wait),
+            started: Instant::now(),
+            reader_left: if self.into == Into::Stdout { Box::pin(closed()) } else { Box::pin(pending()) },
+            is_resumable: state_path.is_some(),
+            is_quiet: options.quiet,
+        };
+        loop {
+            match replaying.run(&progress, &mut interrupt).await? {
+                Break::NoteDue => note(&mut replaying.target, &mut replaying.state, state_path.as_ref()).await?,
+                Break::Ended => break,
+                Break::Closed => return Ok(Outcome::Done),
             }
         }
         drop(progress);
+        let Replaying { mut state, mut target, .. } = replaying;
         target.make_durable().await?;
-        if is_interrupted || interrupt.is_asked() {
-            if let Some(path) = &state_path {
-                target.note(&mut state, path).await?;
-            }
+        if interrupt.is_asked() {
+            note(&mut target, &mut state, state_path.as_ref()).await?;
             return Err(ReplayError::Interrupted { records: state.totals.records, state: state_path }.into());
         }
         if let Some(path) = &state_path {
@@ -197,10 +164,8 @@ impl Replay {
         let partition_count = client.admin().describe_topic(&self.topic).await?.partitions.len();
         let merge = Merge::start(&client, &self.topic, &state).await?;
         // Open the target after the source, so that a failure to open the source leaves no empty output file behind.
-        let mut target = Target::open(&self.into, format, &client, partition_count, &state).await?;
-        if let Some(path) = state_path {
-            target.note(&mut state, path).await?;
-        }
+        let mut target = self.into.open(format, &client, partition_count, &state).await?;
+        note(&mut target, &mut state, state_path).await?;
         Ok((state, target, merge))
     }
 
@@ -221,7 +186,7 @@ impl Replay {
             identity = format!("{identity} {:?} {:?}", self.format, options.output);
         }
         if let Some(path) = path
-            && let Some(state) = ReplayState::load(path)?
+            && let Some(state) = state::load(path)?
         {
             if state.identity != identity {
                 return Err(ReplayError::OtherReplay { path: path.clone() }.into());
@@ -260,13 +225,10 @@ impl Replay {
     }
 }
 
-/// Announces on standard error how long the replay will wait before the next record.
-fn announce(wait: Duration, timestamp_ms: i64) {
-    // Round a wait of an hour or more down to whole minutes.
-    let unit = if wait >= Duration::from_secs(3600) { 60 } else { 1 };
-    let wait = DurationText(Duration::from_secs(wait.as_secs() / unit * unit));
-    eprintln!(
-        "the next record, of {}, is due in {wait}; to shorten such waits, add --max-wait 10s",
-        Timestamp(timestamp_ms)
-    );
+/// Waits until all records are durable, then stores the progress. Does nothing without a `path`.
+async fn note(target: &mut Target, state: &mut ReplayState, path: Option<&PathBuf>) -> Result<(), CommandError> {
+    match path {
+        Some(path) if target.note(state).await? => state::store(state, path),
+        _ => Ok(()),
+    }
 }

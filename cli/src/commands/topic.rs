@@ -6,7 +6,6 @@ mod create;
 mod delete;
 pub(crate) mod describe;
 mod list;
-pub(crate) mod queues;
 
 use clap::Subcommand;
 

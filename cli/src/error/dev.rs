@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::terminal::Counted;
+use tidelog_console::views::text::Counted;
 
 /// Errors of `tidelog dev`.
 #[derive(Debug, thiserror::Error)]

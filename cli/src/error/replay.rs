@@ -2,8 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::records::deliveries::DeliveryCounts;
-use crate::terminal::Counted;
+use tidelog_console::views::text::Counted;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReplayError {
@@ -15,12 +14,6 @@ pub(crate) enum ReplayError {
     State { path: PathBuf },
     #[error("{path} is shorter than its stored state says; remove both files to start over")]
     FileCut { path: PathBuf },
-    #[error(
-        "topic {topic} has fewer records than the stored state says; delete it and the file of --state to start over"
-    )]
-    TopicCut { topic: String },
-    #[error("{cause}; {counts}")]
-    NotStored { cause: String, counts: DeliveryCounts },
     #[error("interrupted after {}{}", Counted(*.records, "record", "records"), resume(.state.as_deref()))]
     Interrupted { records: u64, state: Option<PathBuf> },
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use tidelog_client::{AdminError, CallError, ConsumeError, Offset, OffsetRange, PartitionId, TopicName};
+use tidelog_console::views::error::RequestError;
 
 use crate::error::CommandError;
 use crate::error::context::ContextError;
@@ -44,7 +45,7 @@ fn errors_name_the_value_the_cause_and_the_next_step() {
             "orders/0: offset 5 is out of range, valid are 50 to 100 (exclusive): 45 unread records were deleted",
         ),
         (
-            CommandError::UnknownTopic { topic: text("orders") },
+            RequestError::UnknownTopic(text("orders")).into(),
             "there is no topic orders; to create it, run: tidelog topic create orders; to list all topics, run: \
              tidelog topic list",
         ),
@@ -62,7 +63,7 @@ fn errors_name_the_value_the_cause_and_the_next_step() {
             "there is no context prod; to create it, run: tidelog context add prod HOST:PORT",
         ),
         (
-            CommandError::Admin(AdminError::Call(CallError::NoLeader)),
+            AdminError::Call(CallError::NoLeader).into(),
             "the partition has no leader now; to list the offline brokers, run: tidelog cluster health",
         ),
     ] {

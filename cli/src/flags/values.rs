@@ -3,21 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chrono::{Days, Local};
 use clap::builder::{PathBufValueParser, TypedValueParser};
-use tidelog_proto::filter::{Filter, FilterError};
-use tidelog_proto::text::{DurationError, TimeError, parse_duration, parse_size, parse_time};
+pub(crate) use tidelog_console::views::values::{filter, record_rate, seconds};
+use tidelog_proto::text::{DurationError, parse_duration, parse_size};
 use tidelog_server::config::expanded_path;
-
-use crate::ranges::timestamp::clock;
-
-/// The lowest accepted rate, in records per second. It equals one record a day.
-const RECORD_RATE_MIN: f64 = 1.0 / 86_400.0;
-
-/// Parses a duration such as `500ms` or `1m30s`; `5` is 5 seconds.
-pub(crate) fn seconds(text: &str) -> Result<Duration, DurationError> {
-    parse_duration(text, Some(Duration::from_secs(1)))
-}
 
 /// Parses a duration such as `5ms` or `1s`; `5` is 5 milliseconds.
 pub(crate) fn milliseconds(text: &str) -> Result<Duration, DurationError> {
@@ -58,32 +47,6 @@ pub(crate) fn header(text: &str) -> Result<(String, String), String> {
     Ok((name.trim_end().to_owned(), value.trim_start().to_owned()))
 }
 
-/// Parses a filter expression. Times without a time zone are read as local time.
-pub(crate) fn filter(text: &str) -> Result<Filter, FilterError> {
-    Filter::parse(text, &clock())
-}
-
-/// Parses a time to milliseconds since 1970. Also accepts `tomorrow` as the date, and a leading `@` as in `--offsets`.
-pub(crate) fn time_ms(text: &str) -> Result<i64, TimeError> {
-    let (text, tomorrow) = (text.strip_prefix('@').unwrap_or(text), Local::now().date_naive() + Days::new(1));
-    let text = match text.strip_prefix("tomorrow") {
-        // Add 00:00 to get local midnight, because a date without a time is parsed as midnight UTC.
-        Some("") => format!("{tomorrow} 00:00"),
-        Some(time) => format!("{tomorrow}{time}"),
-        None => text.to_owned(),
-    };
-    parse_time(&text, &clock()).map(|time| time.ms)
-}
-
-/// Parses a rate such as `50`, `0.5` or `10/min` to records per second.
-pub(crate) fn record_rate(text: &str) -> Result<f64, String> {
-    let (count, period) = text.split_once('/').unwrap_or((text, "s"));
-    let period = parse_duration(period, None).or_else(|_| parse_duration(&format!("1{}", period.trim()), None));
-    let rate = count.trim().parse::<f64>().ok().zip(period.ok()).map(|(count, period)| count / period.as_secs_f64());
-    let rate = rate.filter(|rate| rate.is_finite() && *rate >= RECORD_RATE_MIN);
-    rate.ok_or_else(|| "a rate is a number of records per second, such as 50, 0.5 or 10/min, at least 1/day".to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use std::env;
@@ -97,24 +60,6 @@ mod tests {
             assert_eq!(expanded(text.into()).unwrap(), expected);
         }
         assert!(expanded("$NOT_SET_ANYWHERE/x".into()).is_err());
-    }
-
-    #[test]
-    fn tomorrow_is_within_the_next_two_days() {
-        for text in ["tomorrow", "@tomorrow 06:30"] {
-            let now_ms = clock().now_ms;
-            assert!((0..48 * 3_600_000).contains(&(time_ms(text).unwrap() - now_ms)), "{text}");
-        }
-    }
-
-    #[test]
-    fn rates_are_positive_and_may_have_a_period() {
-        for (text, rate) in [("50", 50.0), ("0.5", 0.5), ("50/s", 50.0), ("30 / min", 0.5), ("1/4s", 0.25)] {
-            assert_eq!(record_rate(text), Ok(rate), "{text}");
-        }
-        for text in ["0", "-1", "inf", "NaN", "1e-300", "1,5", "5/", "5/0s", "1MB/s"] {
-            assert!(record_rate(text).is_err(), "{text}");
-        }
     }
 
     #[test]

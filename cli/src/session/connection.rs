@@ -8,13 +8,12 @@ use std::io::{self, IsTerminal as _};
 use clap::Args;
 use tidelog_client::{Admin, CallError, Client, ClientBuilder, Credentials, Queue};
 
-use crate::commands::dev::DevState;
 use crate::error::CommandError;
 use crate::session::contexts::{Contexts, contexts_path};
 use crate::session::credential_files::CredentialFiles;
-use crate::session::http_port;
-use crate::session::sessions;
+use crate::session::dev_cluster::DevState;
 use crate::session::trust::Trust;
+use crate::session::{http_port, sessions};
 use crate::terminal::note;
 
 /// The default address of a broker.

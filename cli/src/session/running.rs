@@ -1,154 +1,44 @@
-//! Runs commands on a Tokio runtime, and stops them on SIGINT or SIGTERM.
+//! Runs commands on a Tokio runtime. Each command is boxed, so that it and the runtime's code are compiled once.
 
-use std::env;
-use std::fmt;
-use std::io::{self, IsTerminal};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::Duration;
-
-use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::{oneshot, watch};
+use futures_util::future::LocalBoxFuture;
+use tidelog_records::RunError;
+use tidelog_records::runtime::{self, Interrupt};
+use tokio::sync::oneshot;
 
 use crate::error::{CommandError, Interrupted};
 use crate::options::Outcome;
 
-/// If a command is still running this long after a signal, a message says that it is shutting down.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
-
-/// A handle through which a command learns that SIGINT or SIGTERM has asked it to shut down.
-#[derive(Clone, Debug)]
-pub(crate) struct Interrupt {
-    asked: watch::Receiver<bool>,
-    /// Whether the command has already printed why its shutdown takes time.
-    is_explained: Arc<AtomicBool>,
-}
-
-impl Interrupt {
-    /// Returns whether a signal asked the command to end.
-    pub(crate) fn is_asked(&self) -> bool {
-        *self.asked.borrow()
-    }
-
-    /// Prints why the command has not ended yet.
-    pub(crate) fn explain(&self, what: impl fmt::Display) {
-        self.is_explained.store(true, Ordering::Relaxed);
-        eprintln!("{what}; interrupt again to stop now");
-    }
-
-    /// Waits for a step of the command. If a signal comes first, cancels the step and returns `interrupted`.
-    pub(crate) async fn cancels<T>(
-        &mut self,
-        interrupted: impl Into<CommandError>,
-        step: impl Future<Output = Result<T, CommandError>>,
-    ) -> Result<T, CommandError> {
-        tokio::select! {
-            () = self.asked() => Err(interrupted.into()),
-            done = step => done,
-        }
-    }
-
-    /// Waits until a signal asks the command to end.
-    pub(crate) async fn asked(&mut self) {
-        if self.asked.wait_for(|asked| *asked).await.is_err() {
-            // The sender is gone, so no signal can arrive.
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
-/// Creates a runtime that leaves one processor to the other threads, such as those that write and sync. With a worker
-/// for every processor, they wait for each other. Tokio's variable `TOKIO_WORKER_THREADS` sets another number.
-fn runtime() -> Result<Runtime, CommandError> {
-    let mut builder = Builder::new_multi_thread();
-    if env::var_os("TOKIO_WORKER_THREADS").is_none() {
-        builder.worker_threads(thread::available_parallelism().map_or(1, |count| (count.get() - 1).max(1)));
-    }
-    builder.enable_all().build().map_err(CommandError::Runtime)
-}
+type Ended = Result<Outcome, CommandError>;
 
 /// Runs a command without handling signals, so a signal may kill it at any point.
-pub(crate) fn run<F>(command: F) -> Result<Outcome, CommandError>
-where
-    F: Future<Output = Result<Outcome, CommandError>>,
-{
-    let runtime = runtime()?;
-    let outcome = runtime.block_on(command);
-    runtime.shutdown_background();
-    outcome
+pub(crate) fn run(command: impl Future<Output = Ended>) -> Ended {
+    run_boxed(Box::pin(command))
 }
 
 /// Runs a command that waits for brokers to move partitions. A signal ends the command; the brokers continue the moves.
-pub(crate) fn run_moves<F, R>(command: F) -> Result<Outcome, CommandError>
-where
-    F: FnOnce() -> R + Send + 'static,
-    R: Future<Output = Result<Outcome, CommandError>>,
-{
-    run_in_order(async move |mut interrupt| interrupt.cancels(Interrupted::while_brokers_continue(), command()).await)
+pub(crate) fn run_moves(command: impl AsyncFnOnce() -> Ended + Send + 'static) -> Ended {
+    run_in_order(async move |mut interrupt: Interrupt| {
+        let command: LocalBoxFuture<'_, Ended> = Box::pin(command());
+        interrupt.cancels(Interrupted::while_brokers_continue(), command).await
+    })
 }
 
-/// Runs a command that shuts down cleanly at the first SIGINT or SIGTERM, and ends at once at the second.
-///
-/// The command runs on its own thread, so that a signal can end it while it waits for a slow standard output.
-pub(crate) fn run_in_order<F, R>(command: F) -> Result<Outcome, CommandError>
-where
-    F: FnOnce(Interrupt) -> R + Send + 'static,
-    R: Future<Output = Result<Outcome, CommandError>>,
-{
-    let runtime = runtime()?;
-    let outcome = runtime.block_on(async {
-        let mut signals = Signals::new()?;
-        let (ask, asked) = watch::channel(false);
-        let (tell, mut ended) = oneshot::channel();
-        let handle = Handle::current();
-        let is_explained = Arc::new(AtomicBool::new(false));
-        let interrupt = Interrupt { asked, is_explained: Arc::clone(&is_explained) };
-        let work = move || drop(tell.send(handle.block_on(command(interrupt))));
-        thread::Builder::new().name("command".to_owned()).spawn(work).map_err(CommandError::Runtime)?;
-        tokio::select! {
-            outcome = &mut ended => return outcome.unwrap_or(Err(CommandError::Broken)),
-            () = signals.next() => {}
-        }
-        ask.send_replace(true);
-        let silence = tokio::time::sleep(SILENCE_MAX);
-        tokio::pin!(silence);
-        loop {
-            tokio::select! {
-                outcome = &mut ended => return outcome.unwrap_or(Err(CommandError::Broken)),
-                () = signals.next() => return Err(CommandError::Interrupted),
-                () = &mut silence, if !is_explained.load(Ordering::Relaxed) => {
-                    is_explained.store(true, Ordering::Relaxed);
-                    // Print the hint only at a terminal: otherwise standard error may be a broker's log.
-                    if io::stderr().is_terminal() {
-                        eprintln!("shutting down; interrupt again to stop now");
-                    }
-                }
-            }
-        }
-    });
-    runtime.shutdown_background();
-    outcome
+/// Runs a command on its own thread. It shuts down cleanly at the first SIGINT or SIGTERM, and ends at once at the
+/// second.
+pub(crate) fn run_in_order<R: Future<Output = Ended> + 'static>(
+    command: impl FnOnce(Interrupt) -> R + Send + 'static,
+) -> Ended {
+    run_boxed_in_order(Box::new(move |interrupt| Box::pin(command(interrupt))))
 }
 
-/// SIGINT and SIGTERM.
-#[derive(Debug)]
-struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
+fn run_boxed(command: LocalBoxFuture<'_, Ended>) -> Ended {
+    let mut ended = Err(RunError::Broken.into());
+    runtime::run(Box::pin(async { ended = command.await }))?;
+    ended
 }
 
-impl Signals {
-    fn new() -> Result<Self, CommandError> {
-        let listen = |kind| signal(kind).map_err(CommandError::Runtime);
-        Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
-    }
-
-    async fn next(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
-    }
+fn run_boxed_in_order(command: Box<dyn FnOnce(Interrupt) -> LocalBoxFuture<'static, Ended> + Send>) -> Ended {
+    let (tell, mut ended) = oneshot::channel();
+    runtime::run_in_order(Box::new(|interrupt| Box::pin(async { drop(tell.send(command(interrupt).await)) })))?;
+    ended.try_recv().map_err(|_| RunError::Broken)?
 }

@@ -5,8 +5,12 @@ use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 
 use clap::ValueEnum;
 use serde_json::Value;
+use tidelog_proto::batch::{BatchError, RecordBatch};
+use tidelog_records::RunError;
+use tidelog_records::dump::write_records;
+use tidelog_records::format::{FormatParts, OutputRecord};
 
-use crate::error::CommandError;
+use crate::error::{CommandError, UsageError};
 
 /// The format of results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -56,6 +60,14 @@ impl Output {
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
         let written = self.writer.write_all(bytes);
         self.note(written)
+    }
+
+    /// Writes the records of a stored batch. If they cannot all be decoded, returns the first decoding error.
+    ///
+    /// # Errors
+    /// The standard output cannot be written.
+    pub(crate) fn records(&mut self, batch: &RecordBatch) -> Result<Option<BatchError>, CommandError> {
+        write_records(batch, self.is_json(), &mut self.writer).or_else(|error| self.note(Err(error)).map(|()| None))
     }
 
     /// Writes one result in the selected format.
@@ -108,7 +120,23 @@ impl Output {
                 self.is_closed = true;
                 Ok(())
             }
-            outcome => outcome.map_err(CommandError::Output),
+            outcome => Ok(outcome.map_err(RunError::Output)?),
         }
+    }
+}
+
+/// Returns the output format that the flags select.
+pub(crate) fn output_record(
+    format: Option<&FormatParts>,
+    meta_only: bool,
+    output: OutputFormat,
+) -> Result<OutputRecord, UsageError> {
+    match (format, meta_only, output) {
+        (Some(_), _, OutputFormat::Json) => Err(UsageError::FormatAndJson),
+        (Some(parts), _, OutputFormat::Text) => Ok(OutputRecord::Format(parts.clone())),
+        (None, true, OutputFormat::Text) => Ok(OutputRecord::MetaText),
+        (None, true, OutputFormat::Json) => Ok(OutputRecord::MetaJson),
+        (None, false, OutputFormat::Text) => Ok(OutputRecord::value_line()),
+        (None, false, OutputFormat::Json) => Ok(OutputRecord::Json),
     }
 }

@@ -86,3 +86,13 @@ impl Drop for Progress {
         self.finish();
     }
 }
+
+impl tidelog_records::Progress for Progress {
+    fn advance(&self, amount: u64) {
+        self.bar.inc(amount);
+    }
+
+    fn aside(&self, print: &dyn Fn()) {
+        self.bar.suspend(print);
+    }
+}

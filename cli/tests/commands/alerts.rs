@@ -4,10 +4,10 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 
 use serde_json::{Value, json};
+use tidelog_testkit::{PATIENCE, poll};
 
 use crate::broker::Broker;
 use crate::http::get;
-use crate::process::{PATIENCE, poll};
 
 /// Waits until the webhook is called, and returns the body of the request.
 fn next_notification(webhook: &TcpListener) -> Value {

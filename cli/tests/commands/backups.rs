@@ -4,9 +4,9 @@ use std::fs;
 
 use rustix::process::Signal;
 use serde_json::json;
+use tidelog_testkit::poll;
 
 use crate::broker::Broker;
-use crate::process::poll;
 
 /// Replays a topic, and returns the reported record count, byte count and checksum.
 fn contents(broker: &Broker, topic: &str) -> serde_json::Value {

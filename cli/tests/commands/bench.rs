@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
+use tidelog_testkit::{Process, pass};
 
 use crate::broker::Broker;
 use crate::http::get;
-use crate::process::{Process, pass};
 
 fn number(object: &Value, path: &str) -> f64 {
     object.pointer(path).and_then(Value::as_f64).unwrap_or_else(|| panic!("{path} in {object}"))

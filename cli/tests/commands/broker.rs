@@ -2,23 +2,20 @@
 
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Mutex;
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
-use serde_json::Value;
 use tempfile::TempDir;
+use tidelog_testkit::{BrokerProcess, Process};
 use tokio::net::TcpSocket;
 
-use crate::process::{Lines, Process};
 use crate::shell::Shell;
 
 /// A running broker. Its temporary directory holds its data and any files that the test creates. Its methods run
 /// commands against this broker.
 pub(crate) struct Broker {
     process: Process,
-    /// The broker's standard output. It is kept open because the broker may write to it until it exits.
-    _stdout: Lines,
     shell: Shell,
     pub(crate) address: String,
     pub(crate) http_address: String,
@@ -48,11 +45,7 @@ pub(crate) fn free_addresses<const N: usize>() -> [String; N] {
 
 /// Builds a `tidelog serve` command. `configs` is a space-separated list of `key=value` pairs.
 pub(crate) fn serve(data_dir: &Path, configs: &str) -> Command {
-    let http = if configs.contains("http_listen=") { "" } else { "--http 127.0.0.1:0" };
-    let line = format!("serve --listen 127.0.0.1:0 {http} --output json --data-dir");
-    let mut command = Shell::with(&format!("disk_reserve_bytes=0 log=warn {configs}")).command(&line);
-    command.arg(data_dir);
-    command
+    tidelog_testkit::serve(Shell::default().command(""), data_dir, &format!("log=warn {configs}"))
 }
 
 impl Broker {
@@ -73,12 +66,8 @@ impl Broker {
     }
 
     pub(crate) fn start_by(mut command: Command, dir: TempDir) -> Self {
-        let mut process = Process::spawn(command.stdout(Stdio::piped()));
-        let mut stdout = process.lines();
-        let ready: Value = serde_json::from_str(&stdout.next().expect("the broker starts")).unwrap();
-        assert_eq!(ready["type"], "ready");
-        let [address, http_address] = ["address", "http_address"].map(|name| ready[name].as_str().unwrap().to_owned());
-        Self { process, _stdout: stdout, shell: Shell::at(&address), address, http_address, dir }
+        let BrokerProcess { process, address, http_address } = BrokerProcess::start(&mut command).unwrap();
+        Self { process, shell: Shell::at(&address), address, http_address, dir }
     }
 
     /// Returns a shell for this broker whose home is the test's directory. `settings` is as in [`Shell::with`].

@@ -4,8 +4,9 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use tidelog_testkit::{Process, not_run, poll};
+
 use crate::broker::Broker;
-use crate::process::{Process, poll};
 
 /// Returns a command that runs an example program, or `None` if the example is not built. Cargo builds the examples
 /// when it tests the whole workspace, but not when it runs a single test binary.
@@ -15,7 +16,7 @@ fn example(name: &str, arguments: &[&str]) -> Option<Command> {
     // test.
     let usage = Command::new(&program).output().map(|output| String::from_utf8_lossy(&output.stderr).into_owned());
     if !usage.is_ok_and(|usage| usage.contains("[HOST:PORT]")) {
-        eprintln!("NOT RUN: {} is not built, or outdated", program.display());
+        not_run(&format!("{} is not built, or outdated", program.display()));
         return None;
     }
     let mut command = Command::new(program);

@@ -1,10 +1,10 @@
 //! `cluster health`, and how commands select their cluster.
 
 use rustix::process::Signal;
+use tidelog_testkit::poll;
 
 use crate::broker::{Broker, free_addresses};
 use crate::dev_cluster::DevCluster;
-use crate::process::poll;
 use crate::shell::{Run, Shell, run};
 
 #[test]

@@ -1,11 +1,11 @@
 //! The console over HTTP. `tests/console/walk.mjs` tests it in a browser.
 
 use serde_json::json;
+use tidelog_testkit::poll;
 
 use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
 use crate::http::{get, post, text};
-use crate::process::poll;
 
 #[test]
 fn pages_show_the_cluster_and_escape_the_content_of_records() {

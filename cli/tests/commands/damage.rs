@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
+use tidelog_testkit::poll;
+
 use crate::dev_cluster::DevCluster;
-use crate::process::poll;
 use crate::sample_log::{files, flip};
 
 const RECORDS: usize = 4000;

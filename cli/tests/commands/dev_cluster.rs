@@ -3,11 +3,14 @@
 use std::fs;
 use std::ops::Deref;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
+use std::time::Duration;
 
+use serde_json::json;
 use tempfile::TempDir;
+use tidelog_testkit::{PATIENCE, within};
 
-use crate::process::PATIENCE;
+use crate::broker::free_addresses;
 use crate::shell::Shell;
 
 /// A `tidelog dev` cluster with its own home directory. Its methods run commands against this cluster.
@@ -17,8 +20,11 @@ pub(crate) struct DevCluster {
     _turn: MutexGuard<'static, ()>,
 }
 
-/// Lets only one cluster run at a time. Otherwise another cluster could take the port of a stopped broker.
-static TURN: Mutex<()> = Mutex::new(());
+/// Limits how many clusters with reserved ports run at a time, so that two cores still keep their timeouts.
+static TURNS: [Mutex<()>; 2] = [const { Mutex::new(()) }; 2];
+
+/// Only one cluster at a time searches for ports. Otherwise another could take the port of a stopped broker.
+static SEARCHING: Mutex<()> = Mutex::new(());
 
 impl Deref for DevCluster {
     type Target = Shell;
@@ -52,12 +58,34 @@ impl DevCluster {
 
     /// Starts a cluster. `configs` is a space-separated list of `key=value` pairs for every broker.
     pub(crate) fn up_with(brokers: u32, configs: &str) -> Self {
-        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-        let home = tempfile::tempdir().unwrap();
-        let shell = Shell::with(&format!("disk_reserve_bytes=0 {configs}")).in_home(home.path());
-        let cluster = Self { home, shell, _turn: turn };
+        let try_turn = |turn: &'static Mutex<()>| match turn.try_lock() {
+            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+            locked => locked.ok(),
+        };
+        let cluster = Self::new(configs, within(Duration::MAX, || TURNS.iter().find_map(try_turn)).unwrap());
+        // `dev up` keeps the ports that its state names.
+        let nodes = (1..=brokers).map(|id| {
+            let [address, http_address] = free_addresses();
+            json!({ "id": id, "address": address, "http_address": http_address })
+        });
+        let state = json!({ "nodes": nodes.collect::<Vec<_>>(), "cuts": [] });
+        fs::create_dir_all(cluster.data_dir()).unwrap();
+        fs::write(cluster.data_dir().join("dev.json"), state.to_string()).unwrap();
         cluster.done(&format!("dev up -n {brokers}"));
         cluster
+    }
+
+    /// Starts three brokers on ports that `dev up` chooses. A test that adds brokers or a new cluster needs this.
+    pub(crate) fn up_on_default_ports() -> Self {
+        let cluster = Self::new("", SEARCHING.lock().unwrap_or_else(PoisonError::into_inner));
+        cluster.done("dev up -n 3");
+        cluster
+    }
+
+    fn new(configs: &str, turn: MutexGuard<'static, ()>) -> Self {
+        let home = tempfile::tempdir().unwrap();
+        let shell = Shell::with(&format!("disk_reserve_bytes=0 {configs}")).in_home(home.path());
+        Self { home, shell, _turn: turn }
     }
 
     pub(crate) fn data_dir(&self) -> PathBuf {

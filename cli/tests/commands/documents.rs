@@ -9,10 +9,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
+use tidelog_testkit::Process;
 
 use crate::broker::{Broker, free_addresses};
 use crate::dev_cluster::DevCluster;
-use crate::process::Process;
 use crate::shell::{Run, run};
 
 /// Commands that run until they are interrupted, or for a long time.
@@ -186,7 +186,7 @@ fn examples(command: &str, found: &mut Vec<String>) {
 
 #[test]
 fn every_command_of_the_readme_works() {
-    let cluster = DevCluster::up(3);
+    let cluster = DevCluster::up_on_default_ports();
     fs::write(cluster.home.path().join("text.txt"), "some text\n".repeat(1000)).unwrap();
     let mut user = User::new(cluster.home.path(), Vec::new());
     let commands = commands("README.md");
@@ -228,7 +228,7 @@ fn every_procedure_of_the_operations_manual_works() {
 
 #[test]
 fn every_example_of_the_help_works() {
-    let cluster = DevCluster::up(3);
+    let cluster = DevCluster::up_on_default_ports();
     let home = cluster.home.path();
     let bootstrap = cluster.bootstrap();
     let first = bootstrap.split(',').next().unwrap().to_owned();

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tidelog_client::Client;
 use tidelog_prove::{LOAD_TOPIC, Load};
+use tidelog_testkit::pass;
 
 use crate::dev_cluster::DevCluster;
-use crate::process::pass;
 
 const BROKERS: u32 = 3;
 const PARTITIONS: u32 = 6;
@@ -64,6 +64,7 @@ fn hurt(cluster: &DevCluster, fault: &str, victim: u32, random: &mut fastrand::R
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes long; `just long` runs it"]
 async fn every_record_is_stored_once_and_in_order_while_brokers_fail() {
     let cluster = DevCluster::up(BROKERS);
     let client = Client::connect(cluster.bootstrap()).await.unwrap();

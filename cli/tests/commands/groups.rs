@@ -10,12 +10,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use rustix::process::Signal;
 use tidelog_client::{AutoCommit, Client, Position};
 use tidelog_prove::{LOAD_TOPIC, Load, until};
+use tidelog_testkit::{Process, poll};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
-use crate::process::{Process, poll};
 use crate::shell::Shell;
 
 const GROUP: &str = "workers";
@@ -164,6 +164,7 @@ fn kill(cluster: &DevCluster, broker: u32) -> Range<Instant> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes long; `just long` runs it"]
 async fn group_reads_every_record_across_joins_leaves_and_crashes() {
     let cluster = DevCluster::up(3);
     let bootstrap = cluster.bootstrap();

@@ -29,7 +29,6 @@ mod membership;
 mod moves;
 mod offset_checks;
 mod outages;
-mod process;
 mod promises;
 mod queues;
 mod readiness;

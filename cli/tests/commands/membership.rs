@@ -7,9 +7,9 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
+use tidelog_testkit::{Process, poll};
 
 use crate::broker::free_addresses;
-use crate::process::{Process, poll};
 use crate::shell::{Shell, run};
 
 /// A running broker with its own log file. Its methods run commands against this broker.

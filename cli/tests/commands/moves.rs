@@ -5,9 +5,9 @@ use std::{env, fs, thread};
 
 use tidelog_client::Client;
 use tidelog_prove::{LOAD_TOPIC, Load};
+use tidelog_testkit::pass;
 
 use crate::dev_cluster::DevCluster;
-use crate::process::pass;
 
 /// The size of the partition that moves, in MiB. `just moves` uses a larger one.
 const MOVED_MIB: u64 = 32;
@@ -24,9 +24,10 @@ async fn load(cluster: &DevCluster) -> Load {
 
 /// A partition move must still complete if a broker is killed during the move.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes long; `just long` runs it"]
 async fn a_large_partition_moves_at_the_limited_rate_while_brokers_are_killed() {
     let mib = env::var("TIDELOG_MOVED_MIB").map_or(MOVED_MIB, |text| text.parse().unwrap());
-    let cluster = DevCluster::up(3);
+    let cluster = DevCluster::up_on_default_ports();
     cluster.done("topic create big -p 1 -c segment_bytes=67108864");
     let file = cluster.home.path().join("values");
     let line = format!("{}\n", "0123456789abcdef".repeat(1024));
@@ -67,7 +68,7 @@ async fn a_large_partition_moves_at_the_limited_rate_while_brokers_are_killed() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitions_move_and_a_lost_disk_is_replaced_under_load() {
-    let cluster = DevCluster::up(3);
+    let cluster = DevCluster::up_on_default_ports();
     let mut load = load(&cluster).await;
     let restart = |broker: u32| {
         cluster.done(&format!("dev kill {broker}"));

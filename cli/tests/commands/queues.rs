@@ -9,9 +9,9 @@ mod topics;
 mod workers;
 
 use serde_json::Value;
+use tidelog_testkit::poll;
 
 use crate::broker::Broker;
-use crate::process::poll;
 
 impl Broker {
     /// Starts a broker with the queue `emails` on the topic `orders`, which has one partition.

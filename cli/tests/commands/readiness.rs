@@ -5,11 +5,11 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use rustix::process::Signal;
+use tidelog_testkit::poll;
 
 use crate::broker::{Broker, free_addresses};
 use crate::dev_cluster::DevCluster;
 use crate::http::get;
-use crate::process::poll;
 use crate::shell::Shell;
 
 /// Regression: a broker reported ready after 10 s, and served no partition until all were open.

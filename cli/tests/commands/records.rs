@@ -7,9 +7,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::process::Signal;
 use serde_json::json;
+use tidelog_testkit::Process;
 
 use crate::broker::Broker;
-use crate::process::Process;
 
 const LINES: u32 = 5000;
 

@@ -9,8 +9,7 @@ use crate::shell::Run;
 fn check(script: &str, arguments: &[&str], last: &str) {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/compat").join(script);
     if Command::new("python3").arg("--version").output().is_err() {
-        eprintln!("NOT RUN: {} needs python3", script.display());
-        return;
+        return tidelog_testkit::not_run(&format!("{} needs python3", script.display()));
     }
     let mut command = Command::new("python3");
     let run = Run::of(command.arg(script).args(arguments).args(["--tidelog", env!("CARGO_BIN_EXE_tidelog")]));

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use tidelog_testkit::{pass, poll};
 
 use crate::broker::Broker;
-use crate::process::{pass, poll};
 
 const WHOLE: &str = "replay t --from start --to end --into";
 

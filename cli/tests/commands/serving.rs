@@ -4,10 +4,10 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use rustix::process::Signal;
+use tidelog_testkit::poll;
 
 use crate::broker::{Broker, serve};
 use crate::http::get;
-use crate::process::poll;
 use crate::shell::{Run, Shell, run};
 
 #[test]

@@ -1,13 +1,11 @@
 //! Runs the `tidelog` binary the way a user would.
 
-use std::env;
 use std::io::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
-
-use crate::process::Process;
+use tidelog_testkit::{Process, configure, tidelog};
 
 /// The result of a run.
 #[derive(Debug)]
@@ -52,32 +50,31 @@ impl From<Output> for Run {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shell {
     bootstrap: Option<String>,
-    variables: Vec<(String, String)>,
+    settings: String,
+    home: Option<PathBuf>,
 }
 
 impl Shell {
     /// Sets the environment variable `TIDELOG_KEY=value` for each space-separated `key=value` in `settings`.
     pub(crate) fn with(settings: &str) -> Self {
-        let settings = settings.split_whitespace().map(|setting| setting.split_once('=').unwrap());
-        let variables = settings.map(|(key, value)| (format!("TIDELOG_{}", key.to_uppercase()), value.to_owned()));
-        Self { variables: variables.collect(), bootstrap: None }
+        Self { settings: settings.to_owned(), ..Self::default() }
     }
 
     /// Returns a shell whose commands connect to `address`.
     pub(crate) fn at(address: &str) -> Self {
-        Self { bootstrap: Some(address.to_owned()), variables: Vec::new() }
+        Self { bootstrap: Some(address.to_owned()), ..Self::default() }
     }
 
     /// Sets the home directory, where commands store contexts and the local cluster.
     pub(crate) fn in_home(mut self, home: &Path) -> Self {
-        self.variables.push(("HOME".to_owned(), home.display().to_string()));
+        self.home = Some(home.to_owned());
         self
     }
 
     /// Builds a `tidelog` command from `line`, without inheriting the test's own Tidelog settings. In `line`, put
     /// single quotes around an argument with spaces.
     pub(crate) fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tidelog"));
+        let mut command = tidelog(env!("CARGO_BIN_EXE_tidelog"));
         for (number, part) in line.split('\'').enumerate() {
             match number % 2 {
                 0 => command.args(part.split_whitespace()),
@@ -85,14 +82,8 @@ impl Shell {
             };
         }
         command.args(self.bootstrap.iter().flat_map(|address| ["--bootstrap", address.as_str()]));
-        let is_setting = |name: &str| name.starts_with("TIDELOG_") || name == "RUST_LOG";
-        env::vars().filter(|(name, _)| is_setting(name)).for_each(|(name, _)| _ = command.env_remove(name));
-        command
-            .env_remove("HOME")
-            .env_remove("XDG_CONFIG_HOME")
-            .env_remove("XDG_STATE_HOME")
-            .envs(self.variables.iter().cloned());
-        command.stdin(Stdio::null());
+        command.env_remove("HOME").env_remove("XDG_CONFIG_HOME").env_remove("XDG_STATE_HOME");
+        configure(command.envs(self.home.iter().map(|home| ("HOME", home))), &self.settings);
         command
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidelog_proto::api::v1::security_client::SecurityClient;
+use tidelog_proto::api::v1::security_client;
 use tidelog_proto::api::{FieldError, v1};
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::{AccessMode, Name, Quota, Secret};
@@ -99,7 +99,7 @@ impl Admin {
         self.about(
             Subject::Cluster,
             Target::Any,
-            SecurityClient::describe_caller,
+            security_client::DESCRIBE_CALLER,
             v1::DescribeCallerRequest {},
             |answer| {
                 let v1::DescribeCallerResponse { user, roles, method, expires_ms, mode: number } = answer;
@@ -120,7 +120,7 @@ impl Admin {
             lifetime_ms: lifetime_ms(token.lifetime),
             description: token.description,
         };
-        self.about(Subject::Cluster, Target::Any, SecurityClient::create_token, request, |answer| {
+        self.about(Subject::Cluster, Target::Any, security_client::CREATE_TOKEN, request, |answer| {
             Ok((Secret::new(answer.token), listing(answer.listed.ok_or(FieldError::Missing { field: "listed" })?)))
         })
         .await
@@ -131,7 +131,7 @@ impl Admin {
     /// # Errors
     /// If the token does not exist, the caller is not authorized, or no broker answers.
     pub async fn revoke_token(&self, id: &str) -> Result<(), AdminError> {
-        self.change_security(SecurityClient::delete_token, v1::DeleteTokenRequest { id: id.to_owned() }).await
+        self.change_security(security_client::DELETE_TOKEN, v1::DeleteTokenRequest { id: id.to_owned() }).await
     }
 
     /// Lists all API tokens, or the caller's own if it may not describe `security`.
@@ -140,7 +140,7 @@ impl Admin {
     /// If no broker answers.
     pub async fn list_tokens(&self) -> Result<Vec<TokenListing>, AdminError> {
         let read = |answer: v1::ListTokensResponse| Ok(answer.tokens.into_iter().map(listing).collect());
-        self.about(Subject::Cluster, Target::Any, SecurityClient::list_tokens, v1::ListTokensRequest {}, read).await
+        self.about(Subject::Cluster, Target::Any, security_client::LIST_TOKENS, v1::ListTokensRequest {}, read).await
     }
 
     /// Creates a token with which one new broker gets the cluster secret. Returns it with its expiry, in milliseconds
@@ -156,7 +156,7 @@ impl Admin {
         let request =
             v1::CreateJoinTokenRequest { broker_id: broker.map(BrokerId::get), lifetime_ms: lifetime_ms(lifetime) };
         let read = |answer: v1::CreateJoinTokenResponse| Ok((Secret::new(answer.token), answer.expires_ms));
-        self.about(Subject::Cluster, Target::Any, SecurityClient::create_join_token, request, read).await
+        self.about(Subject::Cluster, Target::Any, security_client::CREATE_JOIN_TOKEN, request, read).await
     }
 
     /// Sets which clients the cluster serves. [`AccessMode::Login`] also requires brokers to authenticate.
@@ -165,7 +165,7 @@ impl Admin {
     /// If the caller would lock itself out, a broker is offline or lacks the cluster secret, or no broker answers.
     pub async fn set_access_mode(&self, mode: AccessMode) -> Result<(), AdminError> {
         self.change_security(
-            SecurityClient::set_access,
+            security_client::SET_ACCESS,
             v1::SetAccessRequest { mode: mode.to_field(), brokers_authenticate: None },
         )
         .await
@@ -177,7 +177,7 @@ impl Admin {
     /// If a broker is offline or lacks the secret, the caller is not authorized, or no broker answers.
     pub async fn set_brokers_authenticate(&self, required: bool) -> Result<(), AdminError> {
         self.change_security(
-            SecurityClient::set_access,
+            security_client::SET_ACCESS,
             v1::SetAccessRequest { mode: 0, brokers_authenticate: Some(required) },
         )
         .await
@@ -192,7 +192,7 @@ impl Admin {
         self.about(
             Subject::Broker(broker),
             Target::Broker(broker),
-            SecurityClient::describe_access,
+            security_client::DESCRIBE_ACCESS,
             request,
             |answer| {
                 let v1::DescribeAccessResponse {
@@ -228,7 +228,7 @@ impl Admin {
     pub async fn security_warnings(&self, broker: BrokerId) -> Result<Vec<String>, AdminError> {
         let (subject, request) = (Subject::Broker(broker), v1::DescribeAccessRequest {});
         let read = |answer: v1::DescribeAccessResponse| Ok(answer.warnings);
-        self.about(subject, Target::Broker(broker), SecurityClient::describe_access, request, read).await
+        self.about(subject, Target::Broker(broker), security_client::DESCRIBE_ACCESS, request, read).await
     }
 
     /// Sets or removes the quota of a user. Without a user, sets the default for users that have no quota of their own.
@@ -237,7 +237,7 @@ impl Admin {
     /// If the user does not exist, the caller is not authorized, or no broker answers.
     pub async fn set_quota(&self, user: Option<&Name>, quota: Option<Quota>) -> Result<(), AdminError> {
         let request = v1::SetQuotaRequest { user: user.map(Name::to_string), quota: quota.map(Into::into) };
-        self.change_security(SecurityClient::set_quota, request).await
+        self.change_security(security_client::SET_QUOTA, request).await
     }
 }
 

@@ -1,6 +1,6 @@
 //! The cluster and its brokers.
 
-use tidelog_proto::api::v1::admin_client::AdminClient;
+use tidelog_proto::api::v1::admin_client;
 use tidelog_proto::api::{self, FieldError, v1};
 use tidelog_proto::group::METADATA_GROUP_NAME;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId};
@@ -192,7 +192,7 @@ impl Admin {
     /// If no broker answers.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription, AdminError> {
         let request = v1::DescribeClusterRequest {};
-        self.about(Subject::Cluster, Target::Any, AdminClient::describe_cluster, request, |answer| {
+        self.about(Subject::Cluster, Target::Any, admin_client::DESCRIBE_CLUSTER, request, |answer| {
             Ok(ClusterDescription {
                 cluster_id: answer.cluster_id,
                 controller: answer.controller_id.map(BrokerId::new),
@@ -212,7 +212,7 @@ impl Admin {
     /// If a registered broker does not support that version (the error names it), or no broker answers.
     pub async fn upgrade_cluster(&self) -> Result<ClusterUpgrade, AdminError> {
         let request = v1::UpgradeClusterRequest {};
-        self.about(Subject::Cluster, Target::Any, AdminClient::upgrade_cluster, request, |answer| {
+        self.about(Subject::Cluster, Target::Any, admin_client::UPGRADE_CLUSTER, request, |answer| {
             done(answer.error)?;
             let (previous_version, version) = (answer.previous_cluster_version, answer.cluster_version);
             Ok(ClusterUpgrade { previous_version, version })
@@ -238,7 +238,7 @@ impl Admin {
 
     async fn broker_status(&self, broker: BrokerId, check_disk: bool) -> Result<(BrokerStatus, DiskCheck), AdminError> {
         let request = v1::DescribeBrokerRequest { check_disk, include_replica_sizes: false };
-        self.about(Subject::Broker(broker), Target::Broker(broker), AdminClient::describe_broker, request, |answer| {
+        self.about(Subject::Broker(broker), Target::Broker(broker), admin_client::DESCRIBE_BROKER, request, |answer| {
             let broker = answer.broker.ok_or(FieldError::Missing { field: "broker" })?;
             let elections = answer.elections.into_iter().map(election);
             let is_below_reserve = answer.data_dir.is_some_and(|dir| dir.free_bytes < dir.reserve_bytes);
@@ -290,7 +290,7 @@ impl Admin {
             Some(v1::transfer_leadership_response::Result::Error(error)) => Err((*error).into()),
             Some(v1::transfer_leadership_response::Result::LeaderId(leader)) => Ok(BrokerId::new(leader)),
         };
-        self.about(subject, Target::Leader(&name, partition), AdminClient::transfer_leadership, request, read).await
+        self.about(subject, Target::Leader(&name, partition), admin_client::TRANSFER_LEADERSHIP, request, read).await
     }
 
     /// Assigns the replicas of a partition to `brokers`. The first broker in the list is the preferred leader.
@@ -307,7 +307,7 @@ impl Admin {
         let request = v1::AssignReplicasRequest { assignments: vec![assignment] };
         let subject = Subject::Partition(name.clone(), PartitionId::new(partition));
         let read = |answer: v1::AssignReplicasResponse| done(only(answer.results)?.error);
-        self.about(subject, Target::Any, AdminClient::assign_replicas, request, read).await
+        self.about(subject, Target::Any, admin_client::ASSIGN_REPLICAS, request, read).await
     }
 
     /// Declares that a broker has lost its data directory, so that the broker may start with an empty one. Its replicas
@@ -318,7 +318,7 @@ impl Admin {
     pub async fn replace_broker(&self, broker: BrokerId) -> Result<(), AdminError> {
         let request = v1::ReplaceBrokerRequest { broker_id: broker.get() };
         let read = |answer: v1::ReplaceBrokerResponse| done(answer.error);
-        self.about(Subject::Broker(broker), Target::Any, AdminClient::replace_broker, request, read).await
+        self.about(Subject::Broker(broker), Target::Any, admin_client::REPLACE_BROKER, request, read).await
     }
 
     /// Takes the next step of removing a broker. Its replicas move to other brokers in the background. Once no replica
@@ -330,7 +330,7 @@ impl Admin {
     /// If the broker does not exist, or a partition has a replica on every broker, so that there is nowhere to move it.
     pub async fn remove_broker(&self, broker: BrokerId) -> Result<BrokerRemoval, AdminError> {
         let request = v1::RemoveBrokerRequest { broker_id: broker.get() };
-        self.about(Subject::Broker(broker), Target::Any, AdminClient::remove_broker, request, |answer| {
+        self.about(Subject::Broker(broker), Target::Any, admin_client::REMOVE_BROKER, request, |answer| {
             done(answer.error)?;
             let partitions_left = answer.partitions_left;
             Ok(if answer.removed { BrokerRemoval::Done } else { BrokerRemoval::Moving { partitions_left } })
@@ -345,7 +345,7 @@ impl Admin {
     /// If no broker answers, or some of the moves could not be committed.
     pub async fn spread_replicas(&self) -> Result<u32, AdminError> {
         let read = |answer: v1::SpreadReplicasResponse| done(answer.error).map(|()| answer.moves);
-        self.about(Subject::Cluster, Target::Any, AdminClient::spread_replicas, v1::SpreadReplicasRequest {}, read)
+        self.about(Subject::Cluster, Target::Any, admin_client::SPREAD_REPLICAS, v1::SpreadReplicasRequest {}, read)
             .await
     }
 
@@ -385,7 +385,7 @@ impl Admin {
         let name = topic_name(topic)?;
         let request = v1::RecoverPartitionRequest { topic: Some(topic_ref(&name)), partition, accept_loss };
         let subject = Subject::Partition(name.clone(), PartitionId::new(partition));
-        self.about(subject, Target::Broker(broker), AdminClient::recover_partition, request, |answer| {
+        self.about(subject, Target::Broker(broker), admin_client::RECOVER_PARTITION, request, |answer| {
             done(answer.error)?;
             Ok((LeaderEpoch::new(answer.last_epoch), Offset::new(answer.log_end_offset)))
         })
@@ -400,7 +400,7 @@ impl Admin {
     pub async fn set_link_cuts(&self, broker: BrokerId, to: &[BrokerId]) -> Result<(), AdminError> {
         let request = v1::SetLinkCutsRequest { broker_ids: to.iter().map(|to| to.get()).collect() };
         let subject = Subject::Broker(broker);
-        self.about(subject, Target::Broker(broker), AdminClient::set_link_cuts, request, |_| Ok(())).await
+        self.about(subject, Target::Broker(broker), admin_client::SET_LINK_CUTS, request, |_| Ok(())).await
     }
 }
 

@@ -1,7 +1,6 @@
 //! Configs of topics and brokers.
 
-use tidelog_proto::api::v1;
-use tidelog_proto::api::v1::admin_client::AdminClient;
+use tidelog_proto::api::v1::{self, admin_client};
 use tidelog_proto::ids::BrokerId;
 
 use super::{Admin, AdminError, Subject, done, only, topic_name, topic_ref};
@@ -92,7 +91,7 @@ impl Admin {
         let topics = vec![v1::TopicConfigChanges { topic: Some(topic_ref(&name)), changes }];
         let request = v1::AlterTopicConfigsRequest { topics, validate_only: false };
         let read = |answer: v1::AlterTopicConfigsResponse| done(only(answer.results)?.error);
-        self.about(Subject::Topic(name), Target::Any, AdminClient::alter_topic_configs, request, read).await
+        self.about(Subject::Topic(name), Target::Any, admin_client::ALTER_TOPIC_CONFIGS, request, read).await
     }
 
     /// Returns the effective configs of a topic, ordered by key.
@@ -122,7 +121,7 @@ impl Admin {
     ) -> Result<Vec<ConfigEntry>, AdminError> {
         let resources = vec![v1::ConfigResource { resource: Some(resource) }];
         let request = v1::DescribeConfigsRequest { resources };
-        self.about(subject, target, AdminClient::describe_configs, request, |answer| {
+        self.about(subject, target, admin_client::DESCRIBE_CONFIGS, request, |answer| {
             let result = only(answer.results)?;
             done(result.error)?;
             Ok(result.configs.into_iter().map(ConfigEntry::from).collect())

@@ -1,17 +1,17 @@
 //! Consumer groups: members, partitions and committed offsets.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use tidelog_proto::api::v1::groups_client::GroupsClient;
+use tidelog_proto::api::grpc::{Method, Payload};
+use tidelog_proto::api::v1::groups_client;
 use tidelog_proto::api::{self, Assignor, FieldError, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
-use tonic::{Response, Status};
+use tidelog_proto::small_map::{SmallMap, SmallSet};
 
 use super::{Admin, AdminError, CheckedOffset, Refusal, Subject, topic_name, topic_ref};
 use crate::cluster::Target;
-use crate::connection::channel::Channel;
 use crate::{CallError, OffsetCommit};
 
 /// A summary of a consumer group, as returned when groups are listed.
@@ -114,10 +114,10 @@ impl Admin {
         let mut coordinators = self.coordinators().await?;
         loop {
             let mut listed = BTreeMap::new();
-            for broker in coordinators.values().collect::<BTreeSet<_>>() {
-                let (subject, target) = (Subject::Broker(*broker), Target::Broker(*broker));
+            for broker in coordinators.values().copied().collect::<SmallSet<_>>() {
+                let (subject, target) = (Subject::Broker(broker), Target::Broker(broker));
                 let request = v1::ListGroupsRequest {};
-                let answer = self.about(subject, target, GroupsClient::list_groups, request, Ok).await?;
+                let answer = self.about(subject, target, groups_client::LIST_GROUPS, request, Ok).await?;
                 listed.extend(answer.groups.into_iter().map(|group| {
                     let lag = group.lag.map(|lag| GroupLag { records: lag.records, age_ms: lag.age_ms });
                     let (member_count, offset_count) = (group.member_count, group.offset_count);
@@ -137,16 +137,16 @@ impl Admin {
 
     /// Returns the leader of each partition of `__coordinator`, keyed by partition and leader epoch. These leaders are
     /// the group coordinators.
-    async fn coordinators(&self) -> Result<BTreeMap<(PartitionId, LeaderEpoch), BrokerId>, AdminError> {
+    async fn coordinators(&self) -> Result<SmallMap<(PartitionId, LeaderEpoch), BrokerId>, AdminError> {
         let described = match self.describe_topic(COORDINATOR_TOPIC).await {
             Ok(described) => described,
             // `__coordinator` is created on first use. If it does not exist, there are no groups.
             Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::UnknownTopicOrPartition) => {
-                return Ok(BTreeMap::new());
+                return Ok(SmallMap::new());
             }
             Err(error) => return Err(error),
         };
-        let mut coordinators = BTreeMap::new();
+        let mut coordinators = SmallMap::new();
         for partition in described.partitions {
             let leader = partition.leader.ok_or(AdminError::Call(CallError::NoLeader))?;
             coordinators.insert((partition.partition, partition.leader_epoch), leader);
@@ -160,7 +160,7 @@ impl Admin {
     /// If the group does not exist, or its coordinator is offline.
     pub async fn describe_group(&self, group_id: &str) -> Result<GroupDescription, AdminError> {
         let request = v1::DescribeGroupRequest { group_id: group_id.to_owned() };
-        self.at_coordinator(group_id, GroupsClient::describe_group, request, |answer| Ok(described(answer)?)).await
+        self.at_coordinator(group_id, groups_client::DESCRIBE_GROUP, request, |answer| Ok(described(answer)?)).await
     }
 
     /// Sets the committed offsets of a group, which must have no members. Creates the group if it does not exist. An
@@ -190,7 +190,7 @@ impl Admin {
         };
         let offsets: Vec<v1::GroupOffset> = offsets.iter().map(offset).collect::<Result<_, AdminError>>()?;
         let request = v1::CommitOffsetsRequest { group_id: group_id.to_owned(), offsets };
-        self.at_coordinator(group_id, GroupsClient::commit_offsets, request, |_| Ok(())).await
+        self.at_coordinator(group_id, groups_client::COMMIT_OFFSETS, request, |_| Ok(())).await
     }
 
     /// Deletes a group and its committed offsets. The group must have no members.
@@ -199,22 +199,22 @@ impl Admin {
     /// If the group does not exist or has members.
     pub async fn delete_group(&self, group_id: &str) -> Result<(), AdminError> {
         let request = v1::DeleteGroupRequest { group_id: group_id.to_owned() };
-        self.at_coordinator(group_id, GroupsClient::delete_group, request, |_| Ok(())).await
+        self.at_coordinator(group_id, groups_client::DELETE_GROUP, request, |_| Ok(())).await
     }
 
     /// Calls the coordinator of a group.
-    async fn at_coordinator<Q: Clone, T, A>(
+    async fn at_coordinator<Q: Payload, T, A: Send>(
         &self,
         group_id: &str,
-        call: impl AsyncFn(&mut GroupsClient<Channel>, Q) -> Result<Response<T>, Status>,
+        method: Method<Q, T>,
         request: Q,
-        read: impl Fn(T) -> Result<A, Refusal>,
+        read: impl Fn(T) -> Result<A, Refusal> + Sync,
     ) -> Result<A, AdminError> {
         let subject = Subject::Group(group_id.to_owned());
         let group =
             GroupId::new(group_id).map_err(|error| AdminError::GroupName { group_id: group_id.to_owned(), error })?;
         let (topic, partition) = self.cluster.coordinator(&group).await.map_err(AdminError::Call)?;
-        self.about(subject, Target::Leader(&topic, partition), call, request, read).await
+        self.about(subject, Target::Leader(&topic, partition), method, request, read).await
     }
 }
 

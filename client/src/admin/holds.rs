@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidelog_proto::api::v1::admin_client::AdminClient;
+use tidelog_proto::api::v1::admin_client;
 use tidelog_proto::api::{FieldError, v1};
 
 use super::{Admin, AdminError, Subject, only, topic_name, topic_ref};
@@ -45,6 +45,6 @@ impl Admin {
             Some(v1::describe_topics_result::Result::Error(error)) => Err((*error).into()),
             Some(v1::describe_topics_result::Result::Topic(topic)) => Ok(topic.holds.into_iter().map(hold).collect()),
         };
-        self.about(Subject::Topic(name), Target::Any, AdminClient::describe_topics, request, read).await
+        self.about(Subject::Topic(name), Target::Any, admin_client::DESCRIBE_TOPICS, request, read).await
     }
 }

@@ -9,7 +9,21 @@ use tidelog_proto::ids::{Offset, PartitionId, TopicId};
 
 use super::records::{OffsetSpec, REQUESTS_MAX};
 use super::{Admin, AdminError, Subject, topic_name};
-use crate::{BrokerError, OffsetCheck, OffsetCommit, OffsetRange};
+use crate::{BrokerError, OffsetCheck, OffsetRange};
+
+/// An offset to commit for a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
+pub struct OffsetCommit {
+    /// The name of the topic.
+    pub topic: String,
+    /// The number of the partition.
+    pub partition: u32,
+    /// The offset of the next record to read.
+    pub offset: Offset,
+    /// Any text to store with the offset, at most 4,096 bytes.
+    pub metadata: String,
+}
 
 /// The lag of a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, stream};
-use tidelog_proto::api::v1::admin_client::AdminClient;
-use tidelog_proto::api::v1::broker_client::BrokerClient;
+use tidelog_proto::api::v1::admin_client;
+use tidelog_proto::api::v1::broker_client;
 use tidelog_proto::api::{self, FieldError, IsolationLevel, v1};
 use tidelog_proto::ids::{Offset, PartitionId};
 
@@ -92,7 +92,7 @@ impl Admin {
             answer.results.into_iter().map(read_listed).collect::<Result<Vec<_>, Refusal>>()
         };
         let target = Target::Leader(&name, partition);
-        let results = self.about(subject.clone(), target, BrokerClient::list_offsets, request, read).await?;
+        let results = self.about(subject.clone(), target, broker_client::LIST_OFFSETS, request, read).await?;
         let refused = |error| AdminError::Refused { subject: subject.clone(), error };
         Ok(results.into_iter().map(|listed| listed.map_err(refused)).collect())
     }
@@ -109,6 +109,7 @@ impl Admin {
             numbers.push(number);
             specs.push(spec);
         }
+        let mut results = vec![None; requests.values().map(|(numbers, _)| numbers.len()).sum()];
         let requests = requests.into_iter().map(|((topic, partition, isolation, _), (numbers, specs))| async move {
             let results = match self.list(&topic, partition, &specs, isolation, None).await {
                 Ok(results) => results.into_iter().map(|listed| listed.map(listed_offset)).collect(),
@@ -116,9 +117,11 @@ impl Admin {
             };
             numbers.into_iter().zip(results)
         });
-        let answers = stream::iter(requests).buffer_unordered(REQUESTS_MAX);
-        let by_number: BTreeMap<_, _> = answers.flat_map(stream::iter).collect().await;
-        by_number.into_values().collect()
+        let mut answers = stream::iter(requests).buffer_unordered(REQUESTS_MAX);
+        while let Some(answer) = answers.next().await {
+            answer.for_each(|(number, result)| results[number] = Some(result));
+        }
+        results.into_iter().flatten().collect()
     }
 
     /// Permanently deletes a partition's records below the offset `before`. Returns the new log start offset.
@@ -155,7 +158,7 @@ impl Admin {
                 Ok(api::offset("results.log_start_offset", offset)?)
             }
         };
-        self.about(subject, Target::Leader(&name, partition), AdminClient::delete_records, request, read).await
+        self.about(subject, Target::Leader(&name, partition), admin_client::DELETE_RECORDS, request, read).await
     }
 }
 

@@ -1,11 +1,10 @@
 //! Creates, describes and deletes topics, and adds partitions.
 
-use std::collections::BTreeSet;
-
 use futures_util::future::join_all;
-use tidelog_proto::api::v1::admin_client::AdminClient;
+use tidelog_proto::api::v1::admin_client;
 use tidelog_proto::api::{self, FieldError, v1};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
+use tidelog_proto::small_map::SmallSet;
 
 use super::{Admin, AdminError, ConfigEntry, Subject, done, only, topic_name, topic_ref};
 use crate::cluster::Target;
@@ -164,7 +163,7 @@ impl Admin {
                 Ok(CreatedTopic { id: id.transpose()?, partition_count, replication_factor, replicas_wanted })
             }
         };
-        self.about(subject, Target::Any, AdminClient::create_topics, request, read).await
+        self.about(subject, Target::Any, admin_client::CREATE_TOPICS, request, read).await
     }
 
     /// Lists all topics, ordered by name, optionally with the internal ones.
@@ -173,7 +172,7 @@ impl Admin {
     /// If no broker answers.
     pub async fn list_topics(&self, include_internal: bool) -> Result<Vec<TopicListing>, AdminError> {
         let request = v1::ListTopicsRequest { include_internal };
-        self.about(Subject::Cluster, Target::Any, AdminClient::list_topics, request, |answer| {
+        self.about(Subject::Cluster, Target::Any, admin_client::LIST_TOPICS, request, |answer| {
             let listed = answer.topics.into_iter().map(|topic| {
                 let (name, id) = (name_of(&topic.name)?, api::topic_id("topics.topic_id", &topic.topic_id)?);
                 let v1::TopicListing { internal, partition_count, replication_factor, .. } = topic;
@@ -207,7 +206,7 @@ impl Admin {
     /// See [`Admin::describe_topic`].
     pub async fn describe_topic_at_leaders(&self, topic: &str) -> Result<TopicDescription, AdminError> {
         let mut described = self.describe_topic(topic).await?;
-        let leaders: BTreeSet<BrokerId> =
+        let leaders: SmallSet<BrokerId> =
             described.partitions.iter().filter_map(|partition| partition.leader).collect();
         let answers =
             leaders.into_iter().map(|leader| async move { (leader, self.describe_topic_at(topic, leader).await) });
@@ -230,7 +229,7 @@ impl Admin {
             Some(v1::describe_topics_result::Result::Error(error)) => Err((*error).into()),
             Some(v1::describe_topics_result::Result::Topic(topic)) => Ok(described(topic)?),
         };
-        self.about(Subject::Topic(name), target, AdminClient::describe_topics, request, read).await
+        self.about(Subject::Topic(name), target, admin_client::DESCRIBE_TOPICS, request, read).await
     }
 
     /// Adds partitions up to a total of `partition_count`. Afterwards, a key may hash to a different partition than
@@ -243,7 +242,7 @@ impl Admin {
         let topics = vec![v1::TopicPartitionCount { topic: Some(topic_ref(&name)), partition_count }];
         let request = v1::CreatePartitionsRequest { topics, validate_only: false };
         let read = |answer: v1::CreatePartitionsResponse| done(only(answer.results)?.error);
-        self.about(Subject::Topic(name), Target::Any, AdminClient::create_partitions, request, read).await
+        self.about(Subject::Topic(name), Target::Any, admin_client::CREATE_PARTITIONS, request, read).await
     }
 
     /// Deletes a topic and its records for good.
@@ -254,7 +253,7 @@ impl Admin {
         let name = topic_name(topic)?;
         let request = v1::DeleteTopicsRequest { topics: vec![topic_ref(&name)] };
         let read = |answer: v1::DeleteTopicsResponse| done(only(answer.results)?.error);
-        self.about(Subject::Topic(name), Target::Any, AdminClient::delete_topics, request, read).await
+        self.about(Subject::Topic(name), Target::Any, admin_client::DELETE_TOPICS, request, read).await
     }
 }
 

@@ -1,6 +1,6 @@
 //! Administration of users, roles and rules.
 
-use tidelog_proto::api::v1::security_client::SecurityClient;
+use tidelog_proto::api::v1::security_client;
 use tidelog_proto::api::{FieldError, v1};
 use tidelog_proto::security::scram::{ScramError, Verifier};
 use tidelog_proto::security::{Grantee, JWT_PREFIX, Name, Operation, Quota, Resource, Rule, Secret};
@@ -108,7 +108,7 @@ impl Admin {
             roles: roles.iter().map(Name::to_string).collect(),
             verifiers: password.map(NewPassword::verifiers).unwrap_or_default(),
         };
-        self.change_security(SecurityClient::create_user, request).await
+        self.change_security(security_client::CREATE_USER, request).await
     }
 
     /// Applies changes to a user, atomically.
@@ -136,7 +136,7 @@ impl Admin {
                 UserChange::EndSessions => request.end_sessions = true,
             }
         }
-        self.change_security(SecurityClient::alter_user, request).await
+        self.change_security(security_client::ALTER_USER, request).await
     }
 
     /// Deletes a user with its rules and tokens.
@@ -144,7 +144,7 @@ impl Admin {
     /// # Errors
     /// If the user does not exist, the caller is not authorized, or no broker answers.
     pub async fn delete_user(&self, name: &Name) -> Result<(), AdminError> {
-        self.change_security(SecurityClient::delete_user, v1::DeleteUserRequest { name: name.to_string() }).await
+        self.change_security(security_client::DELETE_USER, v1::DeleteUserRequest { name: name.to_string() }).await
     }
 
     /// Lists the users.
@@ -152,7 +152,7 @@ impl Admin {
     /// # Errors
     /// If the caller is not authorized, or no broker answers.
     pub async fn list_users(&self) -> Result<UserList, AdminError> {
-        self.about(Subject::Cluster, Target::Any, SecurityClient::list_users, v1::ListUsersRequest {}, |answer| {
+        self.about(Subject::Cluster, Target::Any, security_client::LIST_USERS, v1::ListUsersRequest {}, |answer| {
             let listed = |user: v1::User| {
                 let v1::User { name, roles, enabled: is_enabled, has_password, certificate_names, rules, quota } = user;
                 let (rules, quota) = (received(&rules)?, quota.map(Into::into));
@@ -170,7 +170,7 @@ impl Admin {
     /// If the role exists, the caller is not authorized, or no broker answers.
     pub async fn create_role(&self, name: &Name, rules: &[Rule]) -> Result<(), AdminError> {
         self.change_security(
-            SecurityClient::create_role,
+            security_client::CREATE_ROLE,
             v1::CreateRoleRequest { name: name.to_string(), rules: sent(rules) },
         )
         .await
@@ -181,7 +181,7 @@ impl Admin {
     /// # Errors
     /// If the role does not exist or is built in, the caller is not authorized, or no broker answers.
     pub async fn delete_role(&self, name: &Name) -> Result<(), AdminError> {
-        self.change_security(SecurityClient::delete_role, v1::DeleteRoleRequest { name: name.to_string() }).await
+        self.change_security(security_client::DELETE_ROLE, v1::DeleteRoleRequest { name: name.to_string() }).await
     }
 
     /// Lists the roles, those that are built in first.
@@ -189,7 +189,7 @@ impl Admin {
     /// # Errors
     /// If the caller is not authorized, or no broker answers.
     pub async fn list_roles(&self) -> Result<Vec<RoleListing>, AdminError> {
-        self.about(Subject::Cluster, Target::Any, SecurityClient::list_roles, v1::ListRolesRequest {}, |answer| {
+        self.about(Subject::Cluster, Target::Any, security_client::LIST_ROLES, v1::ListRolesRequest {}, |answer| {
             let listed = |role: v1::Role| {
                 Ok(RoleListing { rules: received(&role.rules)?, name: role.name, is_built_in: role.built_in })
             };
@@ -204,7 +204,7 @@ impl Admin {
     /// If the user or role does not exist, the caller is not authorized, or no broker answers.
     pub async fn change_rules(&self, grantee: &Grantee, add: &[Rule], remove: &[Rule]) -> Result<(), AdminError> {
         let request = v1::ChangeRulesRequest { grantee: grantee.to_string(), add: sent(add), remove: sent(remove) };
-        self.change_security(SecurityClient::change_rules, request).await
+        self.change_security(security_client::CHANGE_RULES, request).await
     }
 
     /// Returns the rule that decides about an operation of a user, and its holder. Without a rule, it is denied.
@@ -222,7 +222,7 @@ impl Admin {
             operation: operation.to_string(),
             resource: resource.to_string(),
         };
-        self.about(Subject::Cluster, Target::Any, SecurityClient::check_access, request, |answer| {
+        self.about(Subject::Cluster, Target::Any, security_client::CHECK_ACCESS, request, |answer| {
             Ok(received(answer.rule.as_slice())?.pop().zip(answer.grantee.parse().ok()))
         })
         .await

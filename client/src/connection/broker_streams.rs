@@ -1,15 +1,16 @@
 //! The open streams of a producer or consumer, at most one to each broker.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::{Stream, stream};
 use tidelog_proto::ids::BrokerId;
+use tidelog_proto::small_map::SmallMap;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
 use crate::CallError;
 use crate::metadata::Route;
+use crate::spawn::spawn;
 
 /// The id of a stream. Each new stream to a broker gets a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -20,7 +21,7 @@ pub(crate) struct StreamId(pub(crate) u64);
 pub(crate) struct BrokerStreams<R> {
     /// How many requests each stream can queue.
     requests_max: usize,
-    by_broker: BTreeMap<BrokerId, OpenStream<R>>,
+    by_broker: SmallMap<BrokerId, OpenStream<R>>,
     next_id: u64,
 }
 
@@ -34,7 +35,7 @@ pub(crate) struct OpenStream<R> {
 
 impl<R> BrokerStreams<R> {
     pub(crate) const fn new(requests_max: usize) -> Self {
-        Self { requests_max, by_broker: BTreeMap::new(), next_id: 0 }
+        Self { requests_max, by_broker: SmallMap::new(), next_id: 0 }
     }
 
     /// Starts a stream to the broker of `route`. Calls `run` with the new stream's id and request queue, and spawns the
@@ -50,7 +51,7 @@ impl<R> BrokerStreams<R> {
         let id = StreamId(self.next_id);
         self.next_id += 1;
         let (requests, receiver) = mpsc::channel(self.requests_max);
-        let task = tokio::spawn(run(id, receiver)).abort_handle();
+        let task = spawn(run(id, receiver)).abort_handle();
         let open = OpenStream { id, address: Arc::clone(&route.address), requests, task };
         (id, self.by_broker.insert(route.broker, open))
     }

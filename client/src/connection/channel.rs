@@ -8,14 +8,19 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body::{Frame, SizeHint};
+use tidelog_proto::api::grpc::{self, Payload};
 use tonic::Status;
 use tonic::body::Body;
+use tonic::client::Grpc;
 use tonic::codegen::StdError;
 use tonic::codegen::http::{HeaderValue, Request, Response, header};
 use tower::{Service, ServiceExt};
 
 use crate::security::credentials::Credentials;
 use crate::security::login::refusal;
+
+/// The largest message in either direction, the same as the brokers' limit.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The gRPC status of a call whose credentials are refused.
 const UNAUTHENTICATED: &str = "16";
@@ -38,6 +43,13 @@ struct Counted {
 impl Channel {
     pub(crate) fn new(transport: tonic::transport::Channel, credentials: Credentials) -> Self {
         Self { transport, credentials, users: Arc::default() }
+    }
+
+    /// Calls the unary method at `path`, and returns its encoded response.
+    pub(crate) async fn unary(self, path: &'static str, request: Arc<dyn Payload>) -> Result<Bytes, Status> {
+        let mut client =
+            Grpc::new(self).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX);
+        Ok(grpc::call(&mut client, path, tonic::Request::new(request)).await?.into_inner())
     }
 
     /// Checks whether another handle exists, or a call is in flight.

@@ -1,19 +1,16 @@
 //! The connection pool: one connection to each broker, opened on first use. The streams of queue consumers use separate
 //! connections.
-use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
 use parking_lot::Mutex;
-use tidelog_proto::api::v1::admin_client::AdminClient;
-use tidelog_proto::api::v1::broker_client::BrokerClient;
-use tidelog_proto::api::v1::groups_client::GroupsClient;
-use tidelog_proto::api::v1::queues_client::QueuesClient;
-use tidelog_proto::api::v1::security_client::SecurityClient;
+use tidelog_proto::api::grpc::CLIENT_HEADER;
+use tidelog_proto::api::v1::broker_client::{self, BrokerClient};
 use tidelog_proto::api::{Messages, produce_body, v1};
 use tidelog_proto::ids::BrokerId;
+use tidelog_proto::small_map::SmallMap;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tonic::body::Body;
@@ -24,11 +21,9 @@ use tonic::{Response, Status, Streaming};
 use tower::ServiceExt;
 
 use crate::CallError;
-use crate::connection::channel::Channel;
+use crate::connection::channel::{Channel, MESSAGE_BYTES_MAX};
 use crate::connection::connector::Connector;
-
-/// The largest message in either direction, the same as the brokers' limit.
-pub(crate) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
+use crate::spawn::spawn;
 
 /// The largest HTTP/2 frame that the client accepts. Large batches then arrive in few pieces, which doubles throughput.
 const FRAME_BYTES_MAX: u32 = 512 * 1024;
@@ -63,12 +58,12 @@ pub(crate) struct Connections {
     connector: Connector,
     /// The connection to each address, and when it was last handed out. All tasks of the client share the map, and hold
     /// the lock only for a lookup.
-    by_address: Mutex<BTreeMap<String, (Channel, Instant)>>,
+    by_address: Mutex<SmallMap<String, (Channel, Instant)>>,
     /// Maps advertised addresses to broker ids, for error messages. Bootstrap addresses are left out.
-    advertised: Mutex<BTreeMap<Arc<str>, BrokerId>>,
+    advertised: Mutex<SmallMap<Arc<str>, BrokerId>>,
     /// For each address, the connection on which queue consumers open new streams. The references are weak, so that a
     /// connection closes when its last stream ends.
-    for_members: Mutex<BTreeMap<String, Weak<Channel>>>,
+    for_members: Mutex<SmallMap<String, Weak<Channel>>>,
 }
 
 impl Connections {
@@ -76,9 +71,9 @@ impl Connections {
         Self {
             settings,
             connector,
-            by_address: Mutex::new(BTreeMap::new()),
-            advertised: Mutex::new(BTreeMap::new()),
-            for_members: Mutex::new(BTreeMap::new()),
+            by_address: Mutex::new(SmallMap::new()),
+            advertised: Mutex::new(SmallMap::new()),
+            for_members: Mutex::new(SmallMap::new()),
         }
     }
 
@@ -120,10 +115,6 @@ impl Connections {
         self.for_members.lock().retain(|_, known| known.as_ptr() != Arc::as_ptr(channel));
     }
 
-    pub(crate) fn broker(&self, address: &str) -> Result<BrokerClient<Channel>, CallError> {
-        Ok(broker_stub(self.channel(address)?))
-    }
-
     /// Opens a `Produce` stream to the broker at this address.
     pub(crate) async fn produce(
         &self,
@@ -133,9 +124,9 @@ impl Connections {
         // The generated gRPC stub would copy every batch to encode it. To avoid the copy, the stub gets an empty
         // stream, and the request body is replaced with the one from `produce_body`.
         let mut body = Some(produce_body(requests));
-        let channel = self.channel(address)?.map_request(move |request: http::Request<Body>| match body.take() {
-            Some(body) => request.map(|_| body),
-            None => request,
+        let channel = self.channel(address)?.map_request(move |mut request: http::Request<Body>| {
+            request.headers_mut().insert(CLIENT_HEADER, http::HeaderValue::from_static(env!("CARGO_PKG_VERSION")));
+            request.map(|empty| body.take().unwrap_or(empty))
         });
         let opened = broker_stub(channel).produce(stream::empty()).await;
         opened.map(Response::into_inner).map_err(|status| self.error(address, &status))
@@ -160,9 +151,9 @@ impl Connections {
         Ok(Messages::responses(body_receiver.try_recv().unwrap_or_default(), MESSAGE_BYTES_MAX))
     }
 
-    /// Removes the connections whose address is not in `addresses`. Calls and streams in flight on them continue.
-    pub(crate) fn retain(&self, addresses: &BTreeSet<&str>) {
-        self.by_address.lock().retain(|address, _| addresses.contains(address.as_str()));
+    /// Removes the connections for whose address `keep` returns `false`. Calls and streams in flight on them continue.
+    pub(crate) fn retain(&self, keep: impl Fn(&str) -> bool) {
+        self.by_address.lock().retain(|address, _| keep(address));
     }
 
     /// Waits for the next message of a stream. Meanwhile, periodically sends a small keep-alive call to the broker.
@@ -182,16 +173,16 @@ impl Connections {
 
     /// Sends a minimal call in the background. From the answer, the transport learns that the connection is alive.
     fn send_keep_alive_call(&self, address: &str) {
-        let Ok(mut stub) = self.broker(address) else { return };
-        tokio::spawn(async move {
-            let called = timeout(KEEP_ALIVE_TIMEOUT, stub.metadata(v1::MetadataRequest::default()));
-            drop(called.await);
+        let Ok(channel) = self.channel(address) else { return };
+        spawn(async move {
+            let called = channel.unary(broker_client::METADATA.path(), Arc::new(v1::MetadataRequest::default()));
+            drop(timeout(KEEP_ALIVE_TIMEOUT, called).await);
         });
     }
 
     /// Sets the map from advertised addresses to broker ids, for error messages. The caller leaves out bootstrap
     /// addresses.
-    pub(crate) fn set_advertised(&self, advertised: BTreeMap<Arc<str>, BrokerId>) {
+    pub(crate) fn set_advertised(&self, advertised: SmallMap<Arc<str>, BrokerId>) {
         *self.advertised.lock() = advertised;
     }
 
@@ -234,41 +225,6 @@ where
     S: GrpcService<Body, ResponseBody = Body>,
 {
     BrokerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-/// A gRPC stub for one of the brokers' services, with the size limits for sent and received messages set.
-pub(crate) trait Stub {
-    fn on(channel: Channel) -> Self;
-}
-
-impl Stub for BrokerClient<Channel> {
-    fn on(channel: Channel) -> Self {
-        broker_stub(channel)
-    }
-}
-
-impl Stub for GroupsClient<Channel> {
-    fn on(channel: Channel) -> Self {
-        Self::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
-    }
-}
-
-impl Stub for QueuesClient<Channel> {
-    fn on(channel: Channel) -> Self {
-        Self::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
-    }
-}
-
-impl Stub for SecurityClient<Channel> {
-    fn on(channel: Channel) -> Self {
-        Self::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
-    }
-}
-
-impl Stub for AdminClient<Channel> {
-    fn on(channel: Channel) -> Self {
-        Self::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Configuration of a consumer.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::fetch::fetcher::FetchSettings;
 use super::fetch::partition::{Assignment, offset_of};
 use super::group::membership::{AutoCommit, GroupSettings};
 use crate::cluster::Cluster;
-use crate::metadata::cache::MetadataError;
+use crate::cluster::metadata_cache::MetadataError;
 use crate::setters::setters;
 use crate::{Consumer, ConsumerConfigError, OutOfRange, Position};
 
@@ -184,7 +184,7 @@ impl ConsumerBuilder {
         let filter = filter.map_err(ConsumerConfigError::Filter)?.map(Arc::new);
         in_range("buffer_bytes", self.fetch.buffer_bytes.into(), 1, i32::MAX.unsigned_abs().into())?;
         let deadline = Instant::now() + self.cluster.request_timeout;
-        let mut seen = BTreeSet::new();
+        let mut seen = HashSet::new();
         let mut assignments = Vec::with_capacity(self.assigned.len());
         for assigned in &self.assigned {
             let assignment = check(&self.cluster, assigned, deadline).await?;

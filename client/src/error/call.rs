@@ -7,7 +7,7 @@ use tidelog_proto::api::{FieldError, decode_status_details};
 use tonic::{Code, Status};
 
 use crate::BrokerError;
-use crate::connection::bootstrap::fault;
+use crate::address::fault;
 
 /// A call to a broker failed as a whole. The call may still have taken effect, unless the broker refused it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -94,7 +94,8 @@ impl<T> GatheredBatch<T> {
 pub(super) struct Accumulator<T> {
     settings: BatchSettings,
     queues: Vec<PartitionQueue<T>>,
-    slots: BTreeMap<TopicName, BTreeMap<PartitionId, Slot>>,
+    /// The slots of each topic, indexed by partition.
+    slots: BTreeMap<TopicName, Vec<Option<Slot>>>,
     /// The partitions that have queued records.
     filled: BTreeSet<Slot>,
     next_number: u64,
@@ -127,13 +128,16 @@ impl<T: Default> Accumulator<T> {
 
     /// Returns the slot of a partition: the index of the partition's queue. Creates the queue on first use.
     pub(super) fn slot(&mut self, topic: &TopicName, partition: PartitionId) -> Slot {
-        if let Some(slot) = self.slots.get(topic).and_then(|of_topic| of_topic.get(&partition)) {
+        let number = partition.get() as usize;
+        if let Some(Some(slot)) = self.slots.get(topic).and_then(|of_topic| of_topic.get(number)) {
             return *slot;
         }
         let slot = Slot(self.queues.len());
         let (topic_name, batches) = (topic.clone(), VecDeque::new());
         self.queues.push(PartitionQueue { topic: topic_name, partition, batches, last_batch_bytes: 0 });
-        self.slots.entry(topic.clone()).or_default().insert(partition, slot);
+        let of_topic = self.slots.entry(topic.clone()).or_default();
+        of_topic.resize(of_topic.len().max(number + 1), None);
+        of_topic[number] = Some(slot);
         slot
     }
 

@@ -11,7 +11,7 @@ use tidelog_proto::batch::Compression;
 use super::accumulator::BatchSettings;
 use super::dispatch::SendSettings;
 use crate::cluster::Cluster;
-use crate::connection::pool::MESSAGE_BYTES_MAX;
+use crate::connection::channel::MESSAGE_BYTES_MAX;
 use crate::partitioner::{KeyHash, Partitioner, RoundRobin, Sticky};
 use crate::setters::setters;
 use crate::{Producer, ProducerConfigError};

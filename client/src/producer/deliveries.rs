@@ -116,7 +116,7 @@ mod tests {
     use tidelog_proto::ids::Offset;
 
     use super::super::batch::Appended;
-    use super::super::failed_records::Unreported;
+    use super::super::unreported::Unreported;
     use super::*;
 
     fn join(deliveries: &mut Deliveries, batch: &mut BatchDeliveries, timestamp_ms: i64) {

@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use tidelog_proto::ids::{Offset, PartitionId, TopicName};
 
 use super::batch::Appended;
-use super::failed_records::Unreported;
 #[cfg(feature = "opentelemetry")]
 use super::send_span::SendSpan;
+use super::unreported::Unreported;
 use crate::ProduceError;
 
 /// The position of an acknowledged record in the log.

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 
 use super::accumulator::GatheredBatch;
 use super::batch::Encoded;
+use crate::spawn::spawn_blocking;
 
 /// Encoding is spread over several threads only if the batches add up to at least this size. For less data, starting a
 /// helper thread takes longer than the encoding itself.
@@ -28,15 +28,15 @@ pub(super) async fn encode<T: Send + 'static>(gathered: Vec<GatheredBatch<T>>, a
         spawn_blocking(move || encode_waiting(&waiting, |encoded| drop(sender.try_send(encoded))));
     }
     drop(sender);
-    let mut encoded = Vec::with_capacity(count);
-    encode_waiting(&waiting, |batch| encoded.push(batch));
+    let mut encoded: Vec<_> = (0..count).map(|_| None).collect();
+    encode_waiting(&waiting, |(place, batch)| encoded[place] = Some(batch));
     // Wait for the batches that helper threads have taken, not for the helper tasks themselves. A helper that has not
     // started may never start, if all blocking threads are waiting for this producer.
-    while encoded.len() < count {
-        encoded.push(helped.recv().await.expect("a helper returns every batch that it takes"));
+    for _ in 0..encoded.iter().filter(|batch| batch.is_none()).count() {
+        let (place, batch) = helped.recv().await.expect("a helper returns every batch that it takes");
+        encoded[place] = Some(batch);
     }
-    encoded.sort_unstable_by_key(|(place, _)| *place);
-    encoded.into_iter().map(|(_, batch)| batch).collect()
+    encoded.into_iter().flatten().collect()
 }
 
 /// Encodes the remaining batches one after another, and passes each to `done` with its index.

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_proto::api::v1::broker_client::BrokerClient;
+use tidelog_proto::api::v1::broker_client;
 use tidelog_proto::api::{self, Acks, FieldError, v1};
 use tidelog_proto::ids::{ProducerEpoch, ProducerId, TopicName};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -20,6 +20,7 @@ use super::shared::ProducerShared;
 use crate::cluster::{Cluster, Target};
 use crate::connection::broker_streams::StreamId;
 use crate::metadata::Metadata;
+use crate::spawn::spawn;
 use crate::{BrokerError, CallError, ProduceError};
 
 /// The capacity of the event queue that all streams share. While it is full, streams stop reading from their brokers.
@@ -274,7 +275,7 @@ impl SenderTask {
     /// Requests a producer id, unless a request is pending.
     fn ask_for_identity(&mut self) {
         let cluster = &self.cluster;
-        self.identity.get_or_insert_with(|| tokio::spawn(init_producer_id(Arc::clone(cluster))));
+        self.identity.get_or_insert_with(|| spawn(init_producer_id(Arc::clone(cluster))));
     }
 
     /// Handles the response to the request for a producer id. After a retriable error, the next step repeats the
@@ -329,9 +330,10 @@ fn read_ack(result: Option<v1::produce_ack::Result>) -> Result<Appended, BrokerE
 async fn init_producer_id(cluster: Arc<Cluster>) -> Identity {
     let cluster = &cluster;
     let address = || cluster.bootstrap_text();
-    let call = &BrokerClient::init_producer_id;
     let requested = cluster.retried(|tries| async move {
-        let response = cluster.call_once(Target::Any, tries, call, v1::InitProducerIdRequest {}).await?;
+        let response = cluster
+            .call_once(Target::Any, tries, broker_client::INIT_PRODUCER_ID, v1::InitProducerIdRequest {})
+            .await?;
         match response.result {
             Some(v1::init_producer_id_response::Result::Producer(identity)) => {
                 api::producer(&identity).map_err(|error| CallError::Malformed { address: address(), error })

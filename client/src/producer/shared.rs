@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::accumulator::{Accumulator, BatchSettings};
 use super::delivery::BatchDeliveries;
-use super::failed_records::Unreported;
+use super::unreported::Unreported;
 use crate::connection::backoff::Moment;
 use crate::metadata::Topic;
 use crate::partitioner::{PartitionRequest, Partitioner};

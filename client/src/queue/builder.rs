@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use tidelog_proto::api::v1;
-use tidelog_proto::api::v1::queues_client::QueuesClient;
+use tidelog_proto::api::v1::{self, queues_client};
 use tidelog_proto::error_code::ErrorCode;
 
 use super::binding::binding_filter;
@@ -147,13 +146,16 @@ impl QueueBuilder {
         self.set_filter().await?;
         let Self { cluster, mut request, topic, .. } = self;
         request.topic = topic.map(|topic| v1::TopicRef { by: Some(v1::topic_ref::By::Name(topic)) });
-        let put = |tries| cluster.call_once(Target::Any, tries, &QueuesClient::put_queue, request.clone());
-        let put = cluster.retried(put).await.map_err(QueueError::Call).map_err(|error| match error.code() {
-            Some(ErrorCode::GroupIdNotFound | ErrorCode::InvalidRequest) if request.topic.is_none() => {
-                QueueError::Unknown { name: request.name.clone() }
-            }
-            _ => error,
-        })?;
+        let put = cluster
+            .call(Target::Any, queues_client::PUT_QUEUE, request.clone())
+            .await
+            .map_err(QueueError::Call)
+            .map_err(|error| match error.code() {
+                Some(ErrorCode::GroupIdNotFound | ErrorCode::InvalidRequest) if request.topic.is_none() => {
+                    QueueError::Unknown { name: request.name.clone() }
+                }
+                _ => error,
+            })?;
         let queue = Queue::new(cluster, put.queue.unwrap_or_default().into()).await?;
         Ok(OpenedQueue { queue, created: put.created, skipped: put.skipped })
     }

@@ -15,6 +15,7 @@ use super::job::batch::JobBatch;
 use super::member::command::Command;
 use super::member::task::{MemberSettings, MemberTask};
 use crate::CallError;
+use crate::spawn::spawn;
 
 /// The maximum prefetch. When a consumer reconnects, it must report all records that it holds, and brokers accept at
 /// most this many in a report.
@@ -101,7 +102,7 @@ impl QueueConsumerBuilder {
         let (commands, receiver) = mpsc::unbounded_channel();
         let (sender, deliveries) = mpsc::unbounded_channel();
         let (member_id, prefetch) = (self.settings.member_id.clone(), self.settings.prefetch);
-        let task = tokio::spawn(MemberTask::new(self.queue, self.settings, commands.downgrade(), sender).run(receiver));
+        let task = spawn(MemberTask::new(self.queue, self.settings, commands.downgrade(), sender).run(receiver));
         QueueConsumer { member_id, prefetch, deliveries, received: VecDeque::new(), commands, task }
     }
 }

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use tidelog_proto::api::v1;
-use tidelog_proto::api::v1::queues_client::QueuesClient;
+use tidelog_proto::api::v1::{self, queues_client};
 use tidelog_proto::queue::{DELAY_MAX, DELIVER_AT, EXPIRES_AT, ONLY_FOR_QUEUE, PRIORITY, PRIORITY_MAX, TIME_MS_MIN};
 
 use super::definition::{Queue, QueueListing};
@@ -34,8 +33,7 @@ impl Queue {
             return Ok(());
         }
         let request = v1::PutQueueRequest { name: self.name().to_owned(), ..v1::PutQueueRequest::default() };
-        let put = |tries| self.cluster.call_once(Target::Any, tries, &QueuesClient::put_queue, request.clone());
-        let current = self.cluster.retried(put).await?;
+        let current = self.cluster.call(Target::Any, queues_client::PUT_QUEUE, request).await?;
         let delay_max = current.delay_max_ms.map_or(DELAY_MAX, Duration::from_millis);
         let limits = TaskLimits { delay_max, ..TaskLimits::of(&current.queue.unwrap_or_default().into()) };
         *self.limits.lock() = limits;

@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tidelog_proto::api::v1::queues_client::QueuesClient;
+use tidelog_proto::api::v1::queues_client;
 use tidelog_proto::api::{FieldError, v1};
 use tidelog_proto::ids::{PartitionId, TopicName};
+use tidelog_proto::small_map::filled;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::deadlines::TaskLimits;
 use super::error::QueueError;
+use crate::cluster::metadata_cache::MetadataError;
 use crate::cluster::{Cluster, Target};
 use crate::metadata::Topic;
-use crate::metadata::cache::MetadataError;
 use crate::{Admin, BrokerError, CallError, Producer};
 
 /// A queue: delivers the records of a topic one by one to its members. Cheap to clone.
@@ -104,15 +105,13 @@ impl Queue {
     /// If the queue does not exist, or the call fails.
     pub async fn delete(self) -> Result<(), QueueError> {
         let request = v1::DeleteQueueRequest { name: self.name().to_owned() };
-        let delete = |tries| self.cluster.call_once(Target::Any, tries, &QueuesClient::delete_queue, request.clone());
-        self.cluster.retried(delete).await.map(drop).map_err(QueueError::Call)
+        self.cluster.call(Target::Any, queues_client::DELETE_QUEUE, request).await.map(drop).map_err(QueueError::Call)
     }
 
     async fn set_paused(&self, value: Option<String>) -> Result<(), QueueError> {
         let configs = vec![v1::ConfigChange { key: "paused".to_owned(), value }];
         let request = v1::PutQueueRequest { name: self.name().to_owned(), configs, ..v1::PutQueueRequest::default() };
-        let put = |tries| self.cluster.call_once(Target::Any, tries, &QueuesClient::put_queue, request.clone());
-        self.cluster.retried(put).await.map(drop).map_err(QueueError::Call)
+        self.cluster.call(Target::Any, queues_client::PUT_QUEUE, request).await.map(drop).map_err(QueueError::Call)
     }
 
     pub(super) fn admin(&self) -> Admin {
@@ -160,7 +159,7 @@ impl QueueListing {
 
 impl From<v1::QueueListing> for QueueListing {
     fn from(queue: v1::QueueListing) -> Self {
-        let configs = queue.configs.into_iter().map(|config| (config.key, (config.value, config.is_default))).collect();
+        let configs = filled(queue.configs.into_iter().map(|config| (config.key, (config.value, config.is_default))));
         Self { name: queue.name, topic: queue.topic, dead_letter_topic: queue.dead_letter_topic, configs }
     }
 }
@@ -171,6 +170,5 @@ pub(crate) async fn list_queues(cluster: &Cluster) -> Result<Vec<QueueListing>, 
 }
 
 pub(super) async fn queue_messages(cluster: &Cluster) -> Result<Vec<v1::QueueListing>, CallError> {
-    let list = |tries| cluster.call_once(Target::Any, tries, &QueuesClient::list_queues, v1::ListQueuesRequest {});
-    Ok(cluster.retried(list).await?.queues)
+    Ok(cluster.call(Target::Any, queues_client::LIST_QUEUES, v1::ListQueuesRequest {}).await?.queues)
 }

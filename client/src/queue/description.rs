@@ -1,11 +1,11 @@
 //! Describes the delivery state of a queue.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use tidelog_proto::api::v1;
-use tidelog_proto::api::v1::queues_client::QueuesClient;
+use tidelog_proto::api::v1::{self, queues_client};
+use tidelog_proto::small_map::SmallSet;
 use tokio::time::{Instant, sleep};
 
 use super::definition::Queue;
@@ -114,7 +114,7 @@ impl Queue {
     /// # Errors
     /// If the topic is deleted.
     pub fn missing_partitions(&self, described: &QueueDescription) -> Result<Vec<u32>, QueueError> {
-        let present: BTreeSet<u32> = described.partitions.iter().map(|it| it.partition).collect();
+        let present: HashSet<u32> = described.partitions.iter().map(|it| it.partition).collect();
         Ok((0..self.known_topic()?.partition_count()).filter(|number| !present.contains(number)).collect())
     }
 
@@ -138,10 +138,10 @@ impl Queue {
     async fn describe_at_leaders(&self) -> Result<Vec<v1::DescribeQueueResponse>, CallError> {
         self.cluster.metadata.find((*self.topic).clone()).await?;
         let Ok(topic) = self.known_topic() else { return Ok(Vec::new()) };
-        let leaders: BTreeSet<BrokerId> = topic.partitions.iter().filter_map(|partition| partition.leader).collect();
+        let leaders: SmallSet<BrokerId> = topic.partitions.iter().filter_map(|partition| partition.leader).collect();
         let describe = |leader| {
             let request = v1::DescribeQueueRequest { name: self.name().to_owned() };
-            self.cluster.call_once(Target::Broker(leader), 0, &QueuesClient::describe_queue, request)
+            self.cluster.call_once(Target::Broker(leader), 0, queues_client::DESCRIBE_QUEUE, request)
         };
         try_join_all(leaders.into_iter().map(describe)).await
     }

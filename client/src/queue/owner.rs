@@ -1,6 +1,6 @@
 //! The owner of a queue.
 
-use tidelog_proto::api::v1::queues_client::QueuesClient;
+use tidelog_proto::api::v1::queues_client;
 use tidelog_proto::api::{FieldError, v1};
 use tidelog_proto::security::Name;
 
@@ -42,8 +42,8 @@ impl Queue {
 
     async fn put_owner(&self, owner: Option<String>) -> Result<Option<QueueOwner>, QueueError> {
         let request = v1::PutQueueRequest { name: self.name().to_owned(), owner, ..v1::PutQueueRequest::default() };
-        let put = |tries| self.cluster.call_once(Target::Any, tries, &QueuesClient::put_queue, request.clone());
-        let v1::QueueListing { owner, suspension, .. } = self.cluster.retried(put).await?.queue.unwrap_or_default();
+        let v1::QueueListing { owner, suspension, .. } =
+            self.cluster.call(Target::Any, queues_client::PUT_QUEUE, request).await?.queue.unwrap_or_default();
         Ok(owner.map(|user| QueueOwner { user, suspension }))
     }
 }

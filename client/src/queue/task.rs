@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_proto::api::v1;
-use tidelog_proto::api::v1::queues_client::QueuesClient;
+use tidelog_proto::api::v1::{self, queues_client};
 use tokio::time::Instant;
 
 use super::definition::Queue;
@@ -156,7 +155,7 @@ impl Task {
             let wait_ms = until.saturating_duration_since(Instant::now()).as_micros().div_ceil(1000);
             let wait_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX);
             let request = v1::AwaitRecordRequest { queue: queue.clone(), partition, offset, wait_ms };
-            cluster.call_once(leader, tries, &QueuesClient::await_record, request)
+            cluster.call_once(leader, tries, queues_client::AWAIT_RECORD, request)
         };
         let answer = cluster.retried(call).await?;
         let status = RecordStatus::read(answer.status).map_err(|error| self.queue.malformed(error))?;

@@ -10,14 +10,14 @@ use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
 use super::error::CompactionError;
 use super::key_table::KeyTable;
 use crate::config::LogConfig;
+use crate::continuity::{Density, FrameChain};
 use crate::identity::SegmentName;
 use crate::index::header::SegmentSummary;
 use crate::segment::builder::NewSegment;
-use crate::segment::continuity::{Density, FrameChain};
+use crate::segment::committed_end::CommittedEnd;
 use crate::segment::cursor::FrameCursor;
+use crate::segment::write_buffer::Staging;
 use crate::segment::{Segment, SegmentContext};
-use crate::view::CommittedEnd;
-use crate::writer::write_buffer::Staging;
 
 /// Bytes per read.
 const READ_BYTES: u64 = 1024 * 1024;

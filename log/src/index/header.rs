@@ -7,8 +7,8 @@ use bytes::{Buf, BufMut};
 use crc32fast::hash as crc32;
 use tidelog_proto::ids::{Offset, PartitionId, RaftIndex, RaftTerm, TopicId};
 
+use crate::continuity::FrameChain;
 use crate::identity::{LogIdentity, SegmentName};
-use crate::segment::continuity::FrameChain;
 
 /// Length of the header of an index file.
 pub(crate) const INDEX_HEADER_BYTES: usize = 128;

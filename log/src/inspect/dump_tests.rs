@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tidelog_proto::frame::FrameType;
 use tidelog_proto::ids::{Offset, RaftIndex};
 
-use super::sample_logs::{Sample, dir, open};
+use super::test_logs::{Sample, dir, open};
 use super::{Dump, DumpError, Finding, IndexDump, IndexFault, IndexFileEntry, IndexItem, IndexKind, Reason};
 use super::{SegmentDump, SegmentItem, dump};
 use crate::environment::Environment;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tidelog_proto::ids::Offset;
 
-use super::sample_logs::{Sample, dir, open};
+use super::test_logs::{Sample, dir, open};
 use super::{ExportError, Exported, Overwrite, Reason, export};
 use crate::environment::Environment;
 use crate::environment::simulated::{FaultTarget, SimulatedEnvironment};

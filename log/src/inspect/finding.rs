@@ -8,9 +8,9 @@ use tidelog_proto::batch::BatchError;
 use tidelog_proto::ids::{Offset, RaftIndex};
 
 use super::index_fault::IndexFault;
+use crate::continuity::FrameChain;
 use crate::damage::{Damage, Fault};
 use crate::identity::{LogIdentity, SegmentName};
-use crate::segment::continuity::FrameChain;
 use crate::small_file::SmallFileFault;
 
 /// Something that an inspection found in a log's directory: either damage or a harmless note.

@@ -14,9 +14,9 @@ use crate::compaction::manifest::Manifest;
 use crate::environment::Environment;
 use crate::identity::{LOG_ENDING, LogIdentity, SEGMENT_ENDINGS, SegmentName, TEMPORARY_ENDING};
 use crate::recovery::torn_tail::SegmentBytes;
-use crate::repair::takeover::Takeover;
 use crate::segment::SegmentContext;
 use crate::segment::builder::waiting_ending;
+use crate::segment::takeover::Takeover;
 use crate::small_file::SmallFileError;
 
 /// Maximum number of attempts to list the directory. A listing is repeated if a running broker changes the checkpoint
@@ -166,7 +166,7 @@ impl LogFiles {
         let candidates = waiting.into_iter().chain([output.file_name(LOG_ENDING)]);
         if candidates.into_iter().any(|candidate| self.names.contains(&candidate)) {
             self.segments.push(output);
-            self.segments.sort();
+            self.segments.sort_unstable();
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use tidelog_proto::ids::RaftIndex;
 
-use super::sample_logs::{Listener, Sample, dir, open, verify_on};
+use super::test_logs::{Listener, Sample, dir, open, verify_on};
 use super::{Dump, Finding, IndexFault, Reason, SegmentItem, Severity, dump, segment_file_bytes, verify};
 use crate::environment::simulated::{FaultTarget, SimulatedEnvironment};
 use crate::environment::{Environment, OpenMode};

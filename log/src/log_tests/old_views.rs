@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::*;
 use crate::SegmentName;
-use crate::index::lookup::cursor_at_index;
 use crate::view::LogView;
+use crate::view::lookup::cursor_at_index;
 
 const SEGMENT_10: SegmentName = SegmentName { base_offset: Offset::new(0), base_index: RaftIndex::new(10) };
 

@@ -7,10 +7,11 @@ use tidelog_proto::batch::BATCH_HEADER_BYTES;
 use tidelog_proto::frame::FRAME_HEADER_BYTES;
 use tidelog_proto::ids::Offset;
 
+use crate::continuity::{FrameChain, FrameMeta};
 use crate::segment::Segment;
-use crate::segment::continuity::{FrameChain, FrameMeta};
+use crate::segment::committed_end::CommittedEnd;
 use crate::segment::cursor::{FrameCursor, SEEK_BYTES};
-use crate::view::{CommittedEnd, LogView};
+use crate::view::LogView;
 
 /// How many bytes must be read to learn the length of a frame.
 const HEADERS_BYTES: u64 = (FRAME_HEADER_BYTES + BATCH_HEADER_BYTES) as u64;

@@ -11,15 +11,15 @@ use tidelog_proto::ids::RaftIndex;
 
 use super::{OpenError, Opening};
 use crate::checkpoint::Checkpoint;
+use crate::continuity::{Density, FrameChain};
 use crate::damage::{Damage, Fault};
 use crate::environment::{OpenMode, StorageFile};
 use crate::identity::{LOG_ENDING, SegmentName};
-use crate::index::lookup::index_key;
 use crate::recovery::torn_tail::{committed_end_behind, is_of_newer_release};
 use crate::segment::SegmentIndexes;
-use crate::segment::continuity::{Density, FrameChain};
 use crate::segment::scan::{Scanned, check_header, read_through, rest_is_unwritten, scan_frames};
 use crate::segment::tail::SegmentTail;
+use crate::view::lookup::index_key;
 use crate::writer::ActiveSegment;
 
 /// Bytes per write when recovery rewrites entries that may be only in the page cache.

@@ -8,8 +8,8 @@ use tidelog_proto::frame::{FRAME_HEADER_BYTES, FRAME_VERSION, MAX_FRAME_BODY_BYT
 use tidelog_proto::frame::{FrameError, FrameHeader, FrameSeed, FrameStamp, FrameType, FrameView};
 use tidelog_proto::ids::RaftIndex;
 
+use crate::continuity::Density;
 use crate::damage::Fault;
-use crate::segment::continuity::Density;
 
 /// Smallest frame: a header and a base offset.
 const FRAME_BYTES_MIN: u64 = FRAME_HEADER_BYTES as u64 + 8;

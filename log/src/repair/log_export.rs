@@ -6,11 +6,12 @@ use std::sync::Arc;
 use tidelog_proto::frame::Frame;
 use tidelog_proto::ids::RaftIndex;
 
-use crate::index::lookup::cursor_at_index;
+use crate::continuity::FrameChain;
 use crate::reader::{LogReader, ReadError, read_segment_entries};
-use crate::segment::continuity::FrameChain;
+use crate::segment::committed_end::CommittedEnd;
 use crate::segment::cursor::FrameCursor;
-use crate::view::{CommittedEnd, LogView, SharedLog};
+use crate::view::lookup::cursor_at_index;
+use crate::view::{LogView, SharedLog};
 
 /// Reads the committed entries of a log, compacted or not. Works on a fixed view of the log, so later compactions do
 /// not affect it.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
 
+use crate::continuity::FrameChain;
 use crate::damage::{Damage, Fault};
 use crate::environment::Shortage;
 use crate::index::header::SegmentSummary;
@@ -15,7 +16,6 @@ use crate::inspect::segment_walk::{Found, SegmentWalk};
 use crate::reader::LogReader;
 use crate::recovery::torn_tail::SegmentBytes;
 use crate::segment::Segment;
-use crate::segment::continuity::FrameChain;
 use crate::segment::scan::{check_header, density_of};
 use crate::view::SharedLog;
 

@@ -9,16 +9,16 @@ use std::sync::Arc;
 
 use tidelog_proto::ids::{Offset, RaftIndex};
 
-use crate::compaction::turn::CompactionTurn;
+use crate::continuity::{Density, FrameChain, FrameMeta};
 use crate::identity::SegmentName;
 use crate::repair::RepairError;
 use crate::repair::log_export::LogPart;
-use crate::repair::takeover::Takeover;
 use crate::segment::SegmentContext;
 use crate::segment::builder::NewSegment;
-use crate::segment::continuity::{Density, FrameChain, FrameMeta};
+use crate::segment::takeover::Takeover;
+use crate::segment::write_buffer::Staging;
 use crate::writer::LogWriter;
-use crate::writer::write_buffer::Staging;
+use crate::writer::turn::CompactionTurn;
 
 /// An import of segments from another replica. The log stays usable meanwhile, but is not compacted.
 #[derive(Debug)]

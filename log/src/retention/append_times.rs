@@ -5,10 +5,10 @@
 
 use tidelog_proto::ids::Offset;
 
+use crate::continuity::FrameMeta;
 use crate::identity::{LOG_ENDING, SegmentName};
 use crate::reader::{LogReader, SegmentInfo};
 use crate::segment::SegmentContext;
-use crate::segment::continuity::FrameMeta;
 
 /// The state of the active segment, used to decide whether it must roll for retention or compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

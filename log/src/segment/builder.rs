@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use tidelog_proto::frame::Frame;
 
+use crate::continuity::{Density, FrameChain, FrameMeta};
 use crate::environment::{OpenMode, StorageFile, remove_if_there};
 use crate::identity::{COMPACTED_ENDING, LOG_ENDING, OFFSET_INDEX_ENDING, SegmentName, TIME_INDEX_ENDING};
 use crate::index::header::SegmentSummary;
 use crate::index::sparse::SparseIndex;
-use crate::segment::continuity::{Density, FrameChain, FrameMeta};
 use crate::segment::scan::ScanError;
 use crate::segment::tail::SegmentTail;
+use crate::segment::write_buffer::Staging;
 use crate::segment::{SegmentContext, SegmentIndexes};
-use crate::writer::write_buffer::Staging;
 
 /// The extension that a segment's offset index has until the segment is installed.
 const WAITING_OFFSET_INDEX_ENDING: &str = "compacted-index";

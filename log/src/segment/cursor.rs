@@ -6,12 +6,12 @@ use bytes::Bytes;
 use tidelog_proto::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameView, MAX_FRAME_BODY_BYTES};
 use tidelog_proto::ids::RaftIndex;
 
+use crate::continuity::{Density, FrameChain, FrameMeta};
 use crate::damage::{Damage, Fault};
 use crate::mapped_file::verifying;
 use crate::segment::Segment;
-use crate::segment::continuity::{Density, FrameChain, FrameMeta};
+use crate::segment::committed_end::CommittedEnd;
 use crate::segment::scan::{ScanError, density_of};
-use crate::view::CommittedEnd;
 
 /// Bytes per read during a search.
 pub(crate) const SEEK_BYTES: u64 = 16 * 1024;

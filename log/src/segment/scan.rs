@@ -7,12 +7,12 @@ use std::sync::Arc;
 use tidelog_proto::frame::FrameView;
 use tidelog_proto::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
+use crate::continuity::{Density, FrameChain, FrameMeta};
 use crate::damage::{Damage, Fault};
 use crate::environment::shortage::is_passing;
 use crate::environment::{OpenMode, StorageFile};
 use crate::identity::{LOG_ENDING, SegmentName};
 use crate::index::header::SegmentSummary;
-use crate::segment::continuity::{Density, FrameChain, FrameMeta};
 use crate::segment::tail::SegmentTail;
 use crate::segment::{Segment, SegmentContext, SegmentIndexes};
 

@@ -3,9 +3,9 @@
 use crc32fast::Hasher;
 use tidelog_proto::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
+use crate::continuity::{FrameChain, FrameMeta};
 use crate::index::header::SegmentSummary;
 use crate::index::sparse::{OffsetEntry, TimeEntry};
-use crate::segment::continuity::{FrameChain, FrameMeta};
 
 /// The running state at the end of a segment: its length, checksum, and next offset and index. The append path,
 /// recovery and compaction all advance it frame by frame, so that they derive the same indexes, summary and checksum.

@@ -12,7 +12,7 @@ use super::request::{Append, Completion};
 use super::sync_job::{LogSync, ReadyJobs, SyncJob, SyncRound};
 use super::work::{Effects, LogKey, ReadyCompletion, Work};
 use crate::identity::LogIdentity;
-use crate::writer::write_buffer::Staging;
+use crate::segment::write_buffer::Staging;
 use crate::writer::{LogWriter, WriteError};
 
 /// Once a group commit has this many bytes, it is synced as soon as the disk is idle, without waiting for more appends.

@@ -9,7 +9,7 @@ use tidelog_proto::ids::RaftIndex;
 use super::request::{Append, Completion, Durability, Exclusive};
 use super::work::{ReadyCompletion, Work};
 use crate::identity::LogIdentity;
-use crate::writer::write_buffer::Staging;
+use crate::segment::write_buffer::Staging;
 use crate::writer::{AppendError, Appended, LogWriter, PendingCheckpoint, PendingSync, PendingWriteOut, WriteError};
 
 /// A log's writer, with the state of its unfinished requests and disk jobs.

@@ -13,7 +13,7 @@ use tidelog_proto::ids::{Offset, RaftIndex};
 
 use super::{AppendError, LogWriter};
 use crate::config::ALLOCATION_BYTES_MIN;
-use crate::segment::continuity::{Density, FrameMeta};
+use crate::continuity::{Density, FrameMeta};
 
 /// The end of a log after an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

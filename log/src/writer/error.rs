@@ -7,9 +7,9 @@ use tidelog_proto::frame::FrameError;
 use tidelog_proto::ids::{Offset, RaftIndex};
 
 use crate::config::ALLOCATION_BYTES_MIN;
+use crate::continuity::ChainError;
 use crate::damage::Damage;
 use crate::environment::Shortage;
-use crate::segment::continuity::ChainError;
 use crate::segment::scan::ScanError;
 
 /// An append that was rejected or failed.

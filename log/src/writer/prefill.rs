@@ -3,8 +3,8 @@
 //! The file system marks allocated blocks as unwritten. A sync that reaches such a block must also store that it is
 //! written now, which takes further requests to the disk. After prefilling, one sync does that for many blocks.
 
-use super::write_buffer::PAGE_BYTES;
 use super::{LogWriter, WriteError};
+use crate::segment::write_buffer::PAGE_BYTES;
 
 /// How many bytes are prefilled at once. The next sync writes them, which takes about twice as long as a small one.
 const PREFILL_BYTES: u64 = 256 * 1024;

@@ -7,11 +7,11 @@ use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
 
 use super::{ActiveSegment, LogWriter, WriteError};
 use crate::checkpoint::Checkpoint;
+use crate::continuity::FrameChain;
 use crate::identity::SegmentName;
-use crate::repair::takeover::Takeover;
-use crate::segment::continuity::FrameChain;
+use crate::segment::committed_end::CommittedEnd;
+use crate::segment::takeover::Takeover;
 use crate::segment::{Segment, remove_files};
-use crate::view::CommittedEnd;
 
 impl LogWriter {
     /// Deletes all entries and restarts the log at `start`. If a [`SegmentImport`](crate::SegmentImport) has prepared

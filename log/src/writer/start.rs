@@ -6,9 +6,9 @@ use tidelog_proto::ids::{Offset, RaftIndex};
 
 use super::{LogWriter, WriteError};
 use crate::checkpoint::Checkpoint;
-use crate::index::lookup::cursor_at_index;
 use crate::segment::remove_files;
 use crate::segment::scan::ScanError;
+use crate::view::lookup::cursor_at_index;
 
 impl LogWriter {
     /// Advances the log start offset and the first retained Raft index. Deletes the segments that lie below both.

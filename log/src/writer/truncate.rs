@@ -9,14 +9,14 @@ use tidelog_proto::ids::RaftIndex;
 
 use super::{ActiveSegment, LogWriter, WriteError};
 use crate::checkpoint::Checkpoint;
+use crate::continuity::{Density, FrameChain};
 use crate::damage::{Damage, Fault};
 use crate::environment::{Directory, OpenMode};
-use crate::index::lookup::{index_key, sound_entry};
-use crate::segment::continuity::{Density, FrameChain};
 use crate::segment::cursor::FrameCursor;
 use crate::segment::scan::{ScanError, sound_frame};
 use crate::segment::tail::SegmentTail;
 use crate::segment::{Segment, SegmentIndexes, remove_files};
+use crate::view::lookup::{index_key, sound_entry};
 
 /// Bytes per read.
 const READ_BYTES: u64 = 256 * 1024;

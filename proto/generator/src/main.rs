@@ -4,6 +4,8 @@
 
 #![forbid(unsafe_code)]
 
+mod stubs;
+
 use std::error::Error;
 use std::fs;
 use std::io;
@@ -29,10 +31,10 @@ const PEER: &str = "tidelog.peer.v1";
 const OTLP: &str = "opentelemetry.proto.collector.trace.v1";
 
 /// The folder of the `.proto` files for the messages that brokers store on disk.
-const STORED: &str = "raft/proto";
+const STORED: &str = "raft/state/proto";
 
 /// The folder of the generated code for the messages that brokers store on disk.
-const STORED_CODE: &str = "raft/src/generated";
+const STORED_CODE: &str = "raft/state/src/generated";
 
 /// The document into which the definitions of the on-disk messages are copied.
 const DOCUMENT: &str = "docs/FORMAT.md";
@@ -83,17 +85,27 @@ fn compiled(include_root: &Path, folder: &Path) -> Result<protox::Compiler, Box<
 
 /// Writes one file for each package. Comments become documentation in the code, but are not part of the descriptors.
 fn write_code(compiler: &mut protox::Compiler, out_dir: &Path) -> io::Result<()> {
-    let mut generator = tonic_prost_build::configure()
-        .out_dir(out_dir)
-        .bytes(".")
-        .client_mod_attribute(".", "#[cfg(feature = \"client\")]")
-        .server_mod_attribute(".", "#[cfg(feature = \"server\")]")
-        .skip_debug(SECRET.map(|message| format!(".{PUBLISHED}.{message}")))
-        .build_transport(false);
+    let mut generator = prost_build::Config::new();
+    generator.out_dir(out_dir).bytes(["."]).service_generator(Box::new(stubs::Stubs));
     for field in BOXED {
-        generator = generator.boxed(format!("{PUBLISHED}.{field}"));
+        generator.boxed(format!("{PUBLISHED}.{field}"));
     }
-    generator.compile_fds(compiler.include_source_info(true).file_descriptor_set())
+    let files = compiler.include_source_info(true).file_descriptor_set();
+    let mut skipped = Vec::from(SECRET.map(|message| format!(".{PUBLISHED}.{message}")));
+    // prost's `Debug` is compiled with its message, and the standard one only where it is used. They differ only for
+    // enum fields, whose names the standard one cannot print.
+    for file in files.file.iter().filter(|file| [PUBLISHED, PEER, OTLP].contains(&file.package())) {
+        for message in &file.message_type {
+            let has_enum = message.field.iter().any(|field| field.r#type().as_str_name() == "TYPE_ENUM");
+            let has_types = !message.enum_type.is_empty() || !message.nested_type.is_empty();
+            if !has_enum && !has_types && !SECRET.contains(&message.name()) {
+                let path = format!(".{}.{}", file.package(), message.name());
+                generator.type_attribute(&path, "#[derive(Debug)]");
+                skipped.push(path);
+            }
+        }
+    }
+    generator.skip_debug(skipped).compile_fds(files)
 }
 
 /// Returns the files of a folder in sorted order, so that the generated code is deterministic.

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use tidelog_log::environment::RealEnvironment;
 use tidelog_proto::ids::BrokerId;
+use tidelog_state::metadata::Address;
 
 use super::machines::{Broker, Machines, append_somewhere, leader, open_on, reaches, sequenced, until};
 use crate::host::HostConfig;
-use crate::metadata::Address;
 use crate::replicated_log::ReplicatedLog;
 
 /// What a link does to the bytes that the first broker sends.

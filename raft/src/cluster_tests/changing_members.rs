@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use tidelog_proto::ids::{BrokerId, Offset};
+use tidelog_state::ReplicaId;
 
 use super::machines::{GROUP, Machines, append_somewhere, commit_somewhere, knows, leader, move_to, reaches, replicas};
 use crate::GroupKind;
 use crate::consensus::entry::Proposal;
-use crate::consensus::state_machine::kind::MachineKind;
 use crate::partition::group_tests::values;
-use crate::replica_id::ReplicaId;
+use crate::state_machine::kind::MachineKind;
 
 /// Regression: to confirm that a new replica had caught up, the leader proposed a log start entry as a no-op.
 /// Coordinators could not apply that entry, so every replica of the group stopped, even after a restart.

@@ -12,6 +12,7 @@ use openraft::network::RPCOption;
 use tidelog_log::storage::Durability;
 use tidelog_log::{CleanupPolicy, LogConfig, ScrubStep};
 use tidelog_proto::ids::{BrokerId, Offset, RaftIndex};
+use tidelog_state::ReplicaId;
 use tokio::time::{sleep, timeout};
 
 use super::machines::{
@@ -23,7 +24,6 @@ use crate::partition::group::Group;
 use crate::partition::group_tests::{clean_up, values};
 use crate::peers::GroupNetwork;
 use crate::replica::reconfiguration::Reconfiguration;
-use crate::replica_id::ReplicaId;
 use crate::replicated_log::ReplicatedLog;
 
 /// Runs log clean-up on a replica repeatedly, until its log starts at entry `start` or later.

@@ -15,21 +15,21 @@ use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::batch::{ProducerStamp, RecordBatch};
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId};
+use tidelog_state::ReplicaId;
+use tidelog_state::coordinator::{CommittedOffset, CoordinatorCommand, GroupChange};
+use tidelog_state::metadata::{Address, ClusterId};
 use tokio::net::TcpSocket;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Server;
 
 use crate::GroupKind;
-use crate::coordinator::{CommittedOffset, CoordinatorCommand, GroupChange};
 use crate::host::{Host, HostConfig};
-use crate::metadata::group::MetadataGroup;
-use crate::metadata::{Address, ClusterId};
+use crate::metadata_group::MetadataGroup;
 use crate::partition::group::Group;
 use crate::partition::group_tests::{append, batch, log_for_tests};
 use crate::replica::Bootstrap;
 use crate::replica::reconfiguration::Reconfiguration;
-use crate::replica_id::ReplicaId;
 use crate::replicated_log::{AppendedBatch, ProduceError, ReplicatedLog};
 
 /// The timeout for waits in these tests. It is generous, so that a busy machine does not fail them.

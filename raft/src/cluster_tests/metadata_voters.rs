@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use tidelog_proto::ids::BrokerId;
+use tidelog_state::metadata::{ClusterVersion, MetadataCommand, Rack};
 use tokio::time::sleep;
 
 use super::machines::{Machines, until};
-use crate::metadata::group::MetadataGroup;
-use crate::metadata::placement::voters::ABSENCE_MAX;
-use crate::metadata::{ClusterVersion, MetadataCommand, Rack};
+use crate::metadata_group::MetadataGroup;
+use crate::metadata_group::voters::ABSENCE_MAX;
 use crate::replica::reconfiguration::Reconfiguration;
 
 /// Changes the members until these brokers vote.

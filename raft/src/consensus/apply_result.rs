@@ -4,9 +4,8 @@ use std::io;
 
 use tidelog_proto::frame::Frame;
 use tidelog_proto::ids::{Offset, RaftIndex, RaftTerm};
-
-use crate::coordinator::{GroupError, GroupOutcome};
-use crate::metadata::{MetadataError, MetadataOutcome};
+use tidelog_state::coordinator::{GroupError, GroupOutcome};
+use tidelog_state::metadata::{MetadataError, MetadataOutcome};
 
 /// A committed and applied entry, as reported to its proposer.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,6 +7,7 @@
 use std::fmt;
 use std::io;
 use std::mem;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::storage::IOFlushed;
@@ -24,6 +25,9 @@ use crate::replicated_log::ProduceError;
 
 /// The interval between attempts to write to a full disk, or to get a descriptor or a mapping.
 pub(super) const RETRY: Duration = Duration::from_millis(500);
+
+/// A change to a log that can be repeated.
+type Write = dyn Fn(&mut LogWriter) -> Result<(), WriteError> + Send + Sync;
 
 /// Holds one group's appends while they wait for disk space, and makes the group reject new proposals meanwhile.
 pub(crate) struct DiskFullGate {
@@ -192,13 +196,11 @@ impl ReplicaLog {
     ///
     /// # Errors
     /// Any other error of `work`, or the group is closing.
-    pub(crate) async fn write_with_retries(
-        &self,
-        work: impl Fn(&mut LogWriter) -> Result<(), WriteError> + Copy + Send + 'static,
-    ) -> io::Result<()> {
+    pub(crate) async fn write_with_retries(&self, work: Arc<Write>) -> io::Result<()> {
         let mut stalled = None;
         loop {
-            let (shortage, error) = match ask_writer(&self.handle, work).await? {
+            let work = Arc::clone(&work);
+            let (shortage, error) = match ask_writer(&self.handle, move |writer| work(writer)).await? {
                 Err(error @ WriteError::DiskFull { .. }) => (None, error),
                 Err(error @ WriteError::Shortage { shortage, .. }) => (Some(shortage), error),
                 outcome => return outcome.map_err(io::Error::other),

@@ -8,13 +8,13 @@ use tidelog_log::SEAL_PAYLOAD;
 use tidelog_proto::batch::{AssignError, RecordBatch, TimestampType};
 use tidelog_proto::frame::{Frame, FrameError, FrameSeed, FrameStamp, FrameType};
 use tidelog_proto::ids::{LeaderEpoch, Offset, RaftIndex, RaftTerm};
+use tidelog_state::ReplicaId;
 
 use crate::consensus::membership::{Membership, MembershipError, decode_membership, encode_membership};
 use crate::consensus::type_config::{CommittedLeaderId, LogId};
-use crate::partition::batch_observer::BatchObserver;
-use crate::partition::fence::{Fence, Ticket};
-use crate::partition::producer_state::Trim;
-use crate::replica_id::ReplicaId;
+use crate::producers::Trim;
+use crate::producers::fence::{Fence, Ticket};
+use crate::replicated_log::batch_observer::BatchObserver;
 
 /// A proposal to a group.
 #[derive(Clone, Debug, PartialEq, Eq)]

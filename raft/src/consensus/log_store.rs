@@ -25,7 +25,6 @@ use tidelog_proto::ids::{Offset, RaftIndex, RaftTerm};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::blocking;
 use crate::consensus::disk_full::Stalled;
 use crate::consensus::entry::{LogEntry, Place};
 use crate::consensus::replica_log::ReplicaLog;
@@ -33,7 +32,8 @@ use crate::consensus::storage_requests::{ask_writer, submit};
 use crate::consensus::type_config::{CommittedLeaderId, LogId, TypeConfig, Vote};
 use crate::journal::hard_state::{self, HardStates, PurgeMark};
 use crate::journal::{JournalHandle, SaveError};
-use crate::partition::batch_observer::ObservedBatch;
+use crate::replicated_log::batch_observer::ObservedBatch;
+use crate::tasks::blocking;
 
 /// The maximum number of entry bytes per read. It also limits the size of a request to a follower.
 const READ_BYTES_MAX: u64 = 1024 * 1024;
@@ -154,7 +154,7 @@ impl LogStore {
         let next_offset = self.shared.log.restart_offset(next_index).unwrap_or(self.end.next_offset);
         let start = SegmentName { base_offset: next_offset, base_index: RaftIndex::new(next_index) };
         self.shared.log.tail.lock().cut(0);
-        self.shared.log.write_with_retries(move |writer| writer.reset_to(start)).await?;
+        self.shared.log.write_with_retries(Arc::new(move |writer| writer.reset_to(start))).await?;
         self.shared.log.hold_beginning(None);
         self.shared.log.note_end(next_index);
         self.shared.durable_end.store(next_index, Ordering::Release);
@@ -270,7 +270,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             end.note(&self.shared.read_at(from - 1).await?);
         }
         self.shared.log.tail.lock().cut(from);
-        self.shared.log.write_with_retries(move |writer| writer.truncate_suffix(RaftIndex::new(from))).await?;
+        self.shared
+            .log
+            .write_with_retries(Arc::new(move |writer| writer.truncate_suffix(RaftIndex::new(from))))
+            .await?;
         // Lower `durable_end` only after the truncation: until then, appends above `from` may still complete.
         self.shared.durable_end.fetch_min(from, Ordering::AcqRel);
         self.shared.log.note_end(from);

@@ -10,14 +10,13 @@ use tidelog_proto::ids::{Offset, RaftIndex, RaftTerm};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::blocking::blocking;
 use crate::consensus::disk_full::DiskFullGate;
 use crate::consensus::entry_cache::{TailBudget, TailCache};
+use crate::consensus::group_queue::GroupQueue;
 use crate::consensus::repair_state::SegmentRepair;
 use crate::consensus::type_config::LogId;
-use crate::partition::fence::Fence;
-use crate::partition::high_watermark::Partition;
-use crate::peers::GroupQueue;
+use crate::producers::fence::Fence;
+use crate::tasks::blocking;
 
 /// How often a log that is appended to reports its activity.
 const ACTIVITY_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,7 +45,7 @@ pub(crate) struct ReplicaLog {
     pub(crate) installing: Arc<tokio::sync::Mutex<()>>,
     /// The high watermark of an installed snapshot. It is held back here until the log has dropped the entries that the
     /// snapshot replaces.
-    installed: Mutex<Option<(Offset, Arc<Partition>)>>,
+    installed: Mutex<Option<(Offset, watch::Sender<Offset>)>>,
     /// How far the log is appended and flushed. Updated by the log store.
     flushing: watch::Sender<Flushing>,
     /// The newest term whose first entry has been applied. The state machine updates it.
@@ -126,16 +125,16 @@ impl ReplicaLog {
 
     /// Publishes the high watermark of an installed snapshot, but only after [`ReplicaLog::note_replaced`]. Until then
     /// the log may end with entries that were never committed, and a higher watermark would expose them to readers.
-    pub(crate) fn publish_when_replaced(&self, high_watermark: Offset, partition: Arc<Partition>) {
-        *self.installed.lock() = Some((high_watermark, partition));
+    pub(crate) fn publish_when_replaced(&self, high_watermark: Offset, published: watch::Sender<Offset>) {
+        *self.installed.lock() = Some((high_watermark, published));
     }
 
     /// Records that the log now agrees with the installed snapshot. Either the log was reset to start after the
     /// snapshot, or it already had the snapshot's entries.
     pub(crate) fn note_replaced(&self) {
         let installed = self.installed.lock().take();
-        if let Some((installed, partition)) = installed {
-            partition.raise_high_watermark(installed);
+        if let Some((installed, published)) = installed {
+            raise_high_watermark(&published, installed);
         }
     }
 
@@ -261,4 +260,13 @@ impl ReplicaLog {
             () = self.stalls.given_up() => false,
         }
     }
+}
+
+/// Raises a high watermark to `to`. Never lowers it.
+pub(crate) fn raise_high_watermark(published: &watch::Sender<Offset>, to: Offset) {
+    published.send_if_modified(|high_watermark| {
+        let rises = *high_watermark < to;
+        *high_watermark = to.max(*high_watermark);
+        rises
+    });
 }

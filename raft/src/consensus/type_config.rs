@@ -2,11 +2,11 @@
 
 use openraft::RaftTypeConfig;
 use openraft::impls::{BoxedErrorSource, InlineBatch, TokioRuntime, leader_id_std};
+use tidelog_state::ReplicaId;
 
 use crate::consensus::apply_result::Applied;
 use crate::consensus::entry::{LogEntry, Payload, Proposal};
 use crate::consensus::responder::WriteResponder;
-use crate::replica_id::ReplicaId;
 
 /// The openraft type parameters. All kinds of groups use the same ones, so that openraft is compiled only once.
 ///

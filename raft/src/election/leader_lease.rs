@@ -7,7 +7,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, ReadPolicy};
 use tokio::time::Instant;
 
-use crate::consensus::state_machine::RaftHandle;
+use crate::state_machine::RaftHandle;
 
 /// The lease is renewed at this age, well before it expires and openraft starts to reject writes.
 const FRESH: Duration = Duration::from_millis(600);

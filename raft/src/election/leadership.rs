@@ -3,10 +3,10 @@
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use tidelog_proto::ids::{LeaderEpoch, RaftTerm};
+use tidelog_state::ReplicaId;
 use tokio::sync::watch;
 
 use crate::peers::Open;
-use crate::replica_id::ReplicaId;
 use crate::replicated_log::Leadership;
 
 /// Publishes each leadership change. When the group stops, publishes that there is no leader. Calls `won` when this

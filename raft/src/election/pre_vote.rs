@@ -11,13 +11,12 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::peer::request::Message;
-use tidelog_proto::ids::BrokerId;
+use tidelog_state::ReplicaId;
 use tokio::time::timeout;
 
 use super::situation::{Need, is_quorum};
 use crate::consensus::type_config::{TypeConfig, Vote};
 use crate::peers::{Open, Peers, wire};
-use crate::replica_id::ReplicaId;
 
 /// The timeout for pre-votes.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -95,35 +94,6 @@ async fn ask(
     let request = wire::request(group, voter, Message::PreVote(wire::ballot(ballot)));
     let link = peers.link(voter.broker());
     wire::read_ballot_answer(timeout(ASK_TIMEOUT, link.urgent.ask(request, ASK_TIMEOUT)).await.ok()??)
-}
-
-/// Answers a pre-vote request. Denies it while broker heartbeats show a live leader, even if the group has long been
-/// idle.
-pub(crate) async fn answer(
-    peers: &Peers,
-    caller: BrokerId,
-    group: LogIdentity,
-    open: Open,
-    request: VoteRequest<TypeConfig>,
-) -> Option<VoteResponse<TypeConfig>> {
-    if open.progress.has_stopped() {
-        return None;
-    }
-    let leader = open.leadership.borrow().leader;
-    let is_leading = open.is_leading();
-    if is_leading {
-        // A pre-vote request shows that its sender has not heard from this leader, so send Raft heartbeats now.
-        open.raft.trigger().heartbeat().await.ok()?;
-    }
-    let others = peers.liveness();
-    let is_led = is_leading || leader.is_some_and(|leader| leader != caller && others.heard().leads(leader, group));
-    if !is_led && !request.leadership_transfer {
-        return open.raft.pre_vote(request).await.ok();
-    }
-    let vote = open.raft.server_metrics().borrow_watched().vote;
-    let last = open.raft.data_metrics().borrow_watched().last_log;
-    let is_next_term = request.vote.leader_id.term > vote.leader_id.term;
-    Some(VoteResponse::new(vote, last, !is_led && is_next_term && request.last_log_id >= last))
 }
 
 /// Creates the request with which this replica asks for votes in the next term.

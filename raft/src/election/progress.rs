@@ -4,14 +4,13 @@
 //! second while entries are new, uncommitted or missing on a follower. An idle leader has no timer.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
-use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::consensus::type_config::LogId;
+use crate::consensus::progress::end_of;
 use crate::peers::Open;
 
 /// The interval between two samples. Samples are counted instead of the time, so a pause of this broker does not count.
@@ -23,48 +22,6 @@ const LAG_SAMPLES: usize = 5;
 /// A leader is stuck if entries have waited for this many samples, and none was applied. That leaves time to transfer
 /// the leadership first if the leader's own disk is the cause.
 const STUCK_SAMPLES: u32 = 8;
-
-/// The progress of a replica. Written by the replica's task.
-#[derive(Debug, Default)]
-pub(crate) struct Progress {
-    /// Followers should have all entries below this index. 0 unless the replica leads.
-    due_end: AtomicU64,
-    is_stuck: AtomicBool,
-    gives_way: AtomicBool,
-    has_stopped: watch::Sender<bool>,
-}
-
-impl Progress {
-    /// Checks whether a follower lags, given the last entry that it has acknowledged.
-    pub(crate) fn lags(&self, matched: Option<LogId>) -> bool {
-        end_of(matched) < self.due_end.load(Ordering::Relaxed)
-    }
-
-    /// Checks whether the replica leads and acknowledges nothing, although a majority of the brokers is up.
-    pub(crate) fn is_stuck(&self) -> bool {
-        self.is_stuck.load(Ordering::Relaxed)
-    }
-
-    /// Checks whether the replica is stuck, and lets its followers elect another leader.
-    pub(crate) fn gives_way(&self) -> bool {
-        self.gives_way.load(Ordering::Relaxed)
-    }
-
-    /// Checks whether the Raft group has ended.
-    pub(crate) fn has_stopped(&self) -> bool {
-        *self.has_stopped.borrow()
-    }
-
-    pub(crate) fn note_stopped(&self) {
-        self.has_stopped.send_replace(true);
-    }
-
-    /// Waits until the Raft group has ended, and its replica publishes nothing any more.
-    pub(crate) async fn stopped(&self) {
-        // The wait cannot fail, because `self` owns the sender of the channel.
-        drop(self.has_stopped.subscribe().wait_for(|has_stopped| *has_stopped).await);
-    }
-}
 
 /// Updates the progress of a replica whenever it leads, until the group stops. Calls `changed` when the replica starts
 /// or ceases to give way.
@@ -134,11 +91,6 @@ async fn sample(open: &Open, changed: &impl Fn()) {
             return;
         }
     }
-}
-
-/// Returns the index after an entry.
-fn end_of(last: Option<LogId>) -> u64 {
-    last.map_or(0, |last| last.index() + 1)
 }
 
 /// The recent samples of a leader's log.

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidelog_log::LogIdentity;
+use tidelog_state::metadata::METADATA_LOG;
 use tokio::time::Instant;
 
 use super::situation::{Need, Situation};
-use crate::metadata::topic::METADATA_LOG;
 
 /// The maximum number of attempts in progress. Enough to share messages and syncs, and few enough that a broker with a
 /// tenth of a processor finishes them before they time out.
@@ -118,7 +118,7 @@ mod tests {
 
     use super::*;
     use crate::consensus::type_config::Vote;
-    use crate::replica_id::ReplicaId;
+    use tidelog_state::ReplicaId;
 
     fn group(partition: u32) -> LogIdentity {
         LogIdentity { topic_id: TopicId::new([1; 16]), partition: PartitionId::new(partition) }

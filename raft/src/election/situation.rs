@@ -6,11 +6,11 @@ use std::time::Duration;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use tidelog_log::LogIdentity;
+use tidelog_state::ReplicaId;
 
 use crate::consensus::membership::Membership;
 use crate::consensus::type_config::Vote;
 use crate::peers::{LeaderClaim, Open, PeerHeartbeats};
-use crate::replica_id::ReplicaId;
 
 /// Staggers elections. The candidates of a group are ranked from 0, and each waits its rank times this delay.
 const TURN: Duration = Duration::from_millis(150);

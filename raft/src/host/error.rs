@@ -7,7 +7,7 @@ use tidelog_log::data_dir::DataDirError;
 use tidelog_log::storage::StartError;
 use tidelog_log::{LogIdentity, OpenError};
 
-use super::directory::DirectoryError;
+use crate::directory::DirectoryError;
 use crate::journal;
 use crate::replica::OpenGroupError;
 

@@ -10,14 +10,14 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tidelog_log::environment::Environment;
+use tidelog_state::metadata::METADATA_LOG;
 use tokio::time::timeout;
 
 use super::{Host, HostError};
-use crate::blocking;
-use crate::host::directory::{DirectoryError, DirectoryIdentity};
-use crate::metadata::group::MetadataGroup;
-use crate::metadata::topic::METADATA_LOG;
+use crate::directory::{DirectoryError, DirectoryIdentity};
+use crate::metadata_group::MetadataGroup;
 use crate::peers::AddressBook;
+use crate::tasks::blocking;
 
 /// How long to wait for a lone broker to become the leader of its metadata group.
 const LEAD_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::{PartitionId, RaftIndex, RaftTerm, TopicId};
-
-use crate::replica_id::ReplicaId;
+use tidelog_state::ReplicaId;
 
 /// The vote of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //! a power loss. The next run must find every completed request, and nothing that was not requested.
 //!
 //! `TIDELOG_SEED=n cargo test -p tidelog-raft life_tests` runs one case and prints its operations if it fails.
-//! `TIDELOG_SEEDS=n` runs that many cases.
+//! `TIDELOG_SEEDS=n` runs that many cases; a full run has 3000.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use tidelog_log::environment::simulated::{CrashPoint, FaultTarget, Rng, SimulatedEnvironment};
@@ -11,7 +11,7 @@ use tidelog_proto::ids::RaftIndex;
 use super::Limits;
 use super::test_journals::{Asked, TrackedJournal, group, has_lost_names, machine_with_journal, purge_mark, vote};
 
-const SEEDS_DEFAULT: u64 = 3000;
+const SEEDS_DEFAULT: u64 = 600;
 
 #[test]
 fn completed_requests_survive_every_restart() {

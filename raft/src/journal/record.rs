@@ -6,11 +6,11 @@
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::{PartitionId, RaftIndex, RaftTerm, TopicId};
+use tidelog_state::ReplicaId;
 
 use super::error::JournalFault;
 use super::file_header::FileSeed;
 use crate::journal::hard_state::{PurgeMark, Vote};
-use crate::replica_id::ReplicaId;
 
 /// Size of the header, before the payload.
 pub(super) const RECORD_HEADER_BYTES: usize = 24;

@@ -15,6 +15,8 @@ use tidelog_log::storage::{Durability, Request};
 use tidelog_log::{LogConfig, LogIdentity, LogReader};
 use tidelog_proto::batch::RecordBatch;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, RaftTerm};
+use tidelog_state::ReplicaId;
+use tidelog_state::coordinator::CoordinatorState;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
@@ -23,25 +25,24 @@ use crate::consensus::entry::Proposal;
 use crate::consensus::repair_state::Health;
 use crate::consensus::replica_log::ReplicaLog;
 use crate::consensus::responder::WriteResponder;
-use crate::consensus::state_machine::RaftHandle;
-use crate::consensus::state_machine::kind::Machine;
 use crate::consensus::storage_requests::{end_log, with_writer};
 use crate::consensus::type_config::TypeConfig;
-use crate::coordinator::CoordinatorState;
-use crate::coordinator::handle::Coordinator;
-use crate::coordinator::state_machine::{CoordinatorMachine, SharedGroups};
 use crate::election::leader_lease::Lease;
-use crate::partition::batch_observer::BatchObserver;
-use crate::partition::high_watermark::Partition;
-use crate::partition::sequencer::{Decision, Sequenced};
-use crate::partition::state_machine::DataMachine;
+use crate::partition::coordinator::Coordinator;
 use crate::replica::health::GroupHealth;
 use crate::replica::leadership_transfer::TransferError;
 use crate::replica::reconfiguration::{MembershipChangeError, Reconfiguration};
 use crate::replica::{OpenGroupError, Replica, ReplicaParts, applied};
-use crate::replica_id::ReplicaId;
+use crate::replicated_log::batch_observer::BatchObserver;
 use crate::replicated_log::{AppendedBatch, Leadership, Pending, ProduceError, ReplicatedLog};
 use crate::snapshot::format::{DataContent, StateContent};
+use crate::state_machine::RaftHandle;
+use crate::state_machine::coordinator::{CoordinatorMachine, SharedGroups};
+use crate::state_machine::data::DataMachine;
+use crate::state_machine::high_watermark::Partition;
+use crate::state_machine::kind::Machine;
+use crate::state_machine::sequencer::{Decision, Sequenced};
+use crate::tasks::spawn;
 
 mod clean_up;
 mod delivery_state;
@@ -111,7 +112,7 @@ impl Group {
         let partition = partition.ok_or(OpenGroupError::OtherKind)?;
         let coordinator = groups.map(|groups| Coordinator::new(groups, &replica));
         let (proposals, queue) = mpsc::channel(PROPOSALS_MAX);
-        tokio::spawn(propose_in_order(replica.raft.clone(), queue));
+        spawn(propose_in_order(replica.raft.clone(), queue));
         Ok(Self { replica, partition, coordinator, proposals, released_to: AtomicU64::new(0) })
     }
 

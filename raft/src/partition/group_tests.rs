@@ -11,16 +11,16 @@ use tidelog_proto::batch::{BatchBuilder, Compression, DecodeLimits, NewRecord, P
 use tidelog_proto::ids::{
     BrokerId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, RaftIndex, Sequence, TopicId,
 };
+use tidelog_state::ReplicaId;
+use tidelog_state::metadata::{Address, ClusterVersion, MetadataCommand, MetadataOutcome};
 use tracing_subscriber::EnvFilter;
 
 use crate::GroupKind;
 use crate::host::{Host, HostConfig, HostError};
-use crate::metadata::group::ProposeError;
-use crate::metadata::{Address, ClusterVersion, MetadataCommand, MetadataOutcome};
+use crate::metadata_group::ProposeError;
 use crate::partition::group::Group;
-use crate::partition::producer_state::SequenceError;
+use crate::producers::SequenceError;
 use crate::replica::Bootstrap;
-use crate::replica_id::ReplicaId;
 use crate::replicated_log::{AppendedBatch, ProduceError, ReplicatedLog};
 
 pub(crate) const BROKER: BrokerId = BrokerId::new(1);

@@ -12,21 +12,21 @@ use openraft::type_config::alias::SnapshotMetaOf;
 use tidelog_log::environment::RealEnvironment;
 use tidelog_log::environment::simulated::SimulatedEnvironment;
 use tidelog_proto::ids::{BrokerId, Offset};
+use tidelog_state::ReplicaId;
 use tokio::time::timeout;
 
 use crate::cluster_tests::machines::{GROUP, Machines, PATIENCE, append_somewhere, replicas, sequenced, until};
 use crate::consensus::conformance_tests::open_store;
 use crate::consensus::entry::{LogEntry, Payload, Proposal};
-use crate::consensus::state_machine::kind::Machine;
-use crate::consensus::state_machine::{GroupState, StateSnapshot};
 use crate::consensus::type_config::{CommittedLeaderId, LogId, StoredMembership, TypeConfig, Vote};
 use crate::partition::full_disk_tests::RunningMachine;
 use crate::partition::group_tests::{append, batch};
-use crate::partition::state_machine::DataMachine;
-use crate::replica_id::ReplicaId;
 use crate::replicated_log::ReplicatedLog;
 use crate::snapshot::files::StateFiles;
 use crate::snapshot::format::{DataContent, StateContent, StoredState};
+use crate::state_machine::data::DataMachine;
+use crate::state_machine::kind::Machine;
+use crate::state_machine::{GroupState, StateSnapshot};
 
 fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(term), index)

@@ -10,11 +10,10 @@ use futures_util::{FutureExt, TryFutureExt};
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::peer_client::PeerClient;
 use tidelog_proto::ids::BrokerId;
+use tidelog_state::metadata::{Address, ClusterId};
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint, Error};
 use tonic::{Code, Status};
-
-use crate::metadata::{Address, ClusterId};
 
 /// The maximum size of a message between brokers. A message bundles several requests. Even when it is almost full, the
 /// largest possible batch must still fit.

@@ -8,15 +8,16 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tidelog_log::LogIdentity;
-use tokio::sync::{Notify, watch};
+use tidelog_state::ReplicaId;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::LeaderClaim;
+use crate::consensus::group_queue::GroupQueue;
+use crate::consensus::progress::Progress;
 use crate::consensus::replica_log::ReplicaLog;
-use crate::consensus::state_machine::RaftHandle;
-use crate::election::progress::Progress;
-use crate::replica_id::ReplicaId;
 use crate::replicated_log::Leadership;
+use crate::state_machine::RaftHandle;
 
 /// All open replicas.
 pub(crate) struct Groups {
@@ -29,38 +30,6 @@ pub(crate) struct Groups {
     pub(crate) stopped: Arc<GroupQueue>,
     /// The groups whose health or size may have changed.
     pub(crate) active: Arc<GroupQueue>,
-}
-
-/// A set of groups that wait for one task.
-#[derive(Debug, Default)]
-pub(crate) struct GroupQueue {
-    groups: Mutex<BTreeSet<LogIdentity>>,
-    added: Notify,
-}
-
-impl GroupQueue {
-    pub(crate) fn add(&self, group: LogIdentity) {
-        self.groups.lock().insert(group);
-        self.added.notify_one();
-    }
-
-    /// Removes and returns all groups.
-    pub(crate) fn take(&self) -> BTreeSet<LogIdentity> {
-        std::mem::take(&mut *self.groups.lock())
-    }
-
-    /// Waits until there is a group.
-    pub(crate) async fn filled(&self) {
-        while self.groups.lock().is_empty() {
-            self.added.notified().await;
-        }
-    }
-
-    /// Waits until there is a group, then removes and returns all.
-    pub(crate) async fn take_some(&self) -> BTreeSet<LogIdentity> {
-        self.filled().await;
-        self.take()
-    }
 }
 
 /// An open replica.

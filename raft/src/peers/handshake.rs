@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use tidelog_proto::api::peer;
 use tidelog_proto::ids::BrokerId;
-
-use crate::host::directory::DirectoryIdentity;
-use crate::metadata::{
+use tidelog_state::metadata::{
     Address, BootId, Broker, ClusterVersion, DirectoryId, MetadataCommand, MetadataError, MetadataState, Rack,
     RegisterBroker,
 };
+
+use crate::directory::DirectoryIdentity;
 
 /// Identifies a running broker process and its data directory. The peer handshake sends these values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ mod tests {
     use tidelog_proto::ids::RaftIndex;
 
     use super::*;
-    use crate::metadata::ClusterId;
+    use tidelog_state::metadata::ClusterId;
 
     fn start(broker_id: u32, directory: u8, boot_counter: u64) -> BrokerStart {
         let (cluster_id, directory_id) = (ClusterId::new([1; 16]), DirectoryId::new([directory; 16]));

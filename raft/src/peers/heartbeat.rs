@@ -13,6 +13,7 @@ use tidelog_log::environment::Environment;
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::answer::Message as Reply;
 use tidelog_proto::ids::BrokerId;
+use tidelog_proto::small_map::{SmallMap, filled};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -39,7 +40,7 @@ pub(crate) struct Heartbeats {
 /// The state behind the lock of [`Heartbeats`].
 #[derive(Debug, Default)]
 pub(crate) struct PeerHeartbeats {
-    brokers: BTreeMap<BrokerId, Broker>,
+    brokers: SmallMap<BrokerId, Broker>,
     /// What the failure detector has not seen yet.
     news: PeerNews,
     /// The groups whose leader may have changed since [`PeerHeartbeats::take_rerouted`].
@@ -135,7 +136,7 @@ impl Heartbeats {
     pub(crate) fn take(&self, from: BrokerId, heartbeat: peer::Heartbeat) -> Reply {
         let (version, is_news) = {
             let PeerHeartbeats { brokers, news, rerouted } = &mut *self.heard();
-            let broker = brokers.entry(from).or_default();
+            let broker = brokers.get_or_default(from);
             let was_down = broker.up_until.replace(Instant::now() + SILENCE).is_none();
             (broker.is_gone, broker.is_full) = (false, heartbeat.is_full);
             if let Some(time_ms) = heartbeat.time_ms {
@@ -195,7 +196,7 @@ impl Heartbeats {
     pub(crate) fn note_gone(&self, broker: BrokerId) {
         {
             let PeerHeartbeats { brokers, news, rerouted } = &mut *self.heard();
-            let broker = brokers.entry(broker).or_default();
+            let broker = brokers.get_or_default(broker);
             if mem::replace(&mut broker.is_gone, true) {
                 return;
             }
@@ -225,7 +226,7 @@ impl PeerHeartbeats {
     /// Returns how far each broker's clock is ahead, in milliseconds. Only covers live brokers with enough readings.
     pub(super) fn clocks(&self) -> BTreeMap<BrokerId, i64> {
         let up = self.brokers.iter().filter(|(_, broker)| broker.is_up());
-        up.filter_map(|(id, broker)| Some((*id, broker.clock_ahead_ms()?))).collect()
+        filled(up.filter_map(|(id, broker)| Some((*id, broker.clock_ahead_ms()?))))
     }
 
     /// Checks whether a broker has fallen silent or refuses connections. One that has just joined is neither up nor down.
@@ -274,7 +275,7 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::replica_id::ReplicaId;
+    use tidelog_state::ReplicaId;
 
     const PEER: BrokerId = BrokerId::new(2);
 

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::peer;
 use tidelog_proto::ids::RaftTerm;
+use tidelog_proto::small_map::filled;
+use tidelog_state::ReplicaId;
 
 use super::wire;
-use crate::replica_id::ReplicaId;
 
 /// How many changes are kept. A broker that has missed more receives all claims again.
 const CHANGES_MAX: usize = 1024;
@@ -57,7 +58,7 @@ impl LedGroups {
             Some(0) => {}
             Some(missed) if known.accepts_changes && missed <= self.changes.len() => {
                 let mut changes = peer::LeadershipChanges { since_version: known.version, ..Default::default() };
-                for group in self.changes.range(..missed).copied().collect::<BTreeSet<_>>() {
+                for group in filled::<BTreeSet<_>, _>(self.changes.range(..missed).copied()) {
                     let claim = self.groups.get(&group);
                     let list = if claim.is_some() { &mut changes.led } else { &mut changes.resigned };
                     list.push(leadership(group, claim));

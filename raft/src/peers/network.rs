@@ -25,17 +25,17 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::answer::Message as Reply;
 use tidelog_proto::api::peer::request::Message;
+use tidelog_state::ReplicaId;
+use tidelog_state::metadata::METADATA_LOG;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Pace, Peers, wire};
 use crate::consensus::entry::LogEntry;
-use crate::consensus::state_machine::StateSnapshot;
 use crate::consensus::type_config::{TypeConfig, Vote};
-use crate::metadata::topic::METADATA_LOG;
-use crate::partition::batch_observer::ObservedBatch;
 use crate::peers::rpc_stream::{Lane, Link, OpenLane, Slot, bytes_of};
-use crate::replica_id::ReplicaId;
+use crate::replicated_log::batch_observer::ObservedBatch;
+use crate::state_machine::StateSnapshot;
 
 /// Maximum number of requests in flight from one group to one follower. Each carries up to 1 MiB of entries.
 const IN_FLIGHT_MAX: usize = 8;

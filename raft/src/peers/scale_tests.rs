@@ -14,17 +14,16 @@ use tidelog_log::LogIdentity;
 use tidelog_log::environment::simulated::SimulatedEnvironment;
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::answer::Message as Reply;
-use tidelog_proto::ids::{BrokerId, RaftIndex, RaftTerm};
+use tidelog_proto::ids::{BrokerId, RaftIndex, RaftTerm, TopicId, TopicName};
+use tidelog_state::ReplicaId;
+use tidelog_state::metadata::{
+    Address, BootId, BrokerLoad, ClusterId, ClusterVersion, CreateTopic, DirectoryId, MetadataCommand, MetadataState,
+    Move, Partition, Rack, RegisterBroker, SNAPSHOT_BYTES_MAX, place,
+};
 
 use super::heartbeat::{Heartbeats, SILENCE};
 use super::led_groups::{LeaderClaim, LedGroups};
 use crate::election::situation::rank;
-use crate::metadata::apply::test_commands::{format, start, topic};
-use crate::metadata::{
-    BrokerLoad, CreateTopic, MetadataCommand, MetadataState, Move, Partition, Rack, RegisterBroker, SNAPSHOT_BYTES_MAX,
-    place,
-};
-use crate::replica_id::ReplicaId;
 
 const RACKS: u32 = 3;
 const REPLICAS: u32 = 3;
@@ -74,12 +73,23 @@ impl Metadata {
     /// Creates a cluster of the selected size.
     fn filled() -> Self {
         let (mut metadata, (brokers, topics)) = (Self::default(), size());
-        metadata.commit(&format());
+        let (cluster_id, cluster_version) = (ClusterId::new([0xc1; 16]), ClusterVersion::FIRST);
+        metadata.commit(&MetadataCommand::FormatCluster { cluster_id, cluster_version });
         (1..=brokers).for_each(|number| metadata.register(number));
         let counts = topics.into_iter().flat_map(|(topics, partitions)| (0..topics).map(move |_| partitions));
         for (number, partitions) in (1..).zip(counts) {
             let assignments = place(&metadata.leader.broker_loads(), partitions, REPLICAS).unwrap();
-            let command = CreateTopic { assignments, ..topic(number, &format!("topic-{number}"), &[]) };
+            let mut id = [0xaa; 16];
+            id[12..].copy_from_slice(&u32::to_be_bytes(number));
+            let (topic_id, name) = (TopicId::new(id), TopicName::new(format!("topic-{number}")).unwrap());
+            let command = CreateTopic {
+                topic_id,
+                name,
+                internal: false,
+                assignments,
+                configs: Vec::new(),
+                replicas_wanted: None,
+            };
             metadata.commit(&MetadataCommand::CreateTopic(command));
         }
         metadata
@@ -94,7 +104,15 @@ impl Metadata {
 
     fn register(&mut self, number: u32) {
         let rack = Rack::new(format!("rack-{}", rack(BrokerId::new(number)))).ok();
-        self.commit(&MetadataCommand::RegisterBroker(RegisterBroker { rack, ..start(number, 1) }));
+        self.commit(&MetadataCommand::RegisterBroker(RegisterBroker {
+            broker_id: BrokerId::new(number),
+            address: Address::new(format!("broker-{number}:7420")).unwrap(),
+            rack,
+            directory_id: DirectoryId::new([u8::try_from(number).unwrap(); 16]),
+            boot_counter: 1,
+            boot_id: BootId::new([0xb0; 16]),
+            cluster_version_max: ClusterVersion::NEWEST,
+        }));
     }
 
     /// Starts and completes the moves. Returns how many replicas they have copied.

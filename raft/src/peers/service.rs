@@ -8,6 +8,8 @@ use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt, poll, stream};
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::peer;
@@ -15,17 +17,18 @@ use tidelog_proto::api::peer::answer::Message as Reply;
 use tidelog_proto::api::peer::peer_server::{Peer, PeerServer};
 use tidelog_proto::api::peer::request::Message;
 use tidelog_proto::ids::BrokerId;
+use tidelog_state::ReplicaId;
+use tidelog_state::metadata::SNAPSHOT_BYTES_MAX;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Open, PEER_MESSAGE_BYTES_MAX, Peers, wire};
-use crate::consensus::state_machine::StateSnapshot;
 use crate::consensus::type_config::TypeConfig;
-use crate::election::pre_vote;
-use crate::metadata::SNAPSHOT_BYTES_MAX;
 use crate::peers::rpc_stream::bytes_of;
-use crate::replica_id::ReplicaId;
 use crate::snapshot::format::{StateContent, StoredState};
+use crate::state_machine::StateSnapshot;
+use crate::tasks::spawn;
 
 /// The timeout for the caller's handshake.
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -167,7 +170,8 @@ impl Peer for PeerService {
         }
         let meta = SnapshotMetaOf::<TypeConfig> { last_log_id: Some(state.applied), last_membership: state.membership };
         let snapshot = SnapshotOf::<TypeConfig, _> { meta, snapshot: StateSnapshot(bytes) };
-        let installed = tokio::spawn(async move {
+        let (answer, installed) = oneshot::channel();
+        spawn(async move {
             let installed = raft.install_full_snapshot(vote, snapshot).await;
             let is_taken = installed.as_ref().is_ok_and(|installed| installed.vote == vote);
             // openraft responds before the log is reset to start after the snapshot. Wait for that reset, because the
@@ -179,7 +183,7 @@ impl Peer for PeerService {
                 log.hold_beginning(None);
             }
             drop(turn);
-            installed.ok().filter(|_| is_held)
+            answer.send(installed.ok().filter(|_| is_held)).ok();
         });
         let installed = installed.await.ok().flatten();
         let installed = installed.ok_or_else(|| Status::unavailable("the replica stopped"))?;
@@ -302,7 +306,7 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
         }
         Message::PreVote(ballot) => {
             let open = opening(peers, group, replica).await?;
-            let response = pre_vote::answer(peers, caller, group, open, wire::read_ballot(&ballot)?).await?;
+            let response = answer_pre_vote(peers, caller, group, open, wire::read_ballot(&ballot)?).await?;
             Some(wire::ballot_answer(&response))
         }
         Message::Transfer(transfer) => {
@@ -313,6 +317,35 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
         // A broker heartbeat is not addressed to a replica, so it is not handled here.
         Message::Heartbeat(_) => None,
     }
+}
+
+/// Answers a pre-vote request. Denies it while broker heartbeats show a live leader, even if the group has long been
+/// idle.
+async fn answer_pre_vote(
+    peers: &Peers,
+    caller: BrokerId,
+    group: LogIdentity,
+    open: Open,
+    request: VoteRequest<TypeConfig>,
+) -> Option<VoteResponse<TypeConfig>> {
+    if open.progress.has_stopped() {
+        return None;
+    }
+    let leader = open.leadership.borrow().leader;
+    let is_leading = open.is_leading();
+    if is_leading {
+        // A pre-vote request shows that its sender has not heard from this leader, so send Raft heartbeats now.
+        open.raft.trigger().heartbeat().await.ok()?;
+    }
+    let others = peers.liveness();
+    let is_led = is_leading || leader.is_some_and(|leader| leader != caller && others.heard().leads(leader, group));
+    if !is_led && !request.leadership_transfer {
+        return open.raft.pre_vote(request).await.ok();
+    }
+    let vote = open.raft.server_metrics().borrow_watched().vote;
+    let last = open.raft.data_metrics().borrow_watched().last_log;
+    let is_next_term = request.vote.leader_id.term > vote.leader_id.term;
+    Some(VoteResponse::new(vote, last, !is_led && is_next_term && request.last_log_id >= last))
 }
 
 async fn opening(peers: &Peers, group: LogIdentity, replica: ReplicaId) -> Option<Open> {

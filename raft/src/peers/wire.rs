@@ -12,10 +12,10 @@ use tidelog_proto::api::peer::request::Message;
 use tidelog_proto::api::{peer, topic_id};
 use tidelog_proto::frame::{Frame, FrameSeed};
 use tidelog_proto::ids::PartitionId;
+use tidelog_state::ReplicaId;
 
 use crate::consensus::entry::LogEntry;
 use crate::consensus::type_config::{CommittedLeaderId, LogId, TypeConfig, Vote};
-use crate::replica_id::ReplicaId;
 
 /// Creates a request to a replica. The request id is set when it is sent.
 pub(crate) fn request(group: LogIdentity, to: ReplicaId, message: Message) -> peer::Request {

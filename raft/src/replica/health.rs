@@ -8,16 +8,17 @@ use std::time::Duration;
 use futures_util::future::join;
 use openraft::async_runtime::WatchReceiver;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch};
+use tidelog_state::metadata::METADATA_LOG;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use crate::election::leadership::follow_leadership;
 use crate::election::progress::follow_progress;
-use crate::metadata::topic::METADATA_LOG;
 use crate::peers::{Open, Peers};
 use crate::replica::Replica;
 use crate::replicated_log::Leadership;
+use crate::tasks::spawn;
 
 /// A replica is out of sync if its disk has completed no write for this long.
 const DISK_STALL: Duration = Duration::from_secs(5);
@@ -55,7 +56,7 @@ pub(super) fn monitor(
     let stops = peers.metrics().replicas_stopped.clone();
     let (poison, poisoned) = mpsc::channel(1);
     open.log.reader.on_poison(move |cause| drop(poison.try_send(cause)));
-    tokio::spawn(async move {
+    spawn(async move {
         let partition = open.log.identity;
         let changed = || changes.add(partition);
         let followed = join(follow_leadership(&open, leadership, won, changed), follow_progress(&open, changed));
@@ -86,7 +87,7 @@ async fn stop_when_poisoned(open: &Open, mut poisoned: mpsc::Receiver<String>) -
         tracing::error!(partition = %open.log.identity, error, "background write failed");
         // The shutdown gets a task of its own, because openraft does not allow cancelling it.
         let raft = open.raft.clone();
-        tokio::spawn(async move { raft.shutdown().await });
+        spawn(async move { drop(raft.shutdown().await) });
     }
     pending().await
 }

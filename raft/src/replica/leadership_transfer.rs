@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use tidelog_proto::ids::BrokerId;
+use tidelog_state::ReplicaId;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::consensus::type_config::LogId;
 use crate::replica::Replica;
-use crate::replica_id::ReplicaId;
 
 /// How many entries the target of a leadership transfer may be behind. Writes pause while it catches up.
 const LAG_MAX: u64 = 128;

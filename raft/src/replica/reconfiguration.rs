@@ -10,13 +10,14 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
+use tidelog_proto::small_map::filled;
+use tidelog_state::ReplicaId;
 use tokio::time::{Instant, timeout};
 
 use crate::consensus::entry::Proposal;
 use crate::consensus::type_config::TypeConfig;
 use crate::election::leader_lease::Lease;
 use crate::replica::Replica;
-use crate::replica_id::ReplicaId;
 
 /// A replica counts as caught up if it has every entry that the leader had this long ago.
 const LAG_MAX_TIME: Duration = Duration::from_millis(500);
@@ -186,7 +187,7 @@ impl Replica {
                 let _ = self.transfer_leadership(|id| to.contains(&id)).await;
                 return Ok(Reconfiguration::InProgress);
             }
-            Step::AddLearners(ids) => ChangeMembers::AddNodes(ids.into_iter().map(|id| (id, ())).collect()),
+            Step::AddLearners(ids) => ChangeMembers::AddNodes(filled(ids.into_iter().map(|id| (id, ())))),
             Step::SetVoters(ids) => ChangeMembers::ReplaceAllVoters(ids),
             Step::Remove(ids) => ChangeMembers::RemoveNodes(ids),
         };

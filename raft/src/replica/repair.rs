@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::StreamExt;
 use openraft::async_runtime::WatchReceiver;
 use tidelog_log::storage::LogHandle;
@@ -32,7 +33,7 @@ pub(crate) fn watch_over(log: &Arc<ReplicaLog>, peers: &Peers) {
         if log.repair.note_damage() {
             peers.metrics().damaged_segments.inc();
             tracing::error!(partition = %log.identity, %damage, "segment damaged, repairing from other replicas");
-            runtime.spawn(repair_with_retries(log, peers.clone(), damage.index));
+            runtime.spawn(repair_with_retries(log, peers.clone(), damage.index).boxed());
         }
     });
 }

@@ -3,20 +3,15 @@
 use bytes::Bytes;
 use prost::Message;
 use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence};
+use tidelog_state::coordinator::{CoordinatorState, StoredGroupError};
+use tidelog_state::metadata::{MetadataState, SnapshotError, StoredError};
+use tidelog_state::queues::{PartitionQueues, StoredQueueError};
+use tidelog_state::snapshot as messages;
+use tidelog_state::snapshot::state::Content;
 
-use self::messages::state::Content;
 use crate::consensus::membership::{MembershipError, decode_membership, encode_membership};
 use crate::consensus::type_config::{CommittedLeaderId, LogId, StoredMembership};
-use crate::coordinator::{CoordinatorState, StoredGroupError};
-use crate::metadata::{MetadataState, SnapshotError, StoredError};
-use crate::partition::producer_state::{BATCHES_MAX, ProducedBatch, Producer, Producers, ProducersConfig};
-use crate::queues::{PartitionQueues, StoredQueueError};
-
-/// Messages of `raft/proto/snapshot.proto`.
-#[allow(unreachable_pub, reason = "generated code")]
-mod messages {
-    include!("../generated/tidelog.snapshot.rs");
-}
+use crate::producers::{BATCHES_MAX, ProducedBatch, Producer, Producers, ProducersConfig};
 
 /// Snapshot of a group.
 #[derive(Clone, Debug, PartialEq)]
@@ -233,7 +228,24 @@ impl StateError {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_state::queues::{QueueChange, QueueNumber};
+
     use super::*;
+
+    #[test]
+    fn a_partition_without_queues_has_the_snapshot_of_cluster_version_1() {
+        // A snapshot as cluster version 1 writes it: last applied entry 9 in term 2, no members, high watermark 5, log
+        // start offset 2.
+        let version_1 = Bytes::from_static(b"\x0a\x04\x08\x02\x10\x09\x22\x04\x08\x05\x10\x02");
+        let mut state = StoredState::decode(version_1.clone()).expect("the snapshot is valid");
+        let StateContent::Data(content) = &mut state.content else { panic!("the snapshot is of a partition") };
+        assert!(content.queues.is_empty());
+        let queue = QueueNumber::new(3);
+        let creation = QueueChange { queue, ..QueueChange::default() };
+        assert!(content.queues.apply(&creation, RaftIndex::new(7)) && !content.queues.is_empty());
+        assert!(content.queues.apply(&QueueChange::deletion(queue), RaftIndex::new(8)));
+        assert_eq!(state.encode(), version_1);
+    }
 
     /// Simulates a later release by adding an unknown field 15 to `State`, `Data` and `Producer` in turn. Regression:
     /// prost ignored such a field, so the replica started and wrote its next snapshot without it.

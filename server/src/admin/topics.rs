@@ -1,7 +1,6 @@
 //! Calls that create, change and describe topics.
 
 pub(crate) mod alter_configs;
-pub(crate) mod create;
 pub(crate) mod create_partitions;
 pub(crate) mod delete;
 pub(crate) mod delete_records;

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
+use tidelog_broker::finding::{AlertRule, Finding};
+use tidelog_broker::replicas::Node;
 use tokio::time::Instant;
-
-use super::finding::{AlertRule, Finding};
 
 /// Maximum number of alerts tracked for one rule. If hundreds of groups lag, further alerts add no information.
 const ALERTS_PER_RULE_MAX: usize = 100;
@@ -51,6 +52,11 @@ pub(crate) struct AlertChange {
 }
 
 impl AlertBook {
+    /// Locks the alerts of a broker.
+    pub(crate) fn of(node: &Node) -> MutexGuard<'_, Self> {
+        node.plane.extensions.get_or_init(|| Mutex::new(Self::new(node.config.alert_after))).lock()
+    }
+
     /// Creates an empty book. An alert fires once its violation has lasted for the duration `after`, and resolves once
     /// the violation has been absent for the same duration. Some rules fire immediately instead.
     pub(crate) fn new(after: Duration) -> Self {

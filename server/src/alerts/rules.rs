@@ -4,20 +4,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_broker::clock::now_ms;
+use tidelog_broker::cluster::describe;
+use tidelog_broker::finding::{AlertRule, Finding};
+use tidelog_broker::open_files::OpenFiles;
+use tidelog_broker::replicas::health::{Trouble, troubles};
+use tidelog_broker::replicas::{Node, clock_skew, maintenance};
+use tidelog_grpc::tls::acceptor::Acceptor;
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::METADATA_LOG;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::admin::describe;
-use crate::alerts::{AlertChange, AlertRule, CHANGES_WAITING_MAX, Finding, Webhook};
-use crate::broker::clock_skew;
-use crate::broker::open_files::OpenFiles;
-use crate::clock::now_ms;
-use crate::replicas::Node;
-use crate::replicas::health::{Trouble, troubles};
-use crate::replicas::maintenance;
+use crate::alerts::{AlertBook, AlertChange, CHANGES_WAITING_MAX, Webhook};
 
 /// The longest interval between two checks.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -32,8 +32,8 @@ pub(crate) async fn run(node: Arc<Node>) {
         token_file: node.config.alert_webhook_token_file.clone(),
         cluster_id: describe::cluster_id(&node.metadata.state().borrow()),
         broker_id: node.config.node_id,
-        delivered: node.path.metrics.alerts_delivered.clone(),
-        undelivered: node.path.metrics.alerts_undelivered.clone(),
+        delivered: node.plane.metrics.alerts_delivered.clone(),
+        undelivered: node.plane.metrics.alerts_undelivered.clone(),
     });
     let (sender, changes) = mpsc::channel(CHANGES_WAITING_MAX);
     let deliveries = async {
@@ -51,7 +51,7 @@ async fn check_periodically(node: &Node, webhook: &mpsc::Sender<AlertChange>) {
     loop {
         let now = ticks.tick().await;
         let findings = check_rules(node);
-        let changes = node.alerts.lock().note(findings, now, now_ms());
+        let changes = AlertBook::of(node).note(findings, now, now_ms());
         for change in changes {
             let (rule, message) = (change.alert.rule.as_str(), &change.alert.message);
             match change.is_firing {
@@ -59,7 +59,7 @@ async fn check_periodically(node: &Node, webhook: &mpsc::Sender<AlertChange>) {
                 false => tracing::info!(rule, "alert resolved: {message}"),
             }
             if node.config.alert_webhook.is_some() && webhook.try_send(change).is_err() {
-                node.path.metrics.alerts_undelivered.inc();
+                node.plane.metrics.alerts_undelivered.inc();
             }
         }
     }
@@ -75,11 +75,11 @@ fn check_rules(node: &Node) -> Vec<Finding> {
         wrong(AlertRule::DiskSpace, message);
     }
 
-    if let Some(warning) = node.path.gate.exposure() {
+    if let Some(warning) = node.plane.gate.exposure() {
         wrong(AlertRule::OpenAccess, warning);
     }
 
-    let days_left = node.path.tls.get().map(|tls| tls.expires_ms().saturating_sub(now_ms()) / 86_400_000);
+    let days_left = Acceptor::of(&node.plane).map(|tls| tls.expires_ms().saturating_sub(now_ms()) / 86_400_000);
     if let Some(days) = days_left.filter(|days| *days < CERTIFICATE_DAYS_MIN) {
         wrong(
             AlertRule::Certificate,
@@ -140,18 +140,18 @@ fn check_rules(node: &Node) -> Vec<Finding> {
         }
     }
 
-    findings.extend(node.queues.reports.lock().values().flat_map(|report| report.findings.clone()));
-    findings.extend(crate::queues::owner::findings(node));
+    findings.extend(node.queues().reports.lock().values().flat_map(|report| report.findings.clone()));
+    findings.extend(tidelog_broker::queues::owner::findings(node));
     findings.extend(lagging_groups(node, config.alert_group_lag_seconds));
     findings
 }
 
 /// Describes the free space of the disk, if there is too little.
 fn lack_of_space(node: &Node) -> Option<String> {
-    if let Some(shortage) = node.path.disk_shortage() {
+    if let Some(shortage) = node.plane.disk_shortage() {
         return Some(format!("the broker rejects records: {shortage}"));
     }
-    let (free_bytes, total_bytes) = node.path.metrics.disk()?;
+    let (free_bytes, total_bytes) = node.plane.metrics.disk()?;
     let (free_percent, limit) = (free_bytes.saturating_mul(100) / total_bytes, node.config.alert_disk_free_percent);
     (free_percent < limit).then(|| format!("{free_percent} % of the disk is free, less than {limit} %"))
 }
@@ -162,7 +162,7 @@ fn lagging_groups(node: &Node, limit_seconds: u64) -> Vec<Finding> {
         return Vec::new();
     }
     let (mut behind, beyond_end): (Vec<_>, Vec<_>) = {
-        let lags = node.lags.lock();
+        let lags = node.lags();
         let beyond_end = lags.beyond_end().map(|(group_id, partition)| (group_id.to_string(), partition)).collect();
         // If a group's lag is unknown, use its last known value. Otherwise an unresponsive partition would resolve the
         // alert.

@@ -6,10 +6,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, StatusCode, Uri, header};
+use http::{Request, StatusCode, header};
 use http_body_util::Full;
 use prometheus_client::metrics::counter::Counter;
 use serde_json::{Value, json};
+use tidelog_broker::access::read_secret_file;
+use tidelog_broker::config::WebhookUrl;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::SecretFileError;
 use tidelog_raft::blocking;
@@ -17,8 +19,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::alert_book::AlertChange;
-use crate::access::read_secret_file;
-use crate::tls::web;
+use crate::web_client as web;
 
 /// Capacity of the delivery queue: enough for every possible alert to fire or resolve several times.
 pub(crate) const CHANGES_WAITING_MAX: usize = 1000;
@@ -36,49 +37,6 @@ const TRIES_MAX: u32 = 10;
 const BACKOFF: Duration = Duration::from_secs(1);
 
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-
-/// The URL that receives alerts: HTTP or HTTPS. It may hold a secret and is never shown.
-#[derive(Clone, PartialEq, Eq)]
-pub struct WebhookUrl(Uri);
-
-impl WebhookUrl {
-    /// Parses a URL.
-    ///
-    /// # Errors
-    /// The text is not a URL, or contains a user name.
-    pub fn parse(text: &str) -> Result<Self, WebhookError> {
-        let uri = text.parse::<Uri>().map_err(|_| WebhookError::Form)?;
-        let is_web = matches!(uri.scheme_str(), Some("http" | "https"));
-        let authority = uri.authority().filter(|it| is_web && !it.host().is_empty()).ok_or(WebhookError::Form)?;
-        let (_, port) = authority.as_str().rsplit_once(':').unwrap_or_default();
-        let has_port = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
-        if authority.as_str().contains('@') {
-            Err(WebhookError::User)
-        } else if has_port && authority.port_u16().is_none_or(|port| port == 0) {
-            Err(WebhookError::Port)
-        } else {
-            Ok(Self(uri))
-        }
-    }
-}
-
-/// An invalid webhook URL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WebhookError {
-    /// The text is not an HTTP URL.
-    #[error("it must be an address such as http://127.0.0.1:8080/alerts")]
-    Form,
-    /// Never returned: brokers support `https`.
-    #[deprecated = "brokers support https"]
-    #[error("https is not supported")]
-    Tls,
-    /// The URL contains a user name.
-    #[error("it must not hold a user name or a password; put a token into its path, or into alert_webhook_token_file")]
-    User,
-    /// The port is out of range.
-    #[error("a port is a number from 1 to 65535")]
-    Port,
-}
 
 /// The client of a webhook.
 #[derive(Debug)]
@@ -130,7 +88,7 @@ impl Webhook {
 
     /// Sends one request. Opens a new connection each time, because requests are rare.
     async fn post(&self, body: Bytes) -> Result<StatusCode, DeliveryError> {
-        let mut request = Request::post(self.url.0.clone()).header(header::CONTENT_TYPE, "application/json");
+        let mut request = Request::post(self.url.expose().clone()).header(header::CONTENT_TYPE, "application/json");
         if let Some(path) = self.token_file.clone() {
             let token = blocking(move || read_secret_file(&path)).await.map_err(DeliveryError::Connect)?;
             request = request
@@ -178,39 +136,14 @@ enum DeliveryError {
     Timeout,
 }
 
-impl std::fmt::Debug for WebhookUrl {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("WebhookUrl").finish_non_exhaustive()
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use tidelog_broker::finding::AlertRule;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::alerts::{Alert, AlertRule};
-
-    #[test]
-    fn only_plain_http_is_accepted_and_the_url_is_never_shown() {
-        for text in ["http://monitor:8080/alerts?token=secret", "http://127.0.0.1", "http://[::1]:80/"] {
-            let url = WebhookUrl::parse(text).unwrap();
-            assert_eq!(format!("{url:?}"), "WebhookUrl { .. }");
-        }
-        for (text, error) in [
-            ("https://ana:secret@monitor/alerts", WebhookError::User),
-            ("monitor:8080", WebhookError::Form),
-            ("/alerts", WebhookError::Form),
-            ("http://", WebhookError::Form),
-            ("", WebhookError::Form),
-            ("http://me:secret@monitor/", WebhookError::User),
-            ("http://127.0.0.1:99999/", WebhookError::Port),
-            ("http://127.0.0.1:0/", WebhookError::Port),
-        ] {
-            assert_eq!(WebhookUrl::parse(text), Err(error), "{text}");
-        }
-    }
+    use crate::alerts::Alert;
 
     #[tokio::test]
     async fn failed_delivery_is_retried_with_all_changes() {

@@ -4,10 +4,9 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tidelog_broker::data_plane::{DataPlane, DiskShortage};
 use tidelog_log::environment::Environment;
 use tokio::time::{MissedTickBehavior, interval};
-
-use crate::data_plane::{DataPlane, DiskShortage};
 
 /// Interval between two checks. Any sensible reserve is much larger than the data written in one interval.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -15,39 +14,39 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// After the disk was full, the broker accepts records again once `reserve + reserve / MARGIN_SHARE` bytes are free.
 const MARGIN_SHARE: u64 = 16;
 
-/// Measures the free space on the data directory's file system, and stores the result in the data plane (`path`).
-pub async fn check(environment: &Arc<dyn Environment>, path: &DataPlane) {
-    let (environment, dir) = (Arc::clone(environment), path.config.data_dir.clone());
+/// Measures the free space on the data directory's file system, and stores the result in the data plane.
+pub async fn check(environment: &Arc<dyn Environment>, plane: &DataPlane) {
+    let (environment, dir) = (Arc::clone(environment), plane.config.data_dir.clone());
     // The measurement is usually instant, but blocks if the disk hangs.
     let measure = move || io::Result::Ok((environment.total_bytes(&dir)?, environment.free_bytes(&dir)?));
-    match path.blocking.run(measure).await {
+    match plane.blocking.run(measure).await {
         Some(Ok((total_bytes, free_bytes))) => {
-            path.metrics.set_disk(total_bytes, free_bytes);
-            let shortage = DiskShortage { free_bytes, reserve_bytes: path.config.disk_reserve_bytes };
-            let was_full = path.disk_shortage().is_some();
+            plane.metrics.set_disk(total_bytes, free_bytes);
+            let shortage = DiskShortage { free_bytes, reserve_bytes: plane.config.disk_reserve_bytes };
+            let was_full = plane.disk_shortage().is_some();
             let is_full = is_full(was_full, free_bytes, shortage.reserve_bytes);
             match (was_full, is_full) {
                 (false, true) => tracing::error!("disk full, rejecting records: {shortage}"),
                 (true, false) => tracing::info!(free_bytes, "disk space recovered, accepting records"),
                 (false, false) | (true, true) => {}
             }
-            path.set_disk_shortage(is_full.then_some(shortage));
+            plane.set_disk_shortage(is_full.then_some(shortage));
         }
         Some(Err(error)) => {
-            tracing::error!(%error, dir = %path.config.data_dir.display(), "failed to read free disk space");
+            tracing::error!(%error, dir = %plane.config.data_dir.display(), "failed to read free disk space");
         }
         None => {}
     }
 }
 
-/// Measures free space periodically until the data plane (`path`) is dropped.
-pub async fn watch(environment: Arc<dyn Environment>, path: Weak<DataPlane>) {
+/// Measures free space periodically until the data plane is dropped.
+pub async fn watch(environment: Arc<dyn Environment>, plane: Weak<DataPlane>) {
     let mut turns = interval(INTERVAL);
     turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         turns.tick().await;
-        let Some(path) = path.upgrade() else { return };
-        check(&environment, &path).await;
+        let Some(plane) = plane.upgrade() else { return };
+        check(&environment, &plane).await;
     }
 }
 
@@ -59,10 +58,10 @@ fn is_full(was_full: bool, free_bytes: u64, reserve_bytes: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_broker::config::BrokerConfig;
     use tidelog_log::environment::RealEnvironment;
 
     use super::*;
-    use crate::config::BrokerConfig;
     use crate::testing::server::{config, data_plane};
 
     #[test]
@@ -78,10 +77,10 @@ mod tests {
     async fn reserve_above_free_space_rejects_records_and_no_reserve_accepts_them() {
         let environment: Arc<dyn Environment> = Arc::new(RealEnvironment::new());
         let checked = async |disk_reserve_bytes, before| {
-            let path = data_plane(BrokerConfig { disk_reserve_bytes, data_dir: std::env::temp_dir(), ..config() });
-            path.set_disk_shortage(before);
-            check(&environment, &path).await;
-            path.disk_shortage()
+            let plane = data_plane(BrokerConfig { disk_reserve_bytes, data_dir: std::env::temp_dir(), ..config() });
+            plane.set_disk_shortage(before);
+            check(&environment, &plane).await;
+            plane.disk_shortage()
         };
         let shortage = checked(u64::MAX, None).await;
         assert!(shortage.is_some_and(|shortage| shortage.reserve_bytes == u64::MAX));

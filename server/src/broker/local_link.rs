@@ -3,13 +3,12 @@
 use std::io;
 use std::sync::Arc;
 
+use tidelog_broker::access::gate::Gate;
+use tidelog_broker::access::tokens::{Holder, Session};
+use tidelog_broker::clock::now_ms;
+use tidelog_broker::connections::ByteStream;
+use tidelog_grpc::tls::dialer::Dialer;
 use tidelog_proto::security::Secret;
-
-use crate::access::gate::Gate;
-use crate::access::tokens::{Holder, Session};
-use crate::broker::platform::ByteStream;
-use crate::clock::now_ms;
-use crate::tls::dialer::Dialer;
 
 const HOUR_MS: i64 = 60 * 60 * 1000;
 

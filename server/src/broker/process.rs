@@ -9,6 +9,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use tidelog_broker::config::BrokerConfig;
+use tidelog_broker::data_plane::DataPlane;
+use tidelog_grpc::platform::{Platform, Port};
 use tidelog_log::environment::Environment;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -16,9 +19,6 @@ use tokio::time::timeout;
 use tonic::service::Routes;
 
 use crate::broker::disk_space;
-use crate::broker::platform::{Platform, Port};
-use crate::config::BrokerConfig;
-use crate::data_plane::DataPlane;
 use crate::transport::grpc;
 use crate::transport::health::Readiness;
 use crate::transport::http::{self, Observed, Pages, SharedPages};
@@ -33,7 +33,7 @@ pub struct Ports {
 /// The running gRPC and HTTP servers of a broker.
 #[derive(Debug)]
 pub struct Process {
-    path: Arc<DataPlane>,
+    plane: Arc<DataPlane>,
     /// Read by the gRPC health service and by `/health/ready`.
     readiness: watch::Sender<Readiness>,
     grpc: JoinHandle<Result<(), tonic::transport::Error>>,
@@ -82,21 +82,21 @@ impl Process {
     pub fn start(
         ports: Ports,
         (routes, readiness): (Routes, watch::Sender<Readiness>),
-        path: Arc<DataPlane>,
+        plane: Arc<DataPlane>,
         environment: Arc<dyn Environment>,
     ) -> Self {
         let (stop_grpc, grpc_stopped) = oneshot::channel::<()>();
         let (stop_http, http_stopped) = oneshot::channel::<()>();
         let pages = SharedPages::default();
         let observed =
-            Observed { path: Arc::clone(&path), readiness: readiness.subscribe(), pages: Arc::clone(&pages) };
+            Observed { plane: Arc::clone(&plane), readiness: readiness.subscribe(), pages: Arc::clone(&pages) };
         // Each server stops when its stop channel receives a value, or when the sender is dropped.
         let http_address = ports.http.address().ok();
-        let grpc = grpc::serve(ports.grpc, routes, Arc::clone(&path), http_address, grpc_stopped.map(drop));
+        let grpc = grpc::serve(ports.grpc, routes, Arc::clone(&plane), http_address, grpc_stopped.map(drop));
         let http = http::serve(ports.http, observed, http_stopped.map(drop));
         Self {
-            disk: tokio::spawn(disk_space::watch(environment, Arc::downgrade(&path))),
-            path,
+            disk: tokio::spawn(disk_space::watch(environment, Arc::downgrade(&plane))),
+            plane,
             readiness,
             grpc: tokio::spawn(grpc),
             http: tokio::spawn(http),
@@ -121,8 +121,8 @@ impl Process {
     pub async fn shutdown(mut self) -> Ended {
         self.readiness.send_replace(Readiness::Ending);
         drop(self.stop_grpc);
-        self.path.end_streams();
-        let ended = match timeout(self.path.config.shutdown_timeout, &mut self.grpc).await {
+        self.plane.end_streams();
+        let ended = match timeout(self.plane.config.shutdown_timeout, &mut self.grpc).await {
             Ok(Ok(Ok(()))) => Ended::Drained,
             Ok(Ok(Err(error))) => Ended::Failed(error),
             // The gRPC server's task panicked. The panic has already been logged.

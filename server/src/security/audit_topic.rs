@@ -3,17 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_broker::access::Access;
+use tidelog_broker::clock::now_ms;
+use tidelog_broker::cluster::create_topics::{TopicPlan, create_planned};
+use tidelog_broker::replicas::{Node, append};
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{PartitionId, TopicName};
 use tidelog_proto::security::AUDIT_TOPIC;
 use tokio::time::{sleep, timeout};
-
-use crate::access::Access;
-use crate::admin::topics::create::{TopicPlan, create_planned};
-use crate::clock::now_ms;
-use crate::replicas::{Node, append};
 
 /// How often repeated events are summed up.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
@@ -37,7 +36,7 @@ const CONFIGS: [(&str, &str); 4] = [
 
 /// Writes the records of this broker until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
-    let gate = &node.path.gate;
+    let gate = &node.plane.gate;
     let flush = async {
         loop {
             sleep(FLUSH_INTERVAL).await;
@@ -49,7 +48,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 async fn write_all(node: &Node) {
-    let Some(mut unwritten) = node.path.gate.audit.unwritten.lock().take() else { return };
+    let Some(mut unwritten) = node.plane.gate.audit.unwritten.lock().take() else { return };
     let mut records = Vec::new();
     while unwritten.recv_many(&mut records, RECORDS_MAX).await > 0 {
         drop(node.metadata.security().wait_for(|security| security.version > 0).await);
@@ -72,7 +71,7 @@ async fn write(node: &Node, records: &[String]) -> Result<(), v1::Error> {
         let brokers = u32::try_from(state.brokers().len()).unwrap_or(u32::MAX);
         let configs = CONFIGS.map(|(key, value)| v1::NewConfig { key: key.to_owned(), value: value.to_owned() });
         let plan = TopicPlan {
-            permit: &Access::own(&node.path.gate).topic(&TopicSelector::Name(name), None)?,
+            permit: &Access::own(&node.plane.gate).topic(&TopicSelector::Name(name), None)?,
             internal: true,
             partition_count: 1,
             replication_factor: REPLICAS.min(brokers),

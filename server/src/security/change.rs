@@ -2,6 +2,12 @@
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use tidelog_broker::access::ClusterSecret;
+use tidelog_broker::access::permission::Permission;
+use tidelog_broker::access::permit::Permit;
+use tidelog_broker::cluster::change;
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::{CallError, invalid_request};
 use tidelog_proto::api::peer::trust_client::TrustClient;
 use tidelog_proto::api::{peer, v1};
 use tidelog_proto::error_code::ErrorCode;
@@ -11,16 +17,9 @@ use tidelog_raft::blocking;
 use tidelog_raft::metadata::security::SecurityCommand;
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataState};
 use tokio::time::timeout;
-use tonic::Status;
 
 use super::files::Files;
 use super::upkeep::remember_requirement;
-use crate::access::ClusterSecret;
-use crate::access::permission::Permission;
-use crate::access::permit::Permit;
-use crate::admin::change;
-use crate::replicas::Node;
-use crate::reply_error::{invalid_request, status};
 
 /// Applies a change, and waits until all online brokers have applied it too. A new token or rule therefore works at
 /// once on every broker, and a revoked one on none.
@@ -28,11 +27,11 @@ pub(crate) async fn apply(
     node: &Node,
     permit: &Permit<impl Permission>,
     command: SecurityCommand,
-) -> Result<v1::SecurityChanged, Status> {
+) -> Result<v1::SecurityChanged, CallError> {
     let state = node.metadata.state().borrow().clone();
     let command = if node.config.jwt_issuer.is_some() { closed_to_jwts(&state, command)? } else { command };
     // `apply` checks the cluster version first. A broker of the first release would stop at this command.
-    change::apply(node, permit, &MetadataCommand::Security(command), false).await.map_err(|error| status(&error))?;
+    change::apply(node, permit, &MetadataCommand::Security(command), false).await?;
     // A broker that fails to confirm applies the change as soon as it can.
     tokio::join!(confirmations(node), remember_requirement(node));
     Ok(v1::SecurityChanged {})
@@ -40,7 +39,7 @@ pub(crate) async fn apply(
 
 /// Keeps a command from opening an existing user to the JWTs with its name, by removing its last credential. From
 /// cluster version 3 on, the metadata itself prevents that.
-fn closed_to_jwts(state: &MetadataState, command: SecurityCommand) -> Result<SecurityCommand, Status> {
+fn closed_to_jwts(state: &MetadataState, command: SecurityCommand) -> Result<SecurityCommand, CallError> {
     match (opened_to_jwts(state, &command), command) {
         (None, command) => Ok(command),
         // With this time, the command deletes no expired tokens.
@@ -80,10 +79,10 @@ pub(super) async fn confirmations(node: &Node) -> Vec<(BrokerId, Option<bool>)> 
 }
 
 /// Returns the cluster secret. The only broker of a cluster creates it when it is first needed.
-pub(super) async fn secret(node: &Node) -> Result<&ClusterSecret, Status> {
+pub(crate) async fn secret(node: &Node) -> Result<&ClusterSecret, CallError> {
     /// Keeps two calls from writing different secrets.
     static CREATING: Mutex<()> = Mutex::new(());
-    let gate = &node.path.gate;
+    let gate = &node.plane.gate;
     if gate.secret.get().is_none() && node.metadata.state().borrow().brokers().len() == 1 {
         let (gate, files) =
             (gate.clone(), Files { environment: node.host.environment().clone(), dir: node.config.data_dir.clone() });
@@ -101,7 +100,7 @@ pub(super) async fn secret(node: &Node) -> Result<&ClusterSecret, Status> {
         };
         let created = blocking(create).await.map_err(|error| error.to_string());
         let created = created.and_then(|created| created.map_err(|error| error.to_string()));
-        created.map_err(|message| status(&v1::Error::new(ErrorCode::StorageError, message)))?;
+        created.map_err(|message| CallError::from(v1::Error::new(ErrorCode::StorageError, message)))?;
     }
     gate.secret.get().ok_or_else(|| invalid_request(lacks_secret(node.config.node_id), None))
 }

@@ -9,13 +9,12 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use tidelog_broker::access::gate::Requirement;
+use tidelog_broker::access::{ClusterSecret, ClusterSecretError};
+use tidelog_grpc::dial::start_error::SecurityStartError;
 use tidelog_log::environment::{Environment, OpenMode};
 use tidelog_proto::security::SecretFile;
 use zeroize::Zeroizing;
-
-use super::error::SecurityStartError;
-use crate::access::gate::Requirement;
-use crate::access::{ClusterSecret, ClusterSecretError};
 
 const ACCESS_FILE: &str = "access";
 

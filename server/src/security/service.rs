@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
-use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use tidelog_broker::limits::MESSAGE_BYTES_MAX;
+use tidelog_broker::replicas::Node;
+use tidelog_grpc::access_layer::access_of;
+use tidelog_grpc::status::{requests, respond, status};
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::security_server::{Security, SecurityServer};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::trust::origin;
 use super::{login, settings, tokens, users};
-use crate::access::Access;
-use crate::replicas::Node;
-use crate::transport::request_limits::sizes::MESSAGE_BYTES_MAX;
 
 /// Implements `tidelog.v1.Security`.
 #[derive(Debug)]
@@ -40,13 +41,14 @@ macro_rules! security_calls {
                 request: Request<Streaming<v1::LoginRequest>>,
             ) -> Result<Response<Self::LoginStream>, Status> {
                 let address = origin(&request)?.address;
-                Ok(Response::new(login::login(&self.node, address, request.into_inner()).await?.boxed()))
+                let responses = login::login(&self.node, address, requests(request.into_inner())).await.map_err(status)?;
+                Ok(Response::new(responses.map_err(status).boxed()))
             }
 
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
                 self.node.joined().await;
-                let access = Access::of(&self.node.path.gate, &request).about(request.get_ref());
-                $module::$call(&self.node, access, request.into_inner()).await.map(Response::new)
+                let access = access_of(&self.node.plane.gate, &request).about(request.get_ref());
+                respond($module::$call(&self.node, access, request.into_inner()).await)
             })*
         }
     };

@@ -11,23 +11,23 @@
 
 use std::sync::Arc;
 
+use tidelog_broker::access::gate::Requirement;
+use tidelog_broker::access::{ClusterSecret, read_secret_file};
+use tidelog_broker::config::TlsMode;
+use tidelog_broker::data_plane::DataPlane;
+use tidelog_grpc::dial;
+use tidelog_grpc::dial::start_error::SecurityStartError;
+use tidelog_grpc::tls::acceptor::Acceptor;
+use tidelog_grpc::tls::authority::authorities;
+use tidelog_grpc::tls::dialer::Dialer;
+use tidelog_grpc::tls::provider::provider;
 use tidelog_log::environment::Environment;
 use tidelog_proto::security::scram::Verifier;
 use tidelog_raft::metadata::Address;
 use tidelog_raft::peers::Connector;
 use tidelog_raft::{DirectoryIdentity, lone_founder};
 
-use super::dial;
-use super::error::SecurityStartError;
 use super::files::Files;
-use crate::access::gate::Requirement;
-use crate::access::{ClusterSecret, read_secret_file};
-use crate::config::TlsMode;
-use crate::data_plane::DataPlane;
-use crate::tls::acceptor::Acceptor;
-use crate::tls::authority::authorities;
-use crate::tls::dialer::Dialer;
-use crate::tls::provider::provider;
 
 /// What the rest of the start needs.
 pub(crate) struct Prepared {
@@ -41,12 +41,12 @@ pub(crate) struct Prepared {
 /// Loads the secret and the certificates into the data plane. `connector` opens connections without TLS. A broker with
 /// a join token waits for its cluster without a timeout.
 pub(crate) async fn prepare(
-    path: &DataPlane,
+    plane: &DataPlane,
     environment: &Arc<dyn Environment>,
     connector: Connector,
     advertised: &Address,
 ) -> Result<Prepared, SecurityStartError> {
-    let (config, gate) = (&path.config, &path.gate);
+    let (config, gate) = (&plane.config, &plane.gate);
     let files = Files { environment: Arc::clone(environment), dir: config.data_dir.clone() };
     let is_new = matches!(DirectoryIdentity::read(environment.as_ref(), &files.dir), Ok(None));
     let is_founder = is_new && config.join.is_empty();
@@ -91,7 +91,8 @@ pub(crate) async fn prepare(
         if config.tls != TlsMode::Off {
             let address = advertised.to_string();
             let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
-            drop(path.tls.set(Acceptor::new(config, &secret, host)?));
+            let acceptor = Acceptor::new(config, &secret, host)?;
+            plane.extensions.get_or_init(|| acceptor);
             dialer = Dialer::new(config.tls, authorities(&secret)?)?;
         }
         drop(gate.secret.set(secret));

@@ -2,22 +2,22 @@
 
 use std::time::Duration;
 
+use tidelog_broker::access::Access;
+use tidelog_broker::access::cluster_secret::Purpose;
+use tidelog_broker::access::permission::AlterSecurity;
+use tidelog_broker::access::tokens::{JoinToken, new_api_token};
+use tidelog_broker::clock::{after, now_ms};
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::CallError;
+use tidelog_grpc::tls::authority::authorities;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::crypto::random;
 use tidelog_proto::security::{Name, Operation, Resource};
 use tidelog_raft::metadata::security::{SecurityCommand, Token};
-use tonic::Status;
 
 use super::change;
 use super::users::{invalid, names, parsed};
-use crate::access::Access;
-use crate::access::cluster_secret::Purpose;
-use crate::access::permission::AlterSecurity;
-use crate::access::tokens::{JoinToken, new_api_token};
-use crate::clock::{after, now_ms};
-use crate::replicas::Node;
-use crate::tls::authority::authorities;
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 const YEAR: Duration = Duration::from_secs(365 * 24 * HOUR.as_secs());
@@ -29,7 +29,7 @@ pub(super) async fn create_token(
     node: &Node,
     access: Access,
     request: v1::CreateTokenRequest,
-) -> Result<v1::CreateTokenResponse, Status> {
+) -> Result<v1::CreateTokenResponse, CallError> {
     let user: Name = match request.user.as_str() {
         "" => {
             access.identity().user().cloned().ok_or_else(|| invalid("user", "name the user that the token is for"))?
@@ -52,11 +52,11 @@ pub(super) async fn delete_token(
     node: &Node,
     access: Access,
     request: v1::DeleteTokenRequest,
-) -> Result<v1::SecurityChanged, Status> {
+) -> Result<v1::SecurityChanged, CallError> {
     // The error does not quote the text, which may be a whole token.
     let id = u64::from_str_radix(&request.id, 16)
         .map_err(|_| invalid("id", "the ID of a token has 16 hexadecimal digits"))?;
-    let owner = node.path.gate.settings().1.tokens.get(&id).map(|token| token.user.clone());
+    let owner = node.plane.gate.settings().1.tokens.get(&id).map(|token| token.user.clone());
     change::apply(node, &access.credentials_of(owner.as_ref(), CENTURY)?, SecurityCommand::DeleteToken { id }).await
 }
 
@@ -64,9 +64,9 @@ pub(super) async fn list_tokens(
     node: &Node,
     access: Access,
     _: v1::ListTokensRequest,
-) -> Result<v1::ListTokensResponse, Status> {
+) -> Result<v1::ListTokensResponse, CallError> {
     access.authenticated()?;
-    let (sees_all, security) = (access.may(Operation::Describe, Resource::Security), node.path.gate.settings().1);
+    let (sees_all, security) = (access.may(Operation::Describe, Resource::Security), node.plane.gate.settings().1);
     let seen = security.tokens.iter().filter(|(_, token)| sees_all || access.identity().user() == Some(&token.user));
     Ok(v1::ListTokensResponse { tokens: seen.map(|(id, token)| listed(*id, token)).collect() })
 }
@@ -75,7 +75,7 @@ pub(super) async fn create_join_token(
     node: &Node,
     access: Access,
     request: v1::CreateJoinTokenRequest,
-) -> Result<v1::CreateJoinTokenResponse, Status> {
+) -> Result<v1::CreateJoinTokenResponse, CallError> {
     let permit = access.permit::<AlterSecurity>(())?;
     // A join token is as good as the cluster secret, which must stay secret while the cluster is still open.
     super::settings::check_admin(node, &access, "to create a join token")?;
@@ -87,7 +87,7 @@ pub(super) async fn create_join_token(
     Ok(v1::CreateJoinTokenResponse { token: token.expose().to_owned(), expires_ms })
 }
 
-fn expiry(now_ms: i64, lifetime_ms: u64, default: Duration) -> Result<i64, Status> {
+fn expiry(now_ms: i64, lifetime_ms: u64, default: Duration) -> Result<i64, CallError> {
     match Duration::from_millis(lifetime_ms) {
         Duration::ZERO => Ok(after(now_ms, default)),
         lifetime if lifetime <= CENTURY => Ok(after(now_ms, lifetime)),

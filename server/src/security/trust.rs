@@ -16,6 +16,21 @@ use std::time::Duration;
 
 use chacha20poly1305::aead::Aead as _;
 use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305};
+use tidelog_broker::access::Access;
+use tidelog_broker::access::audit::Kind;
+use tidelog_broker::access::cluster_secret::Purpose;
+use tidelog_broker::access::gate::{Requirement, not_ready};
+use tidelog_broker::access::identity::Identity;
+use tidelog_broker::access::origin::Origin;
+use tidelog_broker::access::permission::AlterSecurity;
+use tidelog_broker::access::tokens::JoinToken;
+use tidelog_broker::clock::now_ms;
+use tidelog_broker::cluster::change;
+use tidelog_broker::connections::Caller;
+use tidelog_broker::replicas::Node;
+use tidelog_grpc::access_layer::{access_of, user_agent};
+use tidelog_grpc::dial::transcript;
+use tidelog_grpc::status::status;
 use tidelog_proto::api::peer::trust_server::{Trust, TrustServer};
 use tidelog_proto::api::{peer, v1};
 use tidelog_proto::error_code::ErrorCode;
@@ -25,21 +40,6 @@ use tidelog_raft::metadata::MetadataCommand;
 use tidelog_raft::metadata::security::SecurityCommand;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
-
-use super::dial::transcript;
-use crate::access::Access;
-use crate::access::audit::Kind;
-use crate::access::cluster_secret::Purpose;
-use crate::access::gate::{Requirement, not_ready};
-use crate::access::identity::Identity;
-use crate::access::origin::Origin;
-use crate::access::permission::AlterSecurity;
-use crate::access::tokens::JoinToken;
-use crate::admin::change;
-use crate::clock::now_ms;
-use crate::replicas::Node;
-use crate::reply_error::status;
-use crate::transport::listener::Caller;
 
 /// How long a broker waits for a change of the metadata that another one asks it to confirm.
 pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,8 +57,8 @@ impl TrustService {
 
     /// Records a failed authentication, and returns its status.
     fn refuse(&self, address: IpAddr, call: &'static str, message: &str) -> Status {
-        self.node.path.gate.record_login(Kind::Unauthenticated, None, address, call, message);
-        status(&v1::Error::new(ErrorCode::AuthenticationFailed, message))
+        self.node.plane.gate.record_login(Kind::Unauthenticated, None, address, call, message);
+        status(v1::Error::new(ErrorCode::AuthenticationFailed, message))
     }
 }
 
@@ -74,7 +74,7 @@ impl Trust for TrustService {
         &self,
         request: Request<peer::ChallengeRequest>,
     ) -> Result<Response<peer::ChallengeResponse>, Status> {
-        let (gate, me, meant) = (&self.node.path.gate, self.node.config.node_id, request.get_ref().to_broker_id);
+        let (gate, me, meant) = (&self.node.plane.gate, self.node.config.node_id, request.get_ref().to_broker_id);
         if meant != me.get() {
             return Err(Status::not_found(format!("this is broker {me}, not {meant}")));
         }
@@ -92,7 +92,7 @@ impl Trust for TrustService {
     }
 
     async fn prove(&self, request: Request<peer::ProveRequest>) -> Result<Response<peer::ProveResponse>, Status> {
-        let (origin, secret) = (origin(&request)?, self.node.path.gate.secret.get());
+        let (origin, secret) = (origin(&request)?, self.node.plane.gate.secret.get());
         let transcript = origin.transcript.lock().take();
         let is_proven = secret.zip(transcript).is_some_and(|(secret, transcript)| {
             secret
@@ -102,12 +102,12 @@ impl Trust for TrustService {
         if !is_proven {
             return Err(self.refuse(origin.address, "Prove", "the proof of the cluster secret is invalid"));
         }
-        origin.trust(request.metadata().as_ref());
+        origin.trust(user_agent(request.metadata().as_ref()));
         Ok(Response::new(peer::ProveResponse {}))
     }
 
     async fn redeem(&self, request: Request<peer::RedeemRequest>) -> Result<Response<peer::RedeemResponse>, Status> {
-        let (address, gate) = (origin(&request)?.address, &self.node.path.gate);
+        let (address, gate) = (origin(&request)?.address, &self.node.plane.gate);
         let peer::RedeemRequest { token_id: id, broker_id, proof } = request.into_inner();
         let proven = gate.secret.get().and_then(|secret| {
             let mut tokens = secret.keys(Purpose::JoinToken).map(|key| JoinToken::of(id, &key, Vec::new()));
@@ -116,13 +116,13 @@ impl Trust for TrustService {
         let (secret, token) =
             proven.ok_or_else(|| self.refuse(address, "Redeem", "the join token is not of this cluster"))?;
         if !gate.is_current() {
-            return Err(status(&not_ready("it is starting")));
+            return Err(status(not_ready("it is starting")));
         }
         let command = SecurityCommand::RedeemJoinToken { id, broker_id: BrokerId::new(broker_id), now_ms: now_ms() };
-        let permit = Access::own(gate).permit::<AlterSecurity>(())?;
+        let permit = Access::own(gate).permit::<AlterSecurity>(()).map_err(status)?;
         match change::apply(&self.node, &permit, &MetadataCommand::Security(command), false).await {
             Ok(()) => {}
-            Err(error) if error.retriable => return Err(status(&error)),
+            Err(error) if error.retriable => return Err(status(error)),
             Err(error) => return Err(self.refuse(address, "Redeem", &error.message)),
         }
         gate.record_login(
@@ -140,7 +140,7 @@ impl Trust for TrustService {
     }
 
     async fn confirm(&self, request: Request<peer::ConfirmRequest>) -> Result<Response<peer::ConfirmResponse>, Status> {
-        let authenticated = *Access::of(&self.node.path.gate, &request).identity() == Identity::Broker;
+        let authenticated = *access_of(&self.node.plane.gate, &request).identity() == Identity::Broker;
         let (mut state, version) = (self.node.metadata.state(), request.get_ref().metadata_version);
         let applied = timeout(CONFIRM_TIMEOUT, state.wait_for(|state| state.metadata_version().get() >= version)).await;
         applied.map(drop).map_err(|_| Status::deadline_exceeded("the change has not arrived"))?;

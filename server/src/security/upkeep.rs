@@ -7,16 +7,25 @@ use std::time::Duration;
 use http::Request;
 use http_body_util::Full;
 use parking_lot::Mutex;
+use tidelog_broker::access::gate::Requirement;
+use tidelog_broker::clock::now_ms;
+use tidelog_broker::config::expanded_path;
+use tidelog_broker::replicas::Node;
+use tidelog_grpc::tls::acceptor::Acceptor;
 use tidelog_raft::blocking;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::files::Files;
-use crate::access::gate::Requirement;
-use crate::clock::now_ms;
-use crate::config::expanded_path;
-use crate::replicas::Node;
-use crate::tls::acceptor::Acceptor;
-use crate::tls::web;
+use crate::web_client as web;
+
+#[derive(Default)]
+struct Reloads(watch::Sender<()>);
+
+/// Returns the channel that makes the broker read its certificates and keys again.
+pub(crate) fn reloads(node: &Node) -> &watch::Sender<()> {
+    &node.plane.extensions.get_or_init(Reloads::default).0
+}
 
 /// How often files are read again.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
@@ -38,7 +47,7 @@ async fn follow_requirement(node: &Node) {
     let mut security = node.metadata.security();
     loop {
         let is_open = Requirement::of(&security.borrow_and_update()) != Requirement::Login;
-        node.path.metrics.access_open.set(is_open.into());
+        node.plane.metrics.access_open.set(is_open.into());
         remember_requirement(node).await;
         if security.changed().await.is_err() {
             return;
@@ -50,7 +59,7 @@ async fn follow_quotas(node: &Node) {
     let mut security = node.metadata.security();
     while security.changed().await.is_ok() {
         let current = Arc::clone(&security.borrow_and_update());
-        node.path.gate.buckets.follow(&current);
+        node.plane.gate.buckets.follow(&current);
     }
 }
 
@@ -58,7 +67,7 @@ async fn follow_quotas(node: &Node) {
 pub(super) async fn remember_requirement(node: &Node) {
     /// Keeps a call that has read an older requirement from writing last.
     static WRITING: Mutex<()> = Mutex::new(());
-    let gate = Arc::clone(&node.path.gate);
+    let gate = Arc::clone(&node.plane.gate);
     if !gate.is_current() || gate.security().borrow().version == 0 {
         return;
     }
@@ -73,12 +82,12 @@ pub(super) async fn remember_requirement(node: &Node) {
 }
 
 async fn reload_certificates(node: &Node) {
-    let (Some(acceptor), mut reloads) = (node.path.tls.get(), node.reloads.subscribe()) else { return };
+    let (Some(acceptor), mut reloads) = (Acceptor::of(&node.plane), reloads(node).subscribe()) else { return };
     loop {
-        node.path.metrics.certificate_expires_seconds.set(acceptor.expires_ms().saturating_sub(now_ms()) / 1000);
+        node.plane.metrics.certificate_expires_seconds.set(acceptor.expires_ms().saturating_sub(now_ms()) / 1000);
         drop(timeout(RELOAD_INTERVAL, reloads.changed()).await);
-        let path = Arc::clone(&node.path);
-        match blocking(move || path.tls.get().map(Acceptor::reload)).await {
+        let plane = Arc::clone(&node.plane);
+        match blocking(move || Acceptor::of(&plane).map(Acceptor::reload)).await {
             Ok(Some(Ok(true))) => tracing::info!("certificates reloaded"),
             Ok(Some(Err(error))) => {
                 tracing::error!(%error, "failed to reload certificates; the previous ones stay in use");
@@ -89,8 +98,8 @@ async fn reload_certificates(node: &Node) {
 }
 
 async fn reload_jwt_keys(node: &Node) {
-    let (Some(source), mut reloads) = (&node.config.jwt_keys, node.reloads.subscribe()) else { return };
-    let keys = &node.path.gate.jwt;
+    let (Some(source), mut reloads) = (&node.config.jwt_keys, reloads(node).subscribe()) else { return };
+    let keys = &node.plane.gate.jwt;
     loop {
         let interval = match keys.replace(fetch_jwt_keys(source).await) {
             Ok(()) if is_url(source) => FETCH_INTERVAL,

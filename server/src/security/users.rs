@@ -6,26 +6,25 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::{AlterSecurity, DescribeSecurity};
+use tidelog_broker::access::permit::Permit;
+use tidelog_broker::clock::now_ms;
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::{CallError, invalid_request};
 use tidelog_proto::api::v1;
 use tidelog_proto::security::scram::Verifier;
 use tidelog_proto::security::{Name, ResourcePattern, Rule};
 use tidelog_raft::metadata::security::{
     Role, Roles, Security, SecurityCommand, SecurityError, User, UserChange, built_in_roles,
 };
-use tonic::Status;
 
 use super::change;
-use crate::access::Access;
-use crate::access::permission::{AlterSecurity, DescribeSecurity};
-use crate::access::permit::Permit;
-use crate::clock::now_ms;
-use crate::replicas::Node;
-use crate::reply_error::{invalid_request, status};
 
 /// How long after a login a user may change its own password.
 const RECENT_LOGIN: Duration = Duration::from_secs(300);
 
-type Changed = Result<v1::SecurityChanged, Status>;
+type Changed = Result<v1::SecurityChanged, CallError>;
 
 pub(super) async fn create_user(node: &Node, access: Access, request: v1::CreateUserRequest) -> Changed {
     let permit = access.permit::<AlterSecurity>(())?;
@@ -65,8 +64,8 @@ pub(super) async fn list_users(
     node: &Node,
     access: Access,
     _: v1::ListUsersRequest,
-) -> Result<v1::ListUsersResponse, Status> {
-    let security = described(node, &access.permit(())?);
+) -> Result<v1::ListUsersResponse, CallError> {
+    let security = node.plane.gate.described(&access.permit(())?);
     let listed = |(name, user): (&Name, &Arc<User>)| v1::User {
         name: name.to_string(),
         roles: user.roles.iter().map(Name::to_string).collect(),
@@ -98,8 +97,8 @@ pub(super) async fn list_roles(
     node: &Node,
     access: Access,
     _: v1::ListRolesRequest,
-) -> Result<v1::ListRolesResponse, Status> {
-    let security = described(node, &access.permit(())?);
+) -> Result<v1::ListRolesResponse, CallError> {
+    let security = node.plane.gate.described(&access.permit(())?);
     let listed = |name: &Name, role: &Role, built_in| v1::Role {
         name: name.to_string(),
         built_in,
@@ -126,15 +125,15 @@ pub(super) async fn check_access(
     node: &Node,
     access: Access,
     request: v1::CheckAccessRequest,
-) -> Result<v1::CheckAccessResponse, Status> {
-    let security = described(node, &access.permit(())?);
+) -> Result<v1::CheckAccessResponse, CallError> {
+    let security = node.plane.gate.described(&access.permit(())?);
     let (user, pattern) =
         (parsed::<Name>("user", &request.user)?, parsed::<ResourcePattern>("resource", &request.resource)?);
     let resource =
         pattern.exact().ok_or_else(|| invalid("resource", "a prefix cannot be checked; name one resource"))?;
     if !security.users.contains_key(&user) {
         let error = SecurityError::UnknownUser(user);
-        return Err(status(&v1::Error::new(error.code(), error.to_string())));
+        return Err(CallError::from(v1::Error::new(error.code(), error.to_string())));
     }
     Ok(match security.decide(&user, &Roles::Own, parsed("operation", &request.operation)?, resource) {
         Some(decision) => {
@@ -144,26 +143,22 @@ pub(super) async fn check_access(
     })
 }
 
-pub(crate) fn described(node: &Node, _: &Permit<DescribeSecurity>) -> Arc<Security> {
-    node.path.gate.settings().1
-}
-
-pub(super) fn parsed<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, Status> {
+pub(super) fn parsed<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, CallError> {
     text.parse().map_err(|error| invalid(field, error))
 }
 
-pub(super) fn names(field: &str, texts: &[String]) -> Result<BTreeSet<Name>, Status> {
+pub(super) fn names(field: &str, texts: &[String]) -> Result<BTreeSet<Name>, CallError> {
     texts.iter().map(|text| parsed(field, text)).collect()
 }
 
-fn rules(field: &str, sent: &[v1::Rule]) -> Result<BTreeSet<Rule>, Status> {
+fn rules(field: &str, sent: &[v1::Rule]) -> Result<BTreeSet<Rule>, CallError> {
     sent.iter().map(|rule| Rule::try_from(rule).map_err(|error| invalid(field, error))).collect()
 }
 
-fn verifiers(sent: Vec<v1::PasswordVerifier>) -> Result<Vec<Verifier>, Status> {
+fn verifiers(sent: Vec<v1::PasswordVerifier>) -> Result<Vec<Verifier>, CallError> {
     sent.into_iter().map(|verifier| verifier.try_into().map_err(|error| invalid("verifiers", error))).collect()
 }
 
-pub(super) fn invalid(field: &str, reason: impl Display) -> Status {
+pub(super) fn invalid(field: &str, reason: impl Display) -> CallError {
     invalid_request(reason.to_string(), Some(field.to_owned()))
 }

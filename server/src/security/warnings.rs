@@ -1,11 +1,10 @@
 //! Finds settings that still work but should be changed, for `tidelog cluster health`.
 
+use tidelog_broker::access::Access;
+use tidelog_broker::queues::{holds, owner};
+use tidelog_broker::replicas::Node;
 use tidelog_proto::security::{AccessMode, Operation, Resource};
 use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue};
-
-use crate::access::Access;
-use crate::queues::{holds, owner};
-use crate::replicas::Node;
 
 /// How many users or queues a warning names.
 const NAMED_MAX: usize = 5;

@@ -23,13 +23,13 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
 use tempfile::TempDir;
+use tidelog_broker::config::{ConfigError, Settings};
 use tidelog_proto::api::TopicSelector;
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicName};
 use tokio::net::TcpSocket;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, sleep};
 
-use crate::config::{ConfigError, Settings};
 use crate::{Broker, BrokerError};
 
 /// How long to wait for the cluster to start, or for a killed broker to release its data directory.

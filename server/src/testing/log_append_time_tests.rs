@@ -1,12 +1,12 @@
 //! Tests of topics with `timestamp_type=log_append_time`, which use the leader's clock instead of the producer's
 //! timestamps.
 
+use tidelog_broker::clock::now_ms;
 use tidelog_proto::api::v1;
 use tidelog_proto::batch::{DecodeLimits, TimestampType};
 use tidelog_proto::ids::Offset;
 use tidelog_raft::ReplicatedLog as _;
 
-use crate::clock::now_ms;
 use crate::testing::logs::{batch_of, settings};
 use crate::testing::server::{TestServer, topic_ref};
 use crate::testing::streams::{acks, appended_of, entry, produce_request};

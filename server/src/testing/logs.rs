@@ -7,6 +7,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tempfile::TempDir;
+use tidelog_broker::metrics::TopicTraffic;
+use tidelog_broker::partitions::hosted::HostedPartition;
 use tidelog_log::environment::RealEnvironment;
 use tidelog_log::{Log, LogConfig, LogIdentity, LogReader};
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, ProducerStamp, RecordBatch};
@@ -17,9 +19,6 @@ use tidelog_proto::ids::{
 use tidelog_raft::metadata::{TopicConfigs, TopicSettings};
 use tidelog_raft::{AppendedBatch, BatchObserver, Leadership, Pending, ProduceError, ReplicatedLog};
 use tokio::sync::{oneshot, watch};
-
-use crate::metrics::TopicTraffic;
-use crate::partitions::hosted::HostedPartition;
 
 type Outcome = Result<AppendedBatch, ProduceError>;
 

@@ -6,6 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use tidelog_broker::config::BrokerConfig;
+use tidelog_broker::data_plane::DataPlane;
+use tidelog_broker::metrics::TopicTraffic;
+use tidelog_broker::partitions::hosted::HostedPartition;
+use tidelog_broker::partitions::table::ClusterSnapshot;
+use tidelog_grpc::platform::Platform;
+use tidelog_grpc::services::broker::BrokerService;
 use tidelog_log::environment::{Environment, RealEnvironment};
 use tidelog_log::storage::Durability;
 use tidelog_log::{LogConfig, LogIdentity};
@@ -19,14 +26,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::broker::platform::Platform;
 use crate::broker::process::{Ended, Ports, Process};
-use crate::broker_service::BrokerService;
-use crate::config::BrokerConfig;
-use crate::data_plane::DataPlane;
-use crate::metrics::TopicTraffic;
-use crate::partitions::hosted::HostedPartition;
-use crate::partitions::table::ClusterSnapshot;
 use crate::testing::logs::{TOPIC_ID, batch_from, settings};
 use crate::testing::server::{NoCluster, config, data_plane, topology, try_next};
 use crate::testing::streams::{Reader, acks, appended_of, command, entry, fetch_request, open, produce_request};
@@ -39,7 +39,7 @@ struct Running {
     process: Process,
     host: Host,
     groups: Vec<Arc<Group>>,
-    path: Arc<DataPlane>,
+    plane: Arc<DataPlane>,
     http: std::net::SocketAddr,
     channel: Channel,
 }
@@ -71,28 +71,28 @@ async fn start(dir: &Path) -> Running {
         leadership.wait_for(|leadership| leadership.is_serving).await.unwrap();
         groups.push(Arc::new(group));
     }
-    let path = data_plane(config);
+    let plane = data_plane(config);
     let host_one = |group: &Arc<Group>| {
         let log: Arc<dyn ReplicatedLog> = Arc::clone(group) as _;
         Arc::new(HostedPartition::new(log, settings(&[]), TopicTraffic::default()))
     };
-    path.table.replace(topology(&groups.iter().map(host_one).collect::<Vec<_>>(), false));
+    plane.table.replace(topology(&groups.iter().map(host_one).collect::<Vec<_>>(), false));
 
-    let routes = routes(BrokerService::new(Arc::clone(&path), Arc::new(NoCluster)));
-    let process = Process::start(ports, routes, Arc::clone(&path), environment);
+    let routes = routes(BrokerService::new(Arc::clone(&plane), Arc::new(NoCluster)));
+    let process = Process::start(ports, routes, Arc::clone(&plane), environment);
     let channel = Endpoint::from_shared(format!("http://{grpc}")).unwrap().connect().await.unwrap();
-    Running { process, host, groups, path, http, channel }
+    Running { process, host, groups, plane, http, channel }
 }
 
 async fn stop(running: Running) {
-    let Running { process, host, groups, path, channel, .. } = running;
+    let Running { process, host, groups, plane, channel, .. } = running;
     drop(channel);
     assert!(matches!(process.shutdown().await, Ended::Drained));
-    path.table.replace(ClusterSnapshot::default());
+    plane.table.replace(ClusterSnapshot::default());
     for group in &groups {
         group.close().await.unwrap();
     }
-    drop((path, groups));
+    drop((plane, groups));
     tokio::task::spawn_blocking(move || host.shutdown()).await.unwrap().unwrap();
 }
 

@@ -5,6 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use tidelog_broker::config::{BrokerConfig, Settings};
+use tidelog_broker::data_plane::DataPlane;
+use tidelog_broker::partitions::hosted::HostedPartition;
+use tidelog_broker::partitions::table::{ClusterSnapshot, Placement, Topic};
+use tidelog_grpc::services::broker::{BrokerService, ClusterCalls};
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tidelog_proto::ids::{LeaderEpoch, TopicName};
@@ -15,11 +20,6 @@ use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status, Streaming};
 
-use crate::broker_service::{BrokerService, ClusterCalls};
-use crate::config::{BrokerConfig, Settings};
-use crate::data_plane::DataPlane;
-use crate::partitions::hosted::HostedPartition;
-use crate::partitions::table::{ClusterSnapshot, Placement, Topic};
 use crate::testing::logs::{LocalLog, OTHER_BROKER, THIS_BROKER, TOPIC_ID, hosted_on};
 use crate::transport::grpc::{routes, serve};
 
@@ -42,7 +42,7 @@ impl ClusterCalls for NoCluster {
 }
 
 pub(crate) struct TestServer {
-    pub(crate) path: Arc<DataPlane>,
+    pub(crate) plane: Arc<DataPlane>,
     pub(crate) logs: Vec<Arc<LocalLog>>,
     pub(crate) hosted: Vec<Arc<HostedPartition>>,
     pub(crate) client: BrokerClient<Channel>,
@@ -59,21 +59,27 @@ impl TestServer {
     }
 
     pub(crate) async fn start_with(partitions: u32, config: BrokerConfig) -> Self {
-        let path = data_plane(config);
+        let plane = data_plane(config);
         let logs: Vec<_> = (0..partitions).map(LocalLog::open_partition).collect();
         let hosted: Vec<_> = logs.iter().map(|log| hosted_on(Arc::clone(log))).collect();
-        path.table.replace(topology(&hosted, false));
+        plane.table.replace(topology(&hosted, false));
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (routes, _) = routes(BrokerService::new(Arc::clone(&path), Arc::new(NoCluster)));
+        let (routes, _) = routes(BrokerService::new(Arc::clone(&plane), Arc::new(NoCluster)));
         let (stop, stopped) = oneshot::channel();
         let stopped = stopped.map(drop);
-        let server = tokio::spawn(serve(Box::new(listener), routes, Arc::clone(&path), None, stopped));
+        let server = tokio::spawn(serve(
+            Box::new(listener),
+            routes,
+            Arc::clone(&plane),
+            "127.0.0.1:24999".parse().ok(),
+            stopped,
+        ));
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         let channel = endpoint.connect().await.unwrap();
         let client = BrokerClient::new(channel.clone()).max_decoding_message_size(8 * 1024 * 1024);
-        Self { path, logs, hosted, client, channel, address, stop, server }
+        Self { plane, logs, hosted, client, channel, address, stop, server }
     }
 
     /// Stops the server, and waits until all its connections have ended.

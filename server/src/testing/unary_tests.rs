@@ -2,18 +2,17 @@
 
 use bytes::Bytes;
 use futures_util::stream;
+use tidelog_grpc::other_brokers::Forwarder;
 use tidelog_proto::api::{decode_status_details, v1};
 use tidelog_proto::error_code::{ErrorCode, Stored};
+use tidelog_proto::key_hash::partition_for_key;
 use tidelog_raft::ReplicatedLog;
 use tidelog_raft::peers::Connector;
 use tonic::Code;
+use v1::list_offsets_query::Place;
 
-use crate::produce::plain_records::Forwarder;
 use crate::testing::logs::{OTHER_BROKER, batch_of};
 use crate::testing::server::{TestServer, topic_ref, topology};
-use tidelog_proto::key_hash::partition_for_key;
-
-use v1::list_offsets_query::Place;
 
 fn query(partition: u32, place: Place) -> v1::ListOffsetsQuery {
     v1::ListOffsetsQuery { topic: topic_ref(), partition, place: Some(place), reader_offset: None }
@@ -106,8 +105,8 @@ async fn records_are_partitioned_by_key_and_results_keep_their_order() {
 fn forward(from: &TestServer, to: &TestServer) {
     let mut topology = topology(&from.hosted, false);
     topology.put_broker(OTHER_BROKER, to.address.to_string());
-    from.path.table.replace(topology);
-    drop(from.path.forwarder.set(Forwarder::new(Connector::default())));
+    from.plane.table.replace(topology);
+    drop(from.plane.other_brokers.set(Forwarder::boxed(Connector::default())));
 }
 
 #[tokio::test]

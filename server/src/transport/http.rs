@@ -9,13 +9,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-pub use http::StatusCode;
 use http::{HeaderMap, Method, Request, Response, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tidelog_broker::access::audit::Kind;
+use tidelog_broker::access::gate::Gate;
+use tidelog_broker::access::origin::Origin;
+use tidelog_broker::access::permission::DescribeCluster;
+use tidelog_broker::config::TlsMode;
+use tidelog_broker::connections::ByteStream;
+use tidelog_broker::data_plane::DataPlane;
+use tidelog_grpc::listener::rewound::Rewound;
+use tidelog_grpc::platform::Port;
+use tidelog_grpc::tls::acceptor::{Acceptor, Service};
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tokio::io::AsyncReadExt as _;
@@ -23,17 +32,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::access::audit::Kind;
-use crate::access::gate::Gate;
-use crate::access::origin::Origin;
-use crate::access::permission::DescribeCluster;
-use crate::broker::platform::{ByteStream, Port};
-use crate::config::TlsMode;
-use crate::data_plane::DataPlane;
-use crate::tls::acceptor::Service;
 use crate::transport::health::Readiness;
-use crate::transport::rewound::Rewound;
 use crate::transport::visitors;
+
+pub use http::StatusCode;
+
 pub use crate::transport::visitors::Visitor;
 
 /// How long a client may take to send its request headers.
@@ -116,14 +119,14 @@ pub(crate) type SharedPages = Arc<OnceLock<Arc<dyn Pages>>>;
 /// The data that the port serves.
 #[derive(Clone, Debug)]
 pub(crate) struct Observed {
-    pub(crate) path: Arc<DataPlane>,
+    pub(crate) plane: Arc<DataPlane>,
     pub(crate) readiness: watch::Receiver<Readiness>,
     pub(crate) pages: SharedPages,
 }
 
 /// Serves the port until `stop` resolves, then closes all connections.
 pub(crate) async fn serve(port: Box<dyn Port>, observed: Observed, stop: impl Future<Output = ()>) {
-    let connections_max = observed.path.config.http_connections_max;
+    let connections_max = observed.plane.config.http_connections_max;
     let places = Arc::new(Semaphore::new(connections_max.clamp(1, Semaphore::MAX_PERMITS)));
     let mut connections = JoinSet::new();
     let mut stop = std::pin::pin!(stop);
@@ -154,7 +157,7 @@ pub(crate) async fn serve(port: Box<dyn Port>, observed: Observed, stop: impl Fu
 
 async fn serve_connection(mut stream: Box<dyn ByteStream>, address: IpAddr, observed: Observed) {
     let greeting = async {
-        let Some(tls) = observed.path.tls.get() else { return Ok((stream, Origin::new(address, false, None))) };
+        let Some(tls) = Acceptor::of(&observed.plane) else { return Ok((stream, Origin::new(address, false, None))) };
         let first = stream.read_u8().await?;
         let stream = Rewound::boxed(&[first], stream);
         if first == TLS_HANDSHAKE {
@@ -191,7 +194,7 @@ async fn answer(request: Request<Incoming>, origin: &Origin, observed: &Observed
         response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static(allowed));
         return response;
     }
-    let gate = &observed.path.gate;
+    let gate = &observed.plane.gate;
     match (request.uri().path(), pages) {
         ("/health/live", _) => text(StatusCode::OK, "live\n"),
         ("/health/ready", _) => match observed.readiness.borrow().unready_reason() {
@@ -202,17 +205,17 @@ async fn answer(request: Request<Incoming>, origin: &Origin, observed: &Observed
             gate.record_login(Kind::Unauthenticated, None, origin.address, "(http)", "no TLS");
             text(StatusCode::FORBIDDEN, "this broker requires TLS: write https:// before its address\n")
         }
-        ("/metrics", _) => metrics(request.headers(), origin, &observed.path).unwrap_or_else(|error| refusal(&error)),
+        ("/metrics", _) => metrics(request.headers(), origin, &observed.plane).unwrap_or_else(|error| refusal(&error)),
         (_, Some(pages)) => console(request, is_form, origin, gate, pages.as_ref()).await,
         (_, None) => text(StatusCode::NOT_FOUND, "there are /metrics, /health/live and /health/ready\n"),
     }
 }
 
-fn metrics(headers: &HeaderMap, origin: &Origin, path: &DataPlane) -> Result<Response<Full<Bytes>>, v1::Error> {
-    if !path.config.metrics_open {
-        Visitor::of(&path.gate, headers, origin, "/metrics")?.access.permit::<DescribeCluster>(())?;
+fn metrics(headers: &HeaderMap, origin: &Origin, plane: &DataPlane) -> Result<Response<Full<Bytes>>, v1::Error> {
+    if !plane.config.metrics_open {
+        Visitor::of(&plane.gate, headers, origin, "/metrics")?.access.permit::<DescribeCluster>(())?;
     }
-    let mut response = text(StatusCode::OK, path.metrics_text());
+    let mut response = text(StatusCode::OK, plane.metrics_text());
     let open_metrics = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(open_metrics));
     Ok(response)
@@ -358,12 +361,12 @@ fn text(status: StatusCode, text: impl Into<Bytes>) -> Response<Full<Bytes>> {
 mod tests {
     use std::net::SocketAddr;
 
+    use tidelog_broker::config::BrokerConfig;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::config::BrokerConfig;
     use crate::testing::server::{config, data_plane};
 
     async fn get(address: SocketAddr, request: &str) -> String {
@@ -382,9 +385,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel::<()>();
-        let path = data_plane(BrokerConfig { http_connections_max: 2, ..config() });
+        let plane = data_plane(BrokerConfig { http_connections_max: 2, ..config() });
         let (_readiness, readiness) = watch::channel(Readiness::Starting);
-        let observed = Observed { path, readiness, pages: SharedPages::default() };
+        let observed = Observed { plane, readiness, pages: SharedPages::default() };
         let server = tokio::spawn(serve(Box::new(listener), observed, stopped.map(drop)));
         for (request, status, body) in [
             ("GET /metrics", "200 OK", "tidelog_connections 0"),

@@ -6,13 +6,12 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue, header};
 use percent_encoding::percent_decode_str;
+use tidelog_broker::access::Access;
+use tidelog_broker::access::gate::Gate;
+use tidelog_broker::access::origin::Origin;
+use tidelog_grpc::access_layer::bearer_token;
 use tidelog_proto::api::v1;
 use tidelog_proto::security::{AccessMode, Operation, Resource, Secret};
-
-use crate::access::Access;
-use crate::access::gate::Gate;
-use crate::access::layer::bearer_token;
-use crate::access::origin::Origin;
 
 /// The cookie over TLS. Its prefix makes browsers refuse it from other hosts and over plain HTTP.
 const SECURE_COOKIE: &str = "__Host-tidelog";

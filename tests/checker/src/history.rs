@@ -5,7 +5,7 @@ use std::io::{self, BufRead};
 
 use serde::Deserialize;
 
-use crate::queues::events::QueueEvent;
+use crate::queue_events::QueueEvent;
 
 /// The value of a record, which is unique within its partition.
 pub(crate) type Value = u64;

@@ -5,7 +5,7 @@
 //!
 //! | File | What it does |
 //! |---|---|
-//! | `history` | reads events and pairs them into operations |
+//! | `history`, `queue_events` | reads events and pairs them into operations |
 //! | `logs` | collects what all operations reveal about each partition |
 //! | `contents` | finds records that are lost, corrupt, stored twice, or were never sent |
 //! | `reading` | finds records that a consumer skipped or read twice |
@@ -26,6 +26,7 @@ mod grounds;
 mod groups;
 mod history;
 mod logs;
+mod queue_events;
 mod queues;
 mod reading;
 mod sending;

@@ -7,7 +7,6 @@
 //!
 //! | File | What it does |
 //! |---|---|
-//! | `events` | the events of queues in a history |
 //! | `observed` | collects the events by queue, record and member |
 //! | `timeline` | the times of faults and transfers |
 //! | `locks` | finds records that are delivered although they are settled or locked |
@@ -21,7 +20,6 @@
 
 mod attempts;
 mod dead_letters;
-pub(crate) mod events;
 pub(crate) mod failovers;
 mod flow;
 mod locks;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use tidelog_client::{
     AutoCommit, BrokerId, Client, ConsumedRecord, Consumer, IsolationLevel, ListedOffset, NewTopic, Offset,
@@ -13,8 +14,12 @@ use tidelog_client::{
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
 
-use crate::{Connect, Recorder};
+use crate::Recorder;
+
+/// Opens a connection for calls without the client library. The address is `host:port`.
+pub type Connect = fn(String) -> BoxFuture<'static, Result<Channel, tonic::transport::Error>>;
 
 /// The topic that the clients write and read.
 pub const TOPIC: &str = "t";

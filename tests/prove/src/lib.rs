@@ -14,9 +14,9 @@ mod recorder;
 mod seeds;
 mod until;
 
-pub use clients::{COORDINATOR_COUNT, COORDINATORS, Clients, PARTITIONS, TOPIC, rack};
+pub use clients::{COORDINATOR_COUNT, COORDINATORS, Clients, Connect, PARTITIONS, TOPIC, rack};
 pub use load::{LOAD_TOPIC, Load};
-pub use plain::{Connect, connect};
+pub use plain::connect;
 pub use queues::{Dial, QueueClients, Socket, Workers, Workload, dial, planned_transfer};
 pub use recorder::Recorder;
 pub use seeds::{Simulated, simulate_seeds};

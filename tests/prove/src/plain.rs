@@ -15,16 +15,13 @@ use tidelog_proto::ids::TopicName;
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint, Error};
 
-use crate::clients::{Clients, POLL, Polled, TOPIC, name};
+use crate::clients::{Clients, Connect, POLL, Polled, TOPIC, name};
 
 /// Timeout of a connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A consumer opens a new stream after this many consecutive polls without new records.
 const IDLE_POLLS_MAX: u32 = 50;
-
-/// Opens a connection for calls without the client library. The address is `host:port`.
-pub type Connect = fn(String) -> BoxFuture<'static, Result<Channel, Error>>;
 
 /// Connects over TCP.
 #[must_use]

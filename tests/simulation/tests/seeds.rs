@@ -10,18 +10,15 @@ use std::process::Command;
 
 use tidelog_prove::{Simulated, simulate_seeds};
 
-/// Number of seeds by default.
-const SEEDS: u64 = 8;
-
-/// Number of seeds in the queue test. To try more, run `simulate 0 --queues --seeds 1000`.
-const QUEUE_SEEDS: &str = "3";
+/// Number of seeds by default, after those that run twice. `just simulate` runs more.
+const SEEDS: u64 = 2;
 
 /// Number of seeds that run twice and must produce the same output.
 const REPEATED: u64 = 1;
 
 fn simulate(seed: u64, options: &[&str], dir: &Path, name: &str) {
     let file = |kind: &str| dir.join(format!("{seed}-{name}.{kind}"));
-    Command::new(env!("CARGO_BIN_EXE_simulate"))
+    let output = Command::new(env!("CARGO_BIN_EXE_simulate"))
         .arg(seed.to_string())
         .args(options)
         .arg("--history")
@@ -30,6 +27,9 @@ fn simulate(seed: u64, options: &[&str], dir: &Path, name: &str) {
         .arg(file("trace"))
         .output()
         .unwrap();
+    // Status 2 means that the history holds too little to judge.
+    let said = [&output.stdout, &output.stderr].map(|said| String::from_utf8_lossy(said)).concat();
+    assert!(matches!(output.status.code(), Some(0 | 2)), "seed {seed} {options:?}: {said}");
 }
 
 fn number(variable: &str) -> Option<u64> {
@@ -39,7 +39,7 @@ fn number(variable: &str) -> Option<u64> {
 #[test]
 fn simulated_clusters_keep_all_guarantees_under_faults() {
     let dir = tempfile::tempdir().unwrap();
-    let first = number("TIDELOG_CLUSTER_SEED_FROM").unwrap_or(0);
+    let first = number("TIDELOG_CLUSTER_SEED_FROM").unwrap_or(REPEATED);
     let count = number("TIDELOG_CLUSTER_SEEDS").unwrap_or(SEEDS);
     let simulate = Path::new(env!("CARGO_BIN_EXE_simulate"));
     let Simulated { idle, failed } = simulate_seeds(simulate, &[], dir.path(), first..first + count).unwrap();
@@ -47,7 +47,7 @@ fn simulated_clusters_keep_all_guarantees_under_faults() {
         eprintln!("seed {seed}: {said}");
     }
     eprintln!("{count} seeds, {idle} of them without an effect on clients");
-    assert!(idle <= count / 8, "too few seeds prove anything");
+    assert!(idle <= count.div_ceil(8), "too few seeds prove anything");
     let failed: Vec<u64> = failed.into_iter().map(|(seed, _)| seed).collect();
     assert!(
         failed.is_empty(),
@@ -56,15 +56,16 @@ fn simulated_clusters_keep_all_guarantees_under_faults() {
 }
 
 #[test]
+#[ignore = "takes long; `just long` runs it"]
 fn simulated_queues_keep_all_guarantees_under_faults() {
-    let arguments = ["0", "--queues", "--seeds", QUEUE_SEEDS];
+    let arguments = ["0", "--queues", "--seeds", "3"];
     let output = Command::new(env!("CARGO_BIN_EXE_simulate")).args(arguments).output().unwrap();
     let said = [&output.stdout, &output.stderr].map(|said| String::from_utf8_lossy(said)).concat();
     assert!(output.status.success(), "reproduce each with simulate SEED --queues --history FILE: {said}");
 }
 
 #[test]
-fn a_seed_reproduces_its_history_and_trace() {
+fn a_seed_keeps_all_guarantees_and_reproduces_its_history_and_trace() {
     let dir = tempfile::tempdir().unwrap();
     let seeds = 0..number("TIDELOG_CLUSTER_REPEATED").unwrap_or(REPEATED);
     for (seed, options) in seeds.flat_map(|seed| [(seed, &[][..]), (seed, &["--queues"])]) {

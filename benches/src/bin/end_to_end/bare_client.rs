@@ -2,7 +2,8 @@
 
 use std::env;
 use std::num::NonZero;
-use std::process::Command;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,10 +11,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use rustix::thread::set_current_timer_slack;
-use tidelog_benches::child_process::ChildProcess;
+use tidelog_benches::process_usage::ProcessUsage;
 use tidelog_benches::{Outcome, interrupt};
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
+use tidelog_testkit::Process;
 use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::transport::{Channel, Endpoint};
@@ -52,7 +54,7 @@ pub(crate) enum Windows {
 /// The server process, and connections to it.
 #[derive(Debug)]
 pub(crate) struct BareServer {
-    process: ChildProcess,
+    process: Process,
     size: MessageSize,
     client_crate: BrokerClient<Channel>,
     http2: BrokerClient<Channel>,
@@ -69,7 +71,7 @@ impl BareServer {
             command.arg("--dir").arg(&store.dir);
             command.args(["--files", &store.files.to_string(), "--file-bytes", &store.file_bytes.to_string()]);
         }
-        let (process, line) = ChildProcess::spawn(&mut command, PATIENCE)?;
+        let (process, line) = Process::start_until_ready(command.stdin(Stdio::null()).process_group(0))?;
         let address = format!("http://{}", line.trim());
         let endpoint = Endpoint::from_shared(address)?.tcp_nodelay(true).max_frame_size(FRAME_BYTES);
         let (of_stream, of_connection) = CLIENT_WINDOWS;
@@ -129,7 +131,7 @@ impl BareServer {
 
     /// Returns the CPU time that the server has used.
     pub(crate) fn cpu_seconds(&self) -> Outcome<f64> {
-        Ok(self.process.usage()?.cpu_seconds)
+        Ok(ProcessUsage::of(self.process.0.id())?.cpu_seconds)
     }
 
     pub(crate) fn stop(self) -> Outcome<()> {

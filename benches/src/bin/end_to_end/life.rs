@@ -6,6 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tidelog_benches::Outcome;
+use tidelog_benches::process_usage::ProcessUsage;
 use tidelog_benches::raw::settle;
 use tidelog_benches::report::{Bound, Row, Section, Target};
 use tidelog_benches::rounds::rows;
@@ -47,12 +48,12 @@ fn turn(dir: &Path, scale: &Scale) -> Outcome<[f64; FIGURES.len()]> {
     fs::create_dir(dir)?;
     let (tidelog, first_ack) = start(dir, true)?;
     thread::park_timeout(Duration::from_secs(1));
-    let idle = tidelog.broker.usage()?.resident_bytes as f64 / f64::from(1 << 20);
+    let idle = ProcessUsage::of(tidelog.broker.process.0.id())?.resident_bytes as f64 / f64::from(1 << 20);
     let (load, seconds) = scale.kept;
     let (_, [loaded]) = Samples::during(&tidelog.broker, &format!("bench produce --topic {TOPIC} {load}"), [seconds])?;
     tidelog.stop()?;
     let (tidelog, after_stop) = start(dir, false)?;
-    tidelog.broker.kill()?;
+    drop(tidelog.broker);
     let (tidelog, after_kill) = start(dir, false)?;
     tidelog.stop()?;
     fs::remove_dir_all(dir)?;

@@ -8,14 +8,16 @@ use std::env;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::net::TcpListener;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use tidelog_benches::child_process::ChildProcess;
+use tidelog_benches::process_usage::group_cpu_seconds;
 use tidelog_benches::raw::settle;
 use tidelog_benches::report::Report;
 use tidelog_benches::{Outcome, interrupt};
+use tidelog_testkit::{Process, within};
 
 use crate::scale::Scale;
 
@@ -134,7 +136,7 @@ impl Peer {
     }
 
     /// Starts the server on unused ports, with its files in `dir`.
-    pub(crate) fn start_server(&mut self, dir: &Path, durability: &str) -> Outcome<ChildProcess> {
+    pub(crate) fn start_server(&mut self, dir: &Path, durability: &str) -> Outcome<Process> {
         let free_port = || Outcome::Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port());
         let port = free_port()?;
         self.set("PORT", port);
@@ -145,7 +147,7 @@ impl Peer {
         let log = File::create(dir.join("server.log"))?;
         let mut server = self.command("server", dir)?;
         let server = server.stdout(log.try_clone()?).stderr(log);
-        let server = ChildProcess::spawn_listening(server, port, PATIENCE)
+        let server = start_listening(server, port)
             .map_err(|error| format!("{error}\n{}", fs::read_to_string(dir.join("server.log")).unwrap_or_default()))?;
         Ok(server)
     }
@@ -180,9 +182,9 @@ impl Peer {
                 self.set("RECORDS", if is_latency { f64::from(2000 * scale.peer_seconds) } else { records });
                 self.set("TOPIC", format!("{}{number}", if is_latency { tool } else { "bench" }));
                 settle(dir)?;
-                let before = server.group_cpu_seconds()?;
+                let before = group_cpu_seconds(server.0.id())?;
                 let found = self.run(tool, dir)?;
-                let cpu_seconds = server.group_cpu_seconds()? - before;
+                let cpu_seconds = group_cpu_seconds(server.0.id())? - before;
                 let pair = match found[..] {
                     [median, tail] if is_latency => [median, tail],
                     [rate] | [rate, _] if !is_latency => {
@@ -194,7 +196,7 @@ impl Peer {
                 figures.insert((tool, work.name), pair);
             }
         }
-        server.kill()?;
+        drop(server);
         fs::remove_dir_all(dir)?;
         Ok(figures)
     }
@@ -208,4 +210,21 @@ impl Peer {
         let figures = figures.ok().filter(|figures| !figures.is_empty() && output.status.success());
         figures.ok_or_else(|| format!("{tool}: {printed}{}", String::from_utf8_lossy(&output.stderr)).into())
     }
+}
+
+/// Starts a server in a process group of its own, and waits until it or one of its children listens at `port`.
+fn start_listening(command: &mut Command, port: u16) -> Outcome<Process> {
+    let mut process = Process(command.stdin(Stdio::null()).process_group(0).spawn()?);
+    // A connection attempt would be unreliable: without a listener, a loopback socket may connect to itself. Each line
+    // of these tables has the local address, the remote address and the state; state 0A means listening.
+    let is_listening = |table| {
+        let sockets = fs::read_to_string(table).unwrap_or_default();
+        sockets.lines().any(|socket| socket.contains(&format!(":{port:04X} ")) && socket.contains(":0000 0A "))
+    };
+    let outcome = within(PATIENCE, || match process.0.try_wait() {
+        Ok(None) => ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().any(is_listening).then_some(Ok(())),
+        ended => Some(Err(format!("the server exited before it was ready: {ended:?}"))),
+    });
+    outcome.ok_or("the server was not ready in time")??;
+    Ok(process)
 }

@@ -70,7 +70,8 @@ fn secured(dir: &Path, tls: &str) -> Outcome<Tidelog> {
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(&password)?.write_all(PASSWORD.as_bytes())?;
     let configs = [("tls", tls), ("admin_password_file", &password.display().to_string())];
     Tidelog::start_with(data_dir.clone(), &configs, async |address| {
-        let printed = command()?.args(["cluster", "ca", "--data-dir"]).arg(&data_dir).output()?.stdout;
+        let printed =
+            command()?.args(["cluster", "ca", "--output", "json", "--data-dir"]).arg(&data_dir).output()?.stdout;
         std::fs::write(&ca, serde_json::from_slice::<Value>(&printed)?["pem"].as_str().unwrap_or_default())?;
         let trusted = (tls != "off").then(|| Tls::with_ca_file(&ca)).transpose()?;
         let connect = |credentials| {

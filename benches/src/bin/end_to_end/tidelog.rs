@@ -9,13 +9,14 @@ use std::process;
 use std::time::{Duration, Instant};
 
 use tidelog_benches::Outcome;
-use tidelog_benches::broker_process::BrokerProcess;
+use tidelog_benches::broker_process;
 use tidelog_benches::process_usage::ProcessUsage;
 use tidelog_benches::raw::wait_for_space;
 use tidelog_client::{
     Client, ConsumerBuilder, Delivery, IsolationLevel, NewTopic, Offset, OffsetSpec, Position, Producer,
     ProducerBuilder, Record,
 };
+use tidelog_testkit::{BrokerProcess, PATIENCE};
 use tokio::runtime::Runtime;
 
 /// The broker and its client.
@@ -72,10 +73,10 @@ impl Tidelog {
         configs: &[(&str, &str)],
         connect: impl AsyncFnOnce(&str) -> Outcome<Client>,
     ) -> Outcome<Self> {
-        let broker = BrokerProcess::start(&data_dir, configs)?;
+        let broker = broker_process::start(&data_dir, configs)?;
         // Use Tokio's multi-threaded runtime, as a typical application does.
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-        let client = runtime.block_on(connect(broker.address()))?;
+        let client = runtime.block_on(connect(&broker.address))?;
         Ok(Self { runtime, client, broker, data_dir, topics: Cell::new(0) })
     }
 
@@ -86,13 +87,13 @@ impl Tidelog {
         // Dropping the runtime closes the client's connections. Otherwise the broker would wait for them during its
         // shutdown.
         drop(runtime);
-        broker.stop()?;
+        broker.process.stop(PATIENCE)?;
         Ok(())
     }
 
     /// Returns the address of the broker.
     pub(crate) fn address(&self) -> &str {
-        self.broker.address()
+        &self.broker.address
     }
 
     /// Returns the data directory of the broker.
@@ -166,7 +167,7 @@ impl Tidelog {
 
     fn cpu_since(&self, before: [f64; 2]) -> Outcome<[f64; 2]> {
         let client = ProcessUsage::of(process::id())?.cpu_seconds;
-        Ok([self.broker.usage()?.cpu_seconds - before[0], client - before[1]])
+        Ok([ProcessUsage::of(self.broker.process.0.id())?.cpu_seconds - before[0], client - before[1]])
     }
 
     /// Returns the log end offset of each partition.

@@ -11,10 +11,11 @@ use std::path::Path;
 use std::time::Instant;
 
 use tidelog_benches::Outcome;
-use tidelog_benches::broker_process::{self, BrokerProcess};
+use tidelog_benches::broker_process;
 use tidelog_benches::report::{Bound, Row, Section, Target};
 use tidelog_benches::samples::{COLUMNS, Samples};
 use tidelog_benches::spread::Spread;
+use tidelog_testkit::PATIENCE;
 
 /// Number of producing clients, and of consuming clients.
 const CLIENTS: u32 = 50;
@@ -37,7 +38,7 @@ const IDLE_PERCENT: f64 = 3.0;
 /// Measures a broker's resource use during and after a long load. The load comes from `tidelog bench e2e`, which also
 /// checks that each record arrives once and in order.
 pub(crate) fn under_load(dir: &Path, seconds: u64, is_quick: bool) -> Outcome<Section> {
-    let broker = BrokerProcess::start(dir, &[])?;
+    let broker = broker_process::start(dir, &[])?;
     let (warm_up, half, idle) = if is_quick { (1, 2, 2) } else { (WARM_UP_SECONDS, seconds / 2, IDLE_SECONDS) };
     let bench = format!("bench e2e --topic load --partitions 200 --keep --size 256 --clients {CLIENTS}");
     let load = format!("{bench} --rate 10000 --warm-up {warm_up} --duration {}", 2 * half);
@@ -46,7 +47,7 @@ pub(crate) fn under_load(dir: &Path, seconds: u64, is_quick: bool) -> Outcome<Se
     let waiting = format!("{bench} --rate 1 --warm-up 0 --duration {}", SETTLE_SECONDS + idle);
     let (_, [_, waiting]) = Samples::during(&broker, &waiting, [SETTLE_SECONDS, idle])?;
     let alone = Samples::take(&broker, idle)?;
-    let stopped = broker.stop()?.as_secs_f64();
+    let stopped = broker.process.stop(PATIENCE)?.as_secs_f64();
     println!("{} records, all received once and in order; the broker ended in {stopped:.1} s", report["records"]);
 
     let rows = vec![
@@ -82,18 +83,18 @@ pub(crate) fn under_load(dir: &Path, seconds: u64, is_quick: bool) -> Outcome<Se
 /// Measures how long a broker with many unused partitions takes to start, and what resources it uses while idle.
 pub(crate) fn unused_partitions(dir: &Path, is_quick: bool) -> Outcome<Section> {
     let (partitions, idle) = if is_quick { (50, 2) } else { (1000, IDLE_SECONDS) };
-    let broker = BrokerProcess::start(dir, &[])?;
+    let broker = broker_process::start(dir, &[])?;
     let creating = Instant::now();
-    broker_process::run(broker.address(), &format!("topic create idle --partitions {partitions}"))?;
+    broker_process::run(&broker.address, &format!("topic create idle --partitions {partitions}"))?;
     let created = creating.elapsed().as_secs_f64();
-    broker.stop()?;
+    broker.process.stop(PATIENCE)?;
 
     let starting = Instant::now();
-    let broker = BrokerProcess::start(dir, &[])?;
+    let broker = broker_process::start(dir, &[])?;
     let started = starting.elapsed().as_secs_f64();
     Samples::take(&broker, SETTLE_SECONDS)?;
     let mut row = Samples::take(&broker, idle)?.row(&format!("{partitions} partitions"));
-    let stopped = broker.stop()?.as_secs_f64();
+    let stopped = broker.process.stop(PATIENCE)?.as_secs_f64();
     let targets = vec![
         Target::new("start, s", Bound::Below(10.0), started),
         Target::new("% of a core", Bound::Below(5.0), row.cells[0].median),

@@ -7,12 +7,11 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tidelog_console::views::queues::TopicQueue;
+use tidelog_records::Totals;
+use tidelog_records::input::read_to_string;
 
-use super::BackupError;
-use crate::commands::topic::queues::TopicQueue;
-use crate::error::CommandError;
-use crate::records::text_input::read_to_string;
-use crate::records::totals::Totals;
+use crate::error::{BackupError, CommandError};
 use crate::session::state_file;
 
 pub(super) const FILE: &str = "backup.json";

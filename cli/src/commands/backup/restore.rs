@@ -1,30 +1,17 @@
 //! `tidelog restore`: creates a topic from a backup.
 
-mod renumbered;
-
-use std::fs::File;
-use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{
-    Admin, Client, Compression, ConfigChange, ConsumedRecord, NewTopic, Offset, OffsetCommit, Partitioning, Producer,
-    TopicName,
-};
-use tidelog_proto::batch::{BATCH_HEADER_BYTES, BatchError, BatchHeader, DecodeLimits, RecordBatch};
-use tidelog_proto::ids::PartitionId;
+use tidelog_client::{Admin, Client, Compression, ConfigChange, NewTopic, Offset, OffsetCommit, Partitioning};
+use tidelog_records::Totals;
+use tidelog_records::restore::{Renumbered, Restoring};
 
-use self::renumbered::Renumbered;
-use super::error::BackupError;
-use super::manifest::{BackedUpPartition, Manifest};
-use crate::error::{CommandError, Interrupted};
+use super::manifest::Manifest;
+use crate::error::{BackupError, CommandError, Interrupted};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::records::copy::copy;
-use crate::records::deliveries::Deliveries;
-use crate::records::totals::Totals;
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{Counted, Output, Progress, Table, or_dash, printable};
 
@@ -196,23 +183,20 @@ impl Restore {
         let described = client.admin().describe_topic(&self.topic).await?;
         let builder = client.producer().compression(Compression::Lz4).partitioning(Partitioning::Manual);
         let builder = builder.batch_bytes_max(BATCH_BYTES_MAX);
-        let mut restoring = Restoring {
-            topic: Arc::new(described.name),
-            producer: builder.build().await?,
-            deliveries: Deliveries::new(),
-            totals,
-            progress: Progress::records(manifest.totals.records, options.quiet),
-        };
+        let producer = builder.build().await?;
+        let progress = Progress::records(manifest.totals.records, options.quiet);
+        let mut restoring = Restoring::new(described.name, producer, totals, &progress);
         let mut partitions = Vec::new();
         for (number, partition) in (0..).zip(&manifest.partitions) {
             let committed = manifest.groups.values().filter_map(|offsets| offsets.get(&number).copied());
             let mut renumbered = Renumbered::new(committed);
             for path in partition.files(dir, number) {
-                restoring.file(path, number, partition, &mut renumbered).await?;
+                restoring.file(path, number, partition.start..partition.end, &mut renumbered).await?;
             }
             partitions.push(renumbered);
         }
         restoring.finish().await?;
+        progress.finish();
         if *totals != manifest.totals {
             return Err(BackupError::OtherRecords { dir: dir.to_owned() }.into());
         }
@@ -223,100 +207,4 @@ impl Restore {
         client.admin().alter_topic_configs(&self.topic, changes).await?;
         Ok(partitions)
     }
-}
-
-/// A restore in progress.
-struct Restoring<'a> {
-    topic: Arc<TopicName>,
-    producer: Producer,
-    deliveries: Deliveries<()>,
-    /// Totals of the records that were sent.
-    totals: &'a mut Totals,
-    progress: Progress,
-}
-
-impl Restoring<'_> {
-    /// Reads one backup file, and produces the records whose offsets are in `range`. The file holds whole batches, so
-    /// its last batch may include records beyond the range.
-    async fn file(
-        &mut self,
-        path: PathBuf,
-        number: u32,
-        range: &BackedUpPartition,
-        renumbered: &mut Renumbered,
-    ) -> Result<(), CommandError> {
-        let file = File::open(&path).map_err(CommandError::at(&path))?;
-        let (mut file, mut position) = (BufReader::new(file), 0);
-        let damaged = |position, reason: &dyn std::fmt::Display| BackupError::Damaged {
-            path: path.clone(),
-            position,
-            reason: reason.to_string(),
-        };
-        while let Some(batch) = next_batch(&mut file).map_err(|error| damaged(position, &error))? {
-            let records = batch.records(DecodeLimits::DEFAULT).map_err(|error| damaged(position, &error))?;
-            let timestamp_type = batch.header().attributes().timestamp_type();
-            for record in records {
-                let record = record.map_err(|error| damaged(position, &error))?;
-                if !(range.start..range.end).contains(&record.offset.get()) {
-                    continue;
-                }
-                renumbered.add(record.offset.get());
-                let record = ConsumedRecord {
-                    topic: Arc::clone(&self.topic),
-                    partition: PartitionId::new(number),
-                    offset: record.offset,
-                    leader_epoch: None,
-                    timestamp_ms: record.timestamp,
-                    timestamp_type,
-                    key: record.key,
-                    value: record.value,
-                    headers: record.headers,
-                };
-                self.totals.add(&record);
-                self.send(&record).await?;
-            }
-            position += batch.bytes().len() as u64;
-        }
-        Ok(())
-    }
-
-    async fn send(&mut self, record: &ConsumedRecord) -> Result<(), CommandError> {
-        let delivery = self.producer.send(copy(record, self.topic.as_str(), true)).await?;
-        self.deliveries.push((), delivery).await;
-        self.progress.advance(1);
-        self.failure()
-    }
-
-    /// Waits until the brokers have acknowledged all records.
-    async fn finish(mut self) -> Result<(), CommandError> {
-        drop(self.producer.flush().await);
-        self.deliveries.collect_all().await;
-        self.failure()
-    }
-
-    fn failure(&mut self) -> Result<(), CommandError> {
-        let Some(((), error)) = self.deliveries.take_failure() else { return Ok(()) };
-        Err(BackupError::NotStored { reason: error.to_string() }.into())
-    }
-}
-
-/// The reason why a backup file cannot be read.
-#[derive(Debug, thiserror::Error)]
-enum ReadError {
-    #[error("{0}")]
-    Io(#[from] io::Error),
-    #[error("{0}")]
-    Batch(#[from] BatchError),
-}
-
-/// Reads the next batch, taking its length from the batch header. Returns `None` at the end of the file.
-fn next_batch(file: &mut impl io::BufRead) -> Result<Option<RecordBatch>, ReadError> {
-    if file.fill_buf()?.is_empty() {
-        return Ok(None);
-    }
-    let mut bytes = vec![0; BATCH_HEADER_BYTES];
-    file.read_exact(&mut bytes)?;
-    let batch_bytes = BatchHeader::parse(&bytes)?.total_bytes();
-    file.take(u64::from(batch_bytes) - BATCH_HEADER_BYTES as u64).read_to_end(&mut bytes)?;
-    Ok(Some(RecordBatch::parse(bytes.into()).and_then(RecordBatch::verified)?))
 }

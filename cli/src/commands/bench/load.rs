@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use tidelog_client::{Client, NewTopic, TopicDescription};
+use tidelog_console::views::error::RequestError;
 
 use crate::error::CommandError;
 use crate::flags::values;
@@ -66,8 +67,8 @@ impl BenchTopic {
     pub(super) async fn find(load: &Load) -> Result<Self, CommandError> {
         let client = load.connection.connect().await?;
         let described = client.admin().describe_topic(&load.topic).await.map_err(|error| match error.into() {
-            CommandError::UnknownTopic { topic } => CommandError::NothingToRead { topic },
-            error => error,
+            RequestError::UnknownTopic(topic) => CommandError::NothingToRead { topic },
+            error => error.into(),
         })?;
         Ok(Self { client, described, is_temporary: false })
     }

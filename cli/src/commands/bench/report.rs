@@ -2,10 +2,10 @@
 
 use hdrhistogram::Histogram;
 use serde_json::{Map, Value, json};
+use tidelog_records::bench::{Measured, Second, Totals, millis};
 
-use super::measured::{Measured, Second, Totals, millis};
-use crate::Outcome;
 use crate::error::CommandError;
+use crate::options::Outcome;
 use crate::terminal::output::Output;
 
 /// The percentiles of the latency that are reported.

@@ -9,13 +9,15 @@ use std::sync::Arc;
 use clap::Args;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
+use tidelog_console::Console;
+use tidelog_records::RunError;
 use tidelog_server::Broker;
 use tidelog_server::config::{BrokerConfig, Settings, TlsMode};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::dispatcher::{Dispatch, set_global_default};
 use tracing_subscriber::EnvFilter;
 
-use crate::console::Console;
+use crate::commands::dev::DevCluster;
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::session::{Interrupt, running};
@@ -128,7 +130,7 @@ async fn serve(
 ) -> Result<Outcome, CommandError> {
     let node_id = config.node_id.get();
     // A service manager sends SIGHUP whatever the settings are, so the signal must never end the broker.
-    let mut hangups = signal(SignalKind::hangup()).map_err(CommandError::Runtime)?;
+    let mut hangups = signal(SignalKind::hangup()).map_err(RunError::Runtime)?;
     let reloads = config.tls != TlsMode::Off || config.jwt_keys.is_some();
     let start = Broker::start(&settings);
     let broker = tokio::select! {
@@ -137,7 +139,9 @@ async fn serve(
         broker = start => broker.map_err(|error| CommandError::Broker(Box::new(error)))?,
     };
     let (address, http_address) = (broker.address(), broker.http_address());
-    broker.set_pages(Arc::new(Console::new(&config, address, broker.local_link(), broker.latency_metrics())));
+    let local_cluster = |data_dir: &_| DevCluster::around(data_dir).map(DevCluster::for_console);
+    let console = Console::new(&config, address, broker.local_link(), broker.latency_metrics(), local_cluster);
+    broker.set_pages(Arc::new(console));
     tracing::info!(node_id, %address, %http_address, "broker started");
     let mut output = Output::new(options.output);
     let scheme = if config.tls == TlsMode::Required { "https" } else { "http" };
@@ -192,7 +196,7 @@ impl LogSettings {
         let (variable, text) = set.unwrap_or(("TIDELOG_LOG", DEFAULT_FILTER.to_owned()));
         let is_all = text.contains("openraft") || matches!(text.trim(), "" | "off");
         let all = if is_all { text.clone() } else { format!("{LIBRARY_FILTER},{text}") };
-        let filter = EnvFilter::builder().parse(all).map_err(|_| {
+        let filter = EnvFilter::builder().parse(with_broker_crates(&all)).map_err(|_| {
             let wanted = "filter; info or info,openraft=debug";
             CommandError::Logging { variable, text, wanted }
         })?;
@@ -217,5 +221,28 @@ impl LogSettings {
         };
         // Fails only if a logger is installed already. That logger is kept.
         drop(set_global_default(subscriber));
+    }
+}
+
+/// Extends each directive for `tidelog_server` to the other crates of the broker.
+fn with_broker_crates(filter: &str) -> String {
+    let copies = filter.split(',').filter_map(|directive| directive.strip_prefix("tidelog_server")).map(|rest| {
+        match rest.strip_prefix("::kafka") {
+            Some(rest) => format!(",tidelog_kafka{rest}"),
+            None => format!(",tidelog_broker{rest},tidelog_grpc{rest},tidelog_kafka{rest}"),
+        }
+    });
+    copies.fold(filter.to_owned(), |all, copy| all + &copy)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_filter_for_the_server_covers_all_crates_of_the_broker() {
+        assert_eq!(
+            super::with_broker_crates("warn,tidelog_server=info,tidelog_server::kafka=debug"),
+            "warn,tidelog_server=info,tidelog_server::kafka=debug,tidelog_broker=info,tidelog_grpc=info,\
+             tidelog_kafka=info,tidelog_kafka=debug"
+        );
     }
 }

@@ -6,9 +6,10 @@ use std::collections::btree_map::Entry;
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{Admin, BrokerId};
+use tidelog_console::views::health::is_deleted;
 use tokio::time::{Instant, sleep};
 
-use super::targets::{answers, check_members, describe, is_deleted, named_partition, partitions};
+use super::targets::{answers, check_members, describe, named_partition, partitions};
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, POLL_INTERVAL};

@@ -6,13 +6,12 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{BrokerId, BrokerRemoval};
+use tidelog_console::views::health::{Group, some_of};
 use tokio::time::{Instant, sleep};
 
-use super::error::ClusterError;
 use super::leaders::{Offline, rebalance};
-use super::replication::{Group, some_of};
 use super::targets::{answers, check_members, describe, named_partition, partitions};
-use crate::error::CommandError;
+use crate::error::{ClusterError, CommandError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, POLL_INTERVAL};

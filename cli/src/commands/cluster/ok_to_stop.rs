@@ -6,11 +6,10 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 use tidelog_client::BrokerId;
+use tidelog_console::views::health::{Findings, Group, Replication, some_of, survey};
 use tokio::time::{Instant, sleep};
 
-use super::health::{Findings, survey};
 use super::outage::Reachable;
-use super::replication::{Group, Replication, some_of};
 use super::targets::check_members;
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};

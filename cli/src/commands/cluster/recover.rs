@@ -8,12 +8,12 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 use tidelog_client::{Admin, BrokerId, Offset};
+use tidelog_console::views::health::is_led;
 use tidelog_server::recover_metadata;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::error::ClusterError;
-use super::targets::{describe, is_led, named_partition};
-use crate::error::CommandError;
+use super::targets::{describe, named_partition};
+use crate::error::{ClusterError, CommandError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::session::{ANSWER_TIMEOUT, Connection, POLL_INTERVAL};

@@ -1,6 +1,8 @@
 //! Looks up and validates the partition and the brokers given on the command line.
 
-use tidelog_client::{Admin, AdminError, BrokerId, ErrorCode, IsolationLevel, OffsetSpec, PartitionDescription};
+use tidelog_client::{Admin, AdminError, BrokerId, PartitionDescription};
+use tidelog_console::views::error::RequestError;
+use tidelog_console::views::health::is_deleted;
 use tokio::time::timeout;
 
 use crate::error::{CommandError, UsageError};
@@ -21,7 +23,7 @@ pub(super) async fn describe(admin: &Admin, topic: &str, number: u32) -> Result<
     let partition_count = partitions.len();
     let found = partitions.into_iter().find(|partition| partition.partition.get() == number);
     let topic = topic.to_owned();
-    found.ok_or(CommandError::UnknownPartition { topic, partition: number, partition_count })
+    Ok(found.ok_or(RequestError::UnknownPartition { topic, partition: number, partition_count })?)
 }
 
 /// Checks that all brokers belong to the cluster.
@@ -42,21 +44,9 @@ pub(super) async fn check_members(admin: &Admin, brokers: &[u32]) -> Result<(), 
     }
 }
 
-/// Checks whether a partition has a leader that accepts records: only such a leader returns the log end offset.
-pub(super) async fn is_led(admin: &Admin, topic: &str, number: u32) -> bool {
-    let end = admin.list_offset(topic, number, OffsetSpec::Latest(IsolationLevel::ReadUncommitted));
-    timeout(ANSWER_TIMEOUT, end).await.is_ok_and(|end| end.is_ok())
-}
-
 /// Checks whether a broker answers.
 pub(super) async fn answers(admin: &Admin, broker: BrokerId) -> bool {
     timeout(ANSWER_TIMEOUT, admin.describe_broker(broker)).await.is_ok_and(|status| status.is_ok())
-}
-
-/// Checks whether an error says that a topic does not exist. One that was listed may have been deleted since.
-pub(super) fn is_deleted(error: &AdminError) -> bool {
-    let unknown = [Some(ErrorCode::UnknownTopicOrPartition), Some(ErrorCode::UnknownTopicId)];
-    matches!(error, AdminError::Refused { error, .. } if unknown.contains(&error.code))
 }
 
 /// Lists all partitions, each with the name of its topic.

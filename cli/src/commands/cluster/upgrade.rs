@@ -2,14 +2,11 @@
 
 use serde_json::json;
 use tidelog_client::{AdminError, CallError, ClusterUpgrade};
+use tidelog_console::views::error::UNIMPLEMENTED;
 
-use super::error::ClusterError;
-use crate::error::CommandError;
+use crate::error::{ClusterError, CommandError};
 use crate::options::{Options, Outcome};
 use crate::session::Connection;
-
-/// The gRPC status for a method that the server does not have.
-const UNIMPLEMENTED: i32 = 12;
 
 pub(super) async fn finalize(connection: Connection, options: Options) -> Result<Outcome, CommandError> {
     let upgraded = connection.admin().await?.upgrade_cluster().await;

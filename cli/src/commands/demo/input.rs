@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use tidelog_records::demo::TextFile;
 
 use crate::error::CommandError;
 
@@ -27,20 +28,6 @@ pub(super) struct Input {
     /// The total size of all lines.
     pub(super) bytes: u64,
     pub(super) lines: u64,
-}
-
-pub(super) struct TextFile {
-    /// The path of the file, which is used as the record key for each of its lines.
-    pub(super) key: String,
-    pub(super) text: Bytes,
-}
-
-impl TextFile {
-    /// Returns the non-empty lines, without their line ends. They share the file's buffer.
-    pub(super) fn lines(&self) -> impl Iterator<Item = Bytes> {
-        let lines = self.text.split(|byte| *byte == b'\n');
-        lines.map(|line| self.text.slice_ref(line)).filter(|line| !line.is_empty())
-    }
 }
 
 /// Reads text files below `paths`, in the order of their names, until `bytes_max` is reached.
@@ -103,11 +90,7 @@ impl Input {
     fn add(&mut self, path: &Path, text: Bytes) {
         let is_text = std::str::from_utf8(&text).is_ok() && !text.contains(&0);
         let file = TextFile { key: path.display().to_string(), text };
-        if !is_text || file.lines().any(|line| line.len() > LINE_BYTES_MAX) {
-            return;
-        }
-        let (lines, bytes) = file.lines().fold((0, 0), |(lines, bytes), line| (lines + 1, bytes + line.len() as u64));
-        if lines > 0 {
+        if is_text && let (lines @ 1.., bytes, ..=LINE_BYTES_MAX) = file.line_sizes() {
             self.lines += lines;
             self.bytes += bytes;
             self.files.push(file);

@@ -1,43 +1,24 @@
 //! The steps of the demo.
 
-use std::error::Error;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::stream::SelectAll;
 use serde_json::json;
 use tempfile::TempDir;
-use tidelog_client::{
-    Client, Compression, Delivery, IsolationLevel, NewTopic, Offset, OffsetSpec, Position, ProduceError, Record,
-};
+use tidelog_client::{Client, Compression, IsolationLevel, NewTopic, Offset, OffsetSpec, Position};
+use tidelog_records::demo::{self, Consumed, Ledger, Produced, TOPIC, TourError};
 use tidelog_server::TestCluster;
-use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::input::Input;
-use super::ledger::Ledger;
-use crate::ranges::timestamp::now_ms;
 use crate::terminal::{Output, Progress};
 
-const TOPIC: &str = "demo";
 const PARTITIONS: u32 = 6;
 const BROKERS: u32 = 3;
 
 /// The number of members in the demo's consumer group.
 const MEMBERS: u32 = 2;
-
-/// How long to wait for the next record.
-const RECORD_DEADLINE: Duration = Duration::from_secs(30);
-
-/// Maximum number of `Delivery` futures that may queue up to be awaited. They need their own limit, because the
-/// producer's buffer limit covers only the records.
-const UNAWAITED_MAX: usize = 100_000;
-
-/// Any error of the demo. The demo only prints it.
-type TourError = Box<dyn Error + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
 #[error("the {came} consumed records differ from the {sent} sent ones in number, content or order")]
@@ -83,14 +64,12 @@ async fn show(
     progress: &dyn Fn() -> Progress,
 ) -> Result<(), TourError> {
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS)).await?;
-    let produced = produce(cluster, client, input, &progress()).await?;
-    let victim = produced.killed;
+    let (produced, (victim, led)) = produce(cluster, client, input, &progress()).await?;
     let gap_ms = u64::try_from(produced.gap.as_millis()).unwrap_or(u64::MAX);
     let text = format!(
-        "broker {victim} half way, the leader of {} partitions: new leaders acknowledged records after {gap_ms} ms",
-        produced.killed_leaders,
+        "broker {victim} half way, the leader of {led} partitions: new leaders acknowledged records after {gap_ms} ms"
     );
-    say(output, "killed", json!({ "broker": victim, "led": produced.killed_leaders, "gap_ms": gap_ms }), text)?;
+    say(output, "killed", json!({ "broker": victim, "led": led, "gap_ms": gap_ms }), text)?;
     let seconds = produced.took.as_secs_f64();
     let text = format!(
         "{} records with {} keys in {seconds:.2} s: {}, each synced by a majority",
@@ -176,68 +155,19 @@ fn mb(bytes: u64) -> f64 {
     bytes as f64 / 1e6
 }
 
-struct Produced {
-    ledger: Ledger,
-    took: Duration,
-    /// The broker that was killed, and the number of partitions that it led.
-    killed: u32,
-    killed_leaders: usize,
-    /// The longest time between two acknowledgements.
-    gap: Duration,
-    /// The record timestamps at the points where 25%, 50%, 75% and 100% of the input bytes had been sent.
-    quarters_ms: Vec<i64>,
-}
-
-/// Produces the input. Halfway through, kills the leader of the first partition.
+/// Produces the input. Halfway through, kills the leader of the first partition. Also returns the ID of that broker,
+/// and the number of partitions that it led.
 async fn produce(
     cluster: &mut TestCluster,
     client: &Client,
     input: &Input,
     progress: &Progress,
-) -> Result<Produced, TourError> {
+) -> Result<(Produced, (u32, usize)), TourError> {
     let producer = client.producer().compression(Compression::Lz4).build().await?;
-    let mut ledger = Ledger::default();
-    let (sent, deliveries) = mpsc::channel(UNAWAITED_MAX);
-    let acks = tokio::spawn(await_acks(deliveries));
-    let started = Instant::now();
-    let (mut sent_bytes, mut killed) = (0, None);
-    let mut quarters_ms = Vec::new();
-    for file in &input.files {
-        let key = Bytes::from(file.key.clone());
-        for line in file.lines() {
-            ledger.note(&key, &line);
-            progress.advance(line.len() as u64);
-            sent_bytes += line.len() as u64;
-            let now = now_ms();
-            while quarters_ms.len() < 4 && sent_bytes * 4 >= input.bytes * (quarters_ms.len() as u64 + 1) {
-                quarters_ms.push(now);
-            }
-            let record = Record::to(TOPIC).key(key.clone()).value(line).timestamp(now);
-            let delivery = producer.send(record).await?;
-            // Sending fails only if `await_acks` has stopped at a failed record. That record's error is returned below.
-            drop(sent.send(delivery).await);
-            if killed.is_none() && sent_bytes * 2 >= input.bytes {
-                killed = Some(kill_a_leader(cluster, client).await?);
-            }
-        }
-    }
-    producer.close().await?;
-    drop(sent);
-    let gap = acks.await??;
-    let (killed, killed_leaders) =
-        if let Some(killed) = killed { killed } else { kill_a_leader(cluster, client).await? };
-    Ok(Produced { ledger, took: started.elapsed(), killed, killed_leaders, gap, quarters_ms })
-}
-
-/// Waits for the acknowledgements of all records in send order. Returns the longest gap between two acknowledgements.
-async fn await_acks(mut deliveries: mpsc::Receiver<Delivery>) -> Result<Duration, ProduceError> {
-    let (mut last, mut gap) = (None, Duration::ZERO);
-    while let Some(delivery) = deliveries.recv().await {
-        delivery.await?;
-        let now = Instant::now();
-        gap = gap.max(last.replace(now).map_or(Duration::ZERO, |last| now - last));
-    }
-    Ok(gap)
+    let mut killed = (0, 0);
+    let halfway = Box::pin(async { kill_a_leader(cluster, client).await.map(|victim| killed = victim) });
+    let produced = demo::produce(producer, &input.files, input.bytes, progress, halfway).await?;
+    Ok((produced, killed))
 }
 
 /// Kills the leader of the first partition. Returns its ID, and the number of partitions that it led.
@@ -266,13 +196,6 @@ async fn catch_up(cluster: &TestCluster, broker: u32) -> Result<(), TourError> {
     }
 }
 
-struct Consumed {
-    ledger: Ledger,
-    /// The records in a time range from the middle of the run. A replay of that range must match them.
-    middle: Ledger,
-    took: Duration,
-}
-
 /// Reads the topic with several members of one consumer group. Stops once as many records have arrived as were sent.
 async fn consume(
     client: &Client,
@@ -287,31 +210,12 @@ async fn consume(
     if stored != records {
         return Err(Differs { sent: records, came: stored }.into());
     }
-    let mut members = SelectAll::new();
+    let mut members = Vec::new();
     for _ in 0..MEMBERS {
         let member = client.consumer().group(TOPIC).subscribe([TOPIC]).start(Position::Start);
         members.push(member.build().await?);
     }
-    let (mut ledger, mut middle) = (Ledger::default(), Ledger::default());
-    // Measure from the first record, since joining the group takes longer than reading.
-    let mut started = None;
-    for _ in 0..records {
-        // On a timeout just stop: the later comparison with the sent records reports what is missing.
-        let Ok(Some(record)) = timeout(RECORD_DEADLINE, members.next()).await else { break };
-        let record = record?;
-        started.get_or_insert_with(Instant::now);
-        let (key, value) = (record.key.unwrap_or_default(), record.value.unwrap_or_default());
-        progress.advance(value.len() as u64);
-        ledger.note(&key, &value);
-        if middle_ms.contains(&record.timestamp_ms) {
-            middle.note(&key, &value);
-        }
-    }
-    let took = started.map_or(Duration::ZERO, |started| started.elapsed());
-    for member in members {
-        member.close().await?;
-    }
-    Ok(Consumed { ledger, middle, took })
+    demo::consume(members, records, middle_ms, progress).await
 }
 
 /// Reads the records of a time range again.
@@ -323,16 +227,7 @@ async fn replay(client: &Client, times_ms: Range<i64>) -> Result<Ledger, TourErr
         let end = end_of(client, partition).await?;
         builder = builder.assign_until(TOPIC, partition, Position::Timestamp(times_ms.start), end);
     }
-    let mut consumer = builder.build().await?;
-    let mut ledger = Ledger::default();
-    while let Some(record) = consumer.next().await {
-        let record = record?;
-        if times_ms.contains(&record.timestamp_ms) {
-            ledger.note(&record.key.unwrap_or_default(), &record.value.unwrap_or_default());
-        }
-    }
-    consumer.close().await?;
-    Ok(ledger)
+    demo::replay(builder.build().await?, times_ms).await
 }
 
 async fn end_of(client: &Client, partition: u32) -> Result<Offset, TourError> {

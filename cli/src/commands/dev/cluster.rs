@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tidelog_client::{BrokerId, BrokerStatus, Client};
+use tidelog_console::{Fault, LocalBroker, LocalCluster, ProcessState};
+use tidelog_records::RunError;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::majority;
-use super::process::{self, ProcessState, ServerProcess, log_path};
-use super::state::{DevNode, DevState};
 use crate::error::{CommandError, DevError};
+use crate::session::dev_cluster::process::{self, ServerProcess, log_path};
+use crate::session::dev_cluster::{DevNode, DevState};
 use crate::session::state_file;
 
 /// How long brokers may take to start.
@@ -53,6 +55,25 @@ impl DevCluster {
         let state = DevState::load_from(data_dir.parent()?).ok()??;
         let is_known = state.nodes.iter().any(|node| process::data_dir(&state.data_dir, node.id) == data_dir);
         is_known.then_some(Self { state })
+    }
+
+    /// Describes the cluster for the console, which can then inject a fault.
+    pub(crate) fn for_console(mut self) -> LocalCluster {
+        let broker =
+            |node: &DevNode| LocalBroker { id: node.id, http_address: node.http_address, process: self.state_of(node) };
+        let (brokers, cuts) = (self.state.nodes.iter().map(broker).collect(), self.state.cuts.clone());
+        let inject = move |fault| async move {
+            let done = match fault {
+                Fault::Kill(id) => self.kill(id).await,
+                Fault::Pause(id) => self.pause(id).await,
+                Fault::Resume(id) => self.resume(id).await,
+                Fault::Restart(id) => self.restart(id).await,
+                Fault::Cut(one, other) => self.cut(one, other, false).await,
+                Fault::Heal => self.heal().await,
+            };
+            done.map_err(|error| error.to_string())
+        };
+        LocalCluster { brokers, cuts, inject: Box::new(|fault| Box::pin(inject(fault))) }
     }
 
     /// Opens the cluster in `data_dir`, or creates one there. `nodes` is the requested number of brokers.
@@ -136,7 +157,7 @@ impl DevCluster {
             if connected.connect().await.is_ok() {
                 return Ok(());
             }
-            if child.try_wait().map_err(CommandError::Runtime)?.is_some() || Instant::now() >= deadline {
+            if child.try_wait().map_err(RunError::Runtime)?.is_some() || Instant::now() >= deadline {
                 return Err(DevError::NotUp { id, log: log_path(&self.state.data_dir, id) }.into());
             }
             sleep(POLL_INTERVAL).await;

@@ -1,6 +1,6 @@
 //! Detects a lost quorum of the local cluster.
 
-use super::state::DevState;
+use crate::session::dev_cluster::DevState;
 use crate::terminal::listed;
 
 /// If no broker can reach a majority of the brokers, returns a warning that says how to fix this.
@@ -33,7 +33,7 @@ mod tests {
     use std::path::PathBuf;
 
     use super::*;
-    use crate::commands::dev::state::DevNode;
+    use crate::session::dev_cluster::DevNode;
 
     fn cluster(brokers: u32, cuts: &[(u32, u32)]) -> DevState {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));

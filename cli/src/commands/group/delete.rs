@@ -5,8 +5,8 @@ use serde_json::json;
 
 use super::list::unless_queue;
 use crate::error::CommandError;
-use crate::session::Connection;
-use crate::terminal::{Confirmation, Output};
+use crate::session::{Confirmation, Connection};
+use crate::terminal::Output;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Delete {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 use tidelog_client::{Assignor, GroupDescription, GroupPartition, OffsetCheck};
+use tidelog_console::views::groups::{Behind, look_up_all};
 
-pub(crate) use super::behind::{Behind, look_up_all};
 use super::list::unless_queue;
 use crate::error::CommandError;
 use crate::session::Connection;

@@ -1,20 +1,17 @@
 //! `tidelog group seek`.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{
-    Admin, AdminError, CheckedOffset, ErrorCode, GroupDescription, IsolationLevel, Offset, OffsetCommit,
-};
+use tidelog_client::{Admin, AdminError, CheckedOffset, ErrorCode};
+use tidelog_console::views::groups::{Offsets, commits, existing, offsets_of, places};
+use tidelog_console::views::offsets::Place;
 
 use super::offsets_file::{self, SavedOffsets};
 use crate::error::CommandError;
 use crate::flags::values;
-use crate::ranges::offsets::Place;
-use crate::ranges::read_range::offset_at;
 use crate::session::Connection;
 use crate::terminal::{Counted, Output, Table, listed, note, or_dash};
 
@@ -53,9 +50,6 @@ fn trimmed(text: &str) -> Result<String, Infallible> {
     Ok(text.trim().to_owned())
 }
 
-/// Offsets by topic and partition.
-pub(crate) type Offsets = BTreeMap<(String, u32), Offset>;
-
 impl Seek {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let admin = self.connection.admin().await?;
@@ -93,7 +87,7 @@ impl Seek {
         let is_meant = |(topic, _): &(String, u32)| self.topics.is_empty() || self.topics.contains(topic);
         let of = |offsets| SavedOffsets { offsets, ..SavedOffsets::default() };
         let mut targets = match (&self.to, &self.to_group, &self.from_file) {
-            (Some(place), ..) => return places(admin, before, &self.topics, *place).await.map(of),
+            (Some(place), ..) => return Ok(of(places(admin, before, &self.topics, *place).await?)),
             (_, Some(other), _) => of(offsets_of(admin.describe_group(other).await?)),
             (_, _, Some(path)) => offsets_file::read(path)?,
             // Not reached: clap requires one of the three flags.
@@ -145,74 +139,4 @@ async fn skip_deleted(admin: &Admin, targets: &mut SavedOffsets) -> Result<(), C
         }
     }
     Ok(())
-}
-
-/// Resolves a target position to an offset in each partition of `topics`. If `topics` is empty, uses the partitions for
-/// which the group has a committed offset.
-pub(crate) async fn places(
-    admin: &Admin,
-    before: &Offsets,
-    topics: &[String],
-    place: Place,
-) -> Result<Offsets, CommandError> {
-    let mut partitions: Vec<(String, u32)> = before.keys().cloned().collect();
-    if !topics.is_empty() {
-        partitions.clear();
-        for topic in topics {
-            let described = admin.describe_topic(topic).await?;
-            partitions.extend(described.partitions.iter().map(|it| (topic.clone(), it.partition.get())));
-        }
-    }
-    let mut targets = Offsets::new();
-    for partition in partitions {
-        let place = match (place, before.get(&partition)) {
-            (Place::AfterStart(count), Some(at)) => Place::Offset(at.get().saturating_add(count)),
-            (Place::BeforeEnd(count), Some(at)) => Place::Offset(at.get().saturating_sub(count)),
-            // +N and -N are relative to the committed offset, so skip a partition that has none.
-            (Place::AfterStart(_) | Place::BeforeEnd(_), None) => continue,
-            (place, _) => place,
-        };
-        let at = |place| offset_at(admin, (&partition.0, partition.1), place, IsolationLevel::ReadUncommitted);
-        let (start, end) = (at(Place::Start).await?, at(Place::End).await?);
-        let offset = at(place).await?.clamp(start, end);
-        targets.insert(partition, offset);
-    }
-    Ok(targets)
-}
-
-/// Commits offsets for a group, after the same checks as `group seek`.
-pub(crate) async fn set(admin: &Admin, group: &str, offsets: &Offsets) -> Result<(), AdminError> {
-    admin.commit_group_offsets(group, &commits(offsets)).await
-}
-
-fn commits(offsets: &Offsets) -> Vec<OffsetCommit> {
-    let commit = |((topic, partition), offset): (&(String, u32), &Offset)| OffsetCommit {
-        topic: topic.clone(),
-        partition: *partition,
-        offset: *offset,
-        metadata: String::new(),
-    };
-    offsets.iter().map(commit).collect()
-}
-
-/// Returns the committed offsets of a group; none if it does not exist.
-pub(crate) async fn committed(admin: &Admin, group: &str) -> Result<Offsets, CommandError> {
-    Ok(existing(admin, group).await?.map(offsets_of).unwrap_or_default())
-}
-
-/// Describes a group; `None` if it does not exist.
-async fn existing(admin: &Admin, group: &str) -> Result<Option<GroupDescription>, CommandError> {
-    match admin.describe_group(group).await {
-        Ok(group) => Ok(Some(group)),
-        Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::GroupIdNotFound) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
-}
-
-fn offsets_of(group: GroupDescription) -> Offsets {
-    let offset = |partition: tidelog_client::GroupPartition| {
-        let topic = partition.topic?.to_string();
-        Some(((topic, partition.partition.get()), partition.committed?.offset))
-    };
-    group.partitions.into_iter().filter_map(offset).collect()
 }

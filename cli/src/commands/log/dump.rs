@@ -9,7 +9,7 @@ use tidelog_log::environment::Environment;
 use tidelog_log::inspect::{self, Checkpoint, Finding, IndexDump, IndexItem, SegmentDump, SegmentItem, Severity};
 
 use super::finding::write_finding;
-use super::frame::{FrameLine, write_records};
+use super::frame::FrameLine;
 use super::index::{IndexHeaderText, entries_heading, entry_object, entry_text, index_object};
 use super::log_dirs::absolute;
 use crate::error::CommandError;
@@ -78,7 +78,7 @@ impl Dumping {
                     let line = FrameLine { position_bytes, frame: &frame };
                     self.output.line(&line, || line.object())?;
                     if let Some(batch) = frame.batch().filter(|_| with_records)
-                        && let Some(error) = write_records(&mut self.output, &batch)?
+                        && let Some(error) = self.output.records(&batch)?
                     {
                         self.finding(&line.unreadable_records(file, error))?;
                     }

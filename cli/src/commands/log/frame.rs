@@ -1,18 +1,16 @@
-//! Prints frames and records.
+//! Prints frames.
 
 use std::fmt;
 use std::path::Path;
 
 use serde_json::{Value, json};
 use tidelog_log::inspect::{Finding, Reason};
-use tidelog_proto::batch::{BatchError, BatchHeader, DecodeLimits, Record, RecordBatch, TimestampType};
+use tidelog_proto::batch::{BatchError, BatchHeader, TimestampType};
 use tidelog_proto::frame::{Frame, FrameType};
 use tidelog_proto::ids::{LeaderEpoch, Offset, RaftIndex, Sequence};
+use tidelog_proto::text::Timestamp;
 
-use crate::error::CommandError;
-use crate::ranges::timestamp::Timestamp;
-use crate::records::output_format::put_content;
-use crate::terminal::{Counted, Output, Quoted, or_dash};
+use crate::terminal::{Counted, or_dash};
 
 /// A frame and its position.
 pub(super) struct FrameLine<'a> {
@@ -143,41 +141,4 @@ fn batch_object(batch: BatchHeader<'_>) -> Value {
         "is_control": batch.is_control(),
         "has_delete_horizon": batch.has_delete_horizon(),
     })
-}
-
-/// Prints the records of a batch. If they cannot all be decoded, returns the first decoding error.
-pub(super) fn write_records(output: &mut Output, batch: &RecordBatch) -> Result<Option<BatchError>, CommandError> {
-    let records = match batch.records(DecodeLimits::default()) {
-        Ok(records) => records,
-        Err(error) => return Ok(Some(error)),
-    };
-    for record in records {
-        match record {
-            Ok(record) if !output.is_closed() => {
-                output.line(RecordLine(&record), || record_object(&record))?;
-            }
-            Ok(_) => break,
-            Err(error) => return Ok(Some(error)),
-        }
-    }
-    Ok(None)
-}
-
-struct RecordLine<'a>(&'a Record);
-
-impl fmt::Display for RecordLine<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Record { offset, timestamp, key, value, headers } = self.0;
-        let (key, value) = (Quoted(key.as_deref()), Quoted(value.as_deref()));
-        write!(f, "{:>26}  {}  key {key}  value {value}", format!("offset {offset}"), Timestamp(*timestamp))?;
-        headers.iter().try_for_each(|header| {
-            write!(f, "  header {}={}", Quoted(Some(header.key.as_bytes())), Quoted(header.value))
-        })
-    }
-}
-
-fn record_object(record: &Record) -> Value {
-    let mut object = json!({ "type": "record", "offset": record.offset.get(), "timestamp": record.timestamp });
-    put_content(&mut object, record.key.as_deref(), record.value.as_deref(), &record.headers);
-    object
 }

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use tidelog_log::inspect::{IndexDump, IndexFileEntry, IndexKind, OffsetEntry, TimeEntry};
+use tidelog_proto::text::Timestamp;
 
-use crate::ranges::timestamp::Timestamp;
 use crate::terminal::Counted;
 
 /// The header of an index, as text.

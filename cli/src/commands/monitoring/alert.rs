@@ -3,10 +3,11 @@
 use clap::Subcommand;
 use serde_json::json;
 use tidelog_client::{Admin, AdminError, Alert};
+use tidelog_console::views::brokers::is_queue_rule;
+use tidelog_proto::text::Timestamp;
 
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
-use crate::ranges::timestamp::Timestamp;
 use crate::session::{ANSWER_TIMEOUT, Brokers, Connection, running};
 use crate::terminal::{Table, or_dash};
 
@@ -29,11 +30,6 @@ impl AlertCommand {
             options.print(|output| if table.is_empty() { output.heading("no alerts") } else { table.write(output) })
         })
     }
-}
-
-/// Checks whether an alert rule is about queues. If so, the `group_id` of its alerts is a queue name.
-pub(crate) fn is_queue_rule(rule: &str) -> bool {
-    rule.starts_with("queue-")
 }
 
 /// Lists the alerts of all brokers, with a note for each broker whose list is incomplete.

@@ -2,7 +2,6 @@
 
 mod exec;
 mod guard;
-mod intake;
 mod process;
 mod session;
 
@@ -10,24 +9,18 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{NonEmptyStringValueParser, RangedU64ValueParser};
-use futures_util::FutureExt as _;
-use tidelog_client::Job;
+use tidelog_console::views::queues::config;
+use tidelog_records::format::{FormatParts, OutputRecord};
+use tidelog_records::output::RecordOutput;
+use tidelog_records::queue::{Intake, WRITTEN_TOGETHER};
 
 use self::exec::Exec;
 use self::guard::Guard;
-use self::intake::Intake;
-use super::policy::config;
 use crate::error::{CommandError, QueueCommandError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::records::format_parts::FormatParts;
-use crate::records::output::{RecordOutput, closed, output_record};
-use crate::records::output_format::OutputRecord;
 use crate::session::{Connection, Interrupt, running};
-use crate::terminal::{Output, OutputFormat, note};
-
-/// The maximum number of records that are printed before standard output is flushed.
-const WRITTEN_TOGETHER: usize = 1_000;
+use crate::terminal::{Output, OutputFormat, note, output_record};
 
 /// Consume records of a queue: write them to standard output, or run a command for each.
 ///
@@ -129,11 +122,8 @@ impl Consume {
             };
             exec.run(intake, self.jobs, &mut Output::new(output)).await
         } else {
-            let ended = tokio::select! {
-                ended = write(&mut intake, RecordOutput::new(format)) => ended,
-                () = closed() => Ok(()),
-            };
-            ended.and(intake.close().await)
+            let ended = intake.write_all(RecordOutput::new(format)).await;
+            Ok(ended.and(intake.close().await)?)
         }
     }
 
@@ -148,28 +138,5 @@ impl Consume {
         };
         let count = self.count.and_then(|count| usize::try_from(count).ok()).unwrap_or(usize::MAX);
         self.prefetch.unwrap_or(default).max(self.jobs).min(count).max(1)
-    }
-}
-
-/// Writes records, and accepts them once they are written.
-async fn write(intake: &mut Intake, mut output: RecordOutput) -> Result<(), CommandError> {
-    let mut written = Vec::new();
-    loop {
-        let ready = intake.next(false).now_or_never();
-        // Flush and accept the printed records if no further record is ready, or if enough have accumulated.
-        if !matches!(ready, Some(Ok(Some(_)))) || written.len() >= WRITTEN_TOGETHER {
-            output.flush()?;
-            if output.is_closed() {
-                return Ok(());
-            }
-            written.drain(..).for_each(Job::accept_nowait);
-        }
-        let next = match ready {
-            Some(next) => next,
-            None => intake.next(true).await,
-        };
-        let Some(job) = next? else { return Ok(()) };
-        output.write(job.record())?;
-        written.push(job);
     }
 }

@@ -3,14 +3,12 @@
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{OpenedQueue, QueueStart};
-use tidelog_proto::text::parse_time;
+use tidelog_console::views::queues::{filter_of, start};
 
-use super::policy::{Policy, filter_of};
+use super::policy::Policy;
 use crate::error::CommandError;
-use crate::ranges::offsets::Place;
-use crate::ranges::timestamp::{LocalTimestamp, clock};
 use crate::session::Connection;
-use crate::terminal::{Counted, Output, note, printable};
+use crate::terminal::{Counted, LocalTimestamp, Output, note, printable};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Create {
@@ -63,19 +61,6 @@ impl Create {
                 "skipped": opened.skipped,
             })
         })
-    }
-}
-
-/// Parses the position at which a new queue starts reading its topic.
-pub(crate) fn start(text: &str) -> Result<QueueStart, String> {
-    let allowed = || format!("{text:?} is not a start; allowed are earliest, latest and @TIME, such as @-1h");
-    match text.parse() {
-        Ok(Place::Start) => Ok(QueueStart::Earliest),
-        Ok(Place::End) => Ok(QueueStart::Latest),
-        Ok(Place::Time(time)) => Ok(QueueStart::Timestamp(time.ms)),
-        Ok(_) => Err(allowed()),
-        Err(error) if text.starts_with('@') => Err(error.to_string()),
-        Err(_) => parse_time(text, &clock()).map(|time| QueueStart::Timestamp(time.ms)).map_err(|_| allowed()),
     }
 }
 

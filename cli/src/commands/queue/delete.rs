@@ -4,8 +4,8 @@ use clap::Args;
 use serde_json::json;
 
 use crate::error::CommandError;
-use crate::session::Connection;
-use crate::terminal::{Confirmation, Output};
+use crate::session::{Confirmation, Connection};
+use crate::terminal::Output;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Delete {

@@ -3,13 +3,12 @@
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{QueueError, QueueListing, QueueMember, QueuePartition};
+use tidelog_console::views::queues::{LOOKUP_TIMEOUT, Queues, Summary, config, config_text, ready};
+use tidelog_proto::text::Timestamp;
 use tokio::time::Instant;
 
-use super::list;
-use super::policy::{config, config_text};
-use super::summary::{LOOKUP_TIMEOUT, Queues, Summary, note_unknown_counts, ready};
+use super::list::{self, note_unknown_counts};
 use crate::error::CommandError;
-use crate::ranges::timestamp::Timestamp;
 use crate::session::Connection;
 use crate::terminal::{Counted, Output, Table, listed, or_dash, printable, rounded_duration};
 

@@ -1,9 +1,9 @@
 //! `tidelog queue dlq`: the dead letters of a queue.
 
 mod change;
-pub(crate) mod edit;
+mod edit;
 mod letter_id;
-pub(crate) mod show;
+mod show;
 
 use clap::{Args, Subcommand};
 use tidelog_client::{DeadLetters, Filter, RecordSelection};

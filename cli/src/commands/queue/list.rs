@@ -2,11 +2,11 @@
 
 use clap::Args;
 use serde_json::{Value, json};
+use tidelog_console::views::queues::{LOOKUP_TIMEOUT, Queues, Summary, ready, waiting};
 
-use super::summary::{LOOKUP_TIMEOUT, Queues, Summary, note_unknown_counts, ready, waiting};
 use crate::error::CommandError;
 use crate::session::Connection;
-use crate::terminal::{Output, Table, or_dash, rounded_duration};
+use crate::terminal::{Output, Table, note, or_dash, rounded_duration};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct List {
@@ -67,4 +67,9 @@ pub(super) fn object(queue: &Summary) -> Value {
         "dead_letter_count": queue.dead_letters,
         "oldest_age_ms": queue.oldest_age_ms(),
     })
+}
+
+/// Explains the dashes that stand for unknown counts.
+pub(crate) fn note_unknown_counts() {
+    note("some counts are unknown; to find missing brokers, run: tidelog cluster health");
 }

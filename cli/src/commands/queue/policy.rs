@@ -4,17 +4,14 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{Name, QueueBuilder, QueueListing};
-use tidelog_proto::text::annotated_ms;
+use tidelog_client::{Name, QueueBuilder};
+use tidelog_console::views::queues::{NONE, config, config_text, with_config};
 
 use crate::commands::topic::configs::key_value;
 use crate::error::{CommandError, UsageError};
 use crate::flags::values;
 use crate::session::Connection;
 use crate::terminal::{Output, printable};
-
-/// Passing this word to a flag removes the limit or filter that the flag sets.
-const NONE: &str = "none";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(super) struct Policy {
@@ -164,26 +161,6 @@ impl Pause {
         };
         output.line(text, || json!({ "type": "queue", "queue": name, "paused": is_paused }))
     }
-}
-
-/// Sets a config, or resets it if the value is empty.
-pub(crate) fn with_config(queue: QueueBuilder, key: &str, value: &str) -> QueueBuilder {
-    if value.is_empty() { queue.default_config(key) } else { queue.config(key, value) }
-}
-
-/// Returns the value of a config; empty if the broker does not know the key.
-pub(crate) fn config<'a>(queue: &'a QueueListing, key: &str) -> &'a str {
-    queue.config(key).unwrap_or_default()
-}
-
-/// Returns the filter of a queue, if it has one.
-pub(crate) fn filter_of(queue: &QueueListing) -> Option<&str> {
-    Some(config(queue, "filter")).filter(|filter| !["", NONE].contains(filter))
-}
-
-/// Formats a config value for display. A number of milliseconds is followed by the same duration in readable units.
-pub(crate) fn config_text(key: &str, value: &str) -> String {
-    value.parse().ok().filter(|_| key.ends_with("_ms")).map_or_else(|| value.to_owned(), annotated_ms)
 }
 
 fn backoff(text: &str) -> Result<(Duration, Duration), String> {

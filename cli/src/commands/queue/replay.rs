@@ -1,17 +1,15 @@
 //! `tidelog queue replay`, and the rate and count limits for commands that change many records.
 
-use std::time::Duration;
-
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{ChangeSummary, Pace, QueueError, RecordSelection, RecordState};
-use tokio::time::{Instant, sleep};
+use tidelog_client::{ChangeSummary, Pace, RecordState};
+use tidelog_console::views::offsets::{OffsetRange, Place};
+use tidelog_console::views::queues::change_each;
 
 use super::listing::Listing;
 use super::records::{self, Scope};
 use crate::error::{CommandError, UsageError};
 use crate::flags::values;
-use crate::ranges::offsets::{OffsetRange, Place};
 use crate::session::Connection;
 use crate::terminal::{Counted, Output};
 
@@ -95,46 +93,5 @@ impl Replay {
                 "dry_run": pace.dry_run,
             })
         })
-    }
-}
-
-/// Applies a change to each selection of records in turn. The rate limit and the count limit are shared by all
-/// selections.
-pub(crate) async fn change_each<F: Future<Output = Result<ChangeSummary, QueueError>>>(
-    selections: &[RecordSelection],
-    pace: Pace,
-    change: impl Fn(RecordSelection, Pace) -> F,
-) -> Result<ChangeSummary, QueueError> {
-    let (started, mut total) = (Instant::now(), ChangeSummary { selected: 0, changed: 0, copied: 0 });
-    for selection in selections {
-        let limit = pace.limit.map(|limit| limit.saturating_sub(total.selected));
-        if limit == Some(0) {
-            break;
-        }
-        if let Some(rate) = pace.rate.filter(|_| !pace.dry_run) {
-            let due = Duration::try_from_secs_f64(total.selected as f64 / rate).unwrap_or_default();
-            sleep(due.saturating_sub(started.elapsed())).await;
-        }
-        let part = change(selection.clone(), Pace { limit, ..pace }).await?;
-        total.selected += part.selected;
-        total.changed += part.changed;
-        total.copied += part.copied;
-    }
-    Ok(total)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn the_rate_and_the_limit_hold_across_partitions() {
-        let (started, pace) = (Instant::now(), Pace { rate: Some(2.0), dry_run: false, limit: Some(5) });
-        let change = |_, pace: Pace| async move {
-            let selected = pace.limit.unwrap().min(2);
-            Ok(ChangeSummary { selected, changed: selected, copied: 0 })
-        };
-        let total = change_each(&vec![RecordSelection::default(); 9], pace, change).await.unwrap();
-        assert_eq!((total.changed, started.elapsed().as_secs()), (5, 2));
     }
 }

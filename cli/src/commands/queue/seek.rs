@@ -2,15 +2,14 @@
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{Admin, Offset, Queue, QueuePartition};
+use tidelog_console::views::offsets::Place;
+use tidelog_console::views::partitions::chosen;
+use tidelog_console::views::queues::{Move, plan};
 
-use super::summary::unsettled;
-use crate::commands::group::seek::{Offsets, places};
-use crate::error::{CommandError, QueueCommandError};
-use crate::ranges::offsets::Place;
-use crate::ranges::read_range::{PartitionSpan, chosen, numbers};
-use crate::session::Connection;
-use crate::terminal::{Confirmation, Output, Table};
+use crate::error::CommandError;
+use crate::ranges::{PartitionSpan, numbers};
+use crate::session::{Confirmation, Connection};
+use crate::terminal::{Output, Table};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Seek {
@@ -30,19 +29,6 @@ pub(crate) struct Seek {
     confirmation: Confirmation,
     #[command(flatten)]
     connection: Connection,
-}
-
-/// The effect of a seek in one partition.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Move {
-    pub(crate) partition: u32,
-    /// The queue's position before the seek: the offset of its first unsettled record.
-    pub(crate) from: u64,
-    pub(crate) to: u64,
-    pub(crate) unsettled_before: u64,
-    /// The size of the backlog after the seek. It is computed from offsets, so it includes records that the queue's
-    /// filter will skip.
-    pub(crate) unsettled_after: u64,
 }
 
 impl Seek {
@@ -79,32 +65,4 @@ impl Seek {
         table.write(output)?;
         if self.dry_run { output.heading("nothing was set: this was a dry run") } else { Ok(()) }
     }
-}
-
-/// Computes the effect that a seek to `to` would have on the chosen partitions. Fails if one of them has no leader.
-pub(crate) async fn plan(
-    admin: &Admin,
-    queue: &Queue,
-    to: Place,
-    is_chosen: impl Fn(u32) -> bool,
-) -> Result<Vec<Move>, CommandError> {
-    let described = queue.describe().await?;
-    if let Some(partition) = queue.missing_partitions(&described)?.into_iter().find(|partition| is_chosen(*partition)) {
-        return Err(QueueCommandError::NoLeader { partition }.into());
-    }
-    let partitions: Vec<_> = described.partitions.into_iter().filter(|it| is_chosen(it.partition)).collect();
-    let key = |partition: &QueuePartition| (queue.topic().to_owned(), partition.partition);
-    let before: Offsets = partitions.iter().map(|it| (key(it), Offset::new(it.first_unsettled_offset))).collect();
-    let targets = places(admin, &before, &[], to).await?;
-    let planned = |partition: &QueuePartition| {
-        let to = targets.get(&key(partition))?.get();
-        Some(Move {
-            partition: partition.partition,
-            from: partition.first_unsettled_offset,
-            to,
-            unsettled_before: unsettled(partition),
-            unsettled_after: partition.end_offset.saturating_sub(to),
-        })
-    };
-    Ok(partitions.iter().filter_map(planned).collect())
 }

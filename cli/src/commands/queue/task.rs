@@ -6,10 +6,10 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 use tidelog_client::{ConsumedRecord, RecordState, RecordStatus, Task, TaskId, TaskStatus};
+use tidelog_proto::text::Timestamp;
 
 use crate::error::{CommandError, QueueCommandError};
 use crate::flags::values;
-use crate::ranges::timestamp::Timestamp;
 use crate::session::Connection;
 use crate::terminal::{Counted, Output, Quoted, note, printable, put_bytes, rounded_duration};
 

@@ -7,6 +7,8 @@ use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use serde_json::json;
 use tidelog_client::{AccessMode, BrokerId, UnauthorizedCaller};
+use tidelog_proto::text::Timestamp;
+use tidelog_records::RunError;
 use tidelog_server::access::ClusterSecret;
 use tidelog_server::tls::authority_pem;
 
@@ -14,7 +16,6 @@ use super::token::hand_over;
 use crate::error::{CommandError, SecurityError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::ranges::timestamp::Timestamp;
 use crate::session::{Connection, running, state_file};
 use crate::terminal::{Table, note, or_dash};
 
@@ -172,7 +173,7 @@ async fn logins(connection: &Connection, options: Options) -> Result<Outcome, Co
     let brokers = admin.describe_cluster().await?.brokers;
     let answers = join_all(brokers.iter().map(|broker| admin.describe_access(broker.id))).await;
     let settings =
-        answers.iter().find(|answer| answer.is_ok()).or(answers.first()).cloned().ok_or(CommandError::Broken)??;
+        answers.iter().find(|answer| answer.is_ok()).or(answers.first()).cloned().ok_or(RunError::Broken)??;
     let mut table = Table::new(&["BROKER", "ADDRESS", "USER", "LACKS", "CALLS", "LAST"]);
     for (broker, answer) in brokers.iter().zip(answers) {
         let callers = answer.inspect_err(|error| note(format!("the clients of {error}"))).map(|access| access.callers);

@@ -5,11 +5,12 @@ use std::io::{self, IsTerminal as _};
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{Caller, Credentials, Name};
+use tidelog_proto::text::Timestamp;
+use tidelog_records::RunError;
 
 use super::password;
 use crate::error::{CommandError, SecurityError};
 use crate::options::{Options, Outcome};
-use crate::ranges::timestamp::Timestamp;
 use crate::session::{Connection, Trust, running, sessions};
 use crate::terminal::note;
 
@@ -38,7 +39,7 @@ impl Login {
             let client = self.connection.connect_with(|builder| builder.credentials(credentials.clone())).await?;
             let admin = client.admin();
             let (caller, brokers) = (admin.describe_caller().await?, admin.describe_cluster().await?.brokers);
-            let token = credentials.current_token().ok_or(CommandError::Broken)?;
+            let token = credentials.current_token().ok_or(RunError::Broken)?;
             sessions::store(
                 trust.destination(&cluster.addresses),
                 brokers.iter().map(|broker| broker.address.as_str()),

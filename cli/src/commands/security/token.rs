@@ -7,11 +7,11 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 use tidelog_client::{Name, NewToken, TokenListing};
 use tidelog_proto::security::Secret;
+use tidelog_proto::text::Timestamp;
 
 use crate::error::CommandError;
 use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::ranges::timestamp::Timestamp;
 use crate::session::{Connection, running, state_file};
 use crate::terminal::{Table, note, or_dash};
 

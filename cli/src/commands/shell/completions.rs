@@ -8,6 +8,7 @@ use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
 use clap_complete::{Shell, generate};
 use serde_json::json;
+use tidelog_records::RunError;
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
@@ -33,7 +34,7 @@ impl Completions {
         let mut script = Vec::new();
         if let Some(shell) = Shells::builtins().completer(&self.shell.to_string()) {
             let written = shell.write_registration(VARIABLE, "tidelog", "tidelog", "tidelog", &mut script);
-            written.map_err(CommandError::Output)?;
+            written.map_err(RunError::Output)?;
         } else {
             generate(self.shell, &mut program, "tidelog", &mut script);
         }

@@ -3,12 +3,12 @@
 use clap::Args;
 use serde_json::json;
 use tidelog_client::Offset;
+use tidelog_console::views::partitions::chosen;
+use tidelog_console::views::queues::TopicQueue;
 
-use super::queues::TopicQueue;
 use crate::error::CommandError;
-use crate::ranges::read_range::chosen;
-use crate::session::Connection;
-use crate::terminal::{Confirmation, Output, listed, note};
+use crate::session::{Confirmation, Connection};
+use crate::terminal::{Output, listed, note};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Delete {

@@ -8,10 +8,10 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use tempfile::TempDir;
+use tidelog_testkit::{Process, poll};
 
 use super::{User, commands, document, examples, shell_lines};
 use crate::broker::free_addresses;
-use crate::process::{Process, poll};
 use crate::shell::Run;
 
 /// The section of the operations manual that starts with an open cluster.

@@ -1,9 +1,10 @@
 //! The counts of a queue without members, in commands, the console and metrics.
 
+use tidelog_testkit::poll;
+
 use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
 use crate::http::{get, text};
-use crate::process::poll;
 
 fn metric(broker: &Broker, name: &str) -> Option<u64> {
     let (_, page) = get(&broker.http_address, "/metrics", "localhost");

@@ -1,9 +1,9 @@
 //! Tasks, and the commands that process them.
 
 use rustix::process::Signal;
+use tidelog_testkit::poll;
 
 use crate::broker::Broker;
-use crate::process::poll;
 
 #[test]
 fn the_exit_code_of_a_command_settles_its_record() {

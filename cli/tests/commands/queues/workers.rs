@@ -4,9 +4,9 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process_group};
+use tidelog_testkit::{Process, poll};
 
 use crate::broker::Broker;
-use crate::process::{Process, poll};
 
 /// A script that reports if it is not stopped.
 const SURVIVOR: &str = "echo started; sleep 20; echo survived";

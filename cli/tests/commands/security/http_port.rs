@@ -1,11 +1,11 @@
 //! Every path of the HTTP port, for each kind of caller.
 
 use serde_json::Value;
+use tidelog_testkit::poll;
 
 use super::{PASSWORD, secured, token};
 use crate::broker::Broker;
 use crate::http::{ask, post, text};
-use crate::process::poll;
 
 const PAGES: &str = "/ /brokers /alerts /topics /groups /groups/payroll /queues/payslips /queues/payslips/dlq";
 

@@ -1,10 +1,10 @@
 //! What the queue of one team may do with the topic of another.
 
 use serde_json::{Value, json};
+use tidelog_testkit::poll;
 
 use super::{secured, token};
 use crate::broker::Broker;
-use crate::process::poll;
 use crate::shell::Shell;
 
 /// Starts a broker with the topic `b.orders`. Returns it with the shells of its admin and of `ana`, whose role may read

@@ -1,12 +1,13 @@
 //! The fetcher's inputs and outputs: the streams it uses, the events it handles, and the work it requests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidelog_proto::api::{IsolationLevel, TopicSelector, v1};
 use tidelog_proto::batch::{BatchError, RecordBatch};
 use tidelog_proto::filter::Filter;
 use tidelog_proto::ids::{Offset, PartitionId, TopicName};
+use tidelog_proto::small_map::{SmallMap, SmallSet};
 
 use super::credit::StreamId;
 use super::partition::Assignment;
@@ -59,13 +60,13 @@ pub(crate) enum CloseReason {
 #[derive(Debug, Default)]
 pub(crate) struct FetchStep {
     /// One request for each stream.
-    pub(crate) requests: BTreeMap<StreamId, v1::FetchRequest>,
+    pub(crate) requests: SmallMap<StreamId, v1::FetchRequest>,
     /// The topics with an unknown leader.
     pub(crate) unrouted: BTreeSet<TopicName>,
     /// The streams whose broker has not answered an `open` or `seek` command in time.
-    pub(crate) stuck: BTreeSet<StreamId>,
+    pub(crate) stuck: SmallSet<StreamId>,
     /// The streams to close, because they have no open partitions.
-    pub(crate) idle: BTreeSet<StreamId>,
+    pub(crate) idle: SmallSet<StreamId>,
     /// When the next step is due. An event may trigger it earlier.
     pub(crate) wakes_at: Option<Duration>,
 }
@@ -124,7 +125,7 @@ impl FetchStep {
     }
 
     fn push(&mut self, stream: StreamId, fetch_id: u32, command: v1::fetch_command::Command) {
-        let request = self.requests.entry(stream).or_default();
+        let request = self.requests.get_or_default(stream);
         request.commands.push(v1::FetchCommand { fetch_id, command: Some(command) });
     }
 }

@@ -3,26 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_proto::ids::Offset;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::rebalance_events::Rebalance;
-use crate::{CallError, CommitError};
-
-/// An offset to commit for a group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
-pub struct OffsetCommit {
-    /// The name of the topic.
-    pub topic: String,
-    /// The number of the partition.
-    pub partition: u32,
-    /// The offset of the next record to read.
-    pub offset: Offset,
-    /// Any text to store with the offset, at most 4,096 bytes.
-    pub metadata: String,
-}
+use crate::{CallError, CommitError, OffsetCommit};
 
 /// A command that the consumer sends to its membership task.
 #[derive(Debug)]

@@ -8,9 +8,10 @@ use futures_util::Stream;
 use tidelog_proto::ids::{PartitionId, TopicName};
 use tokio::sync::mpsc;
 
-use super::commands::{Commits, OffsetCommit};
+use super::commands::Commits;
 use super::commit_position::PartitionLease;
 use crate::CommitError;
+use crate::OffsetCommit;
 
 /// How many rebalance events can be queued. While the queue is full, further events are dropped.
 const EVENTS_MAX: usize = 64;

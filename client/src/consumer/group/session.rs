@@ -1,6 +1,6 @@
 //! A group member's stream to its coordinator, which carries heartbeats, commits and assignments.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use tidelog_proto::api::{TopicSelector, v1};
@@ -23,7 +23,7 @@ pub(crate) struct Session {
     address: String,
     requests: mpsc::Sender<v1::JoinRequest>,
     /// When each unanswered heartbeat was sent, keyed by its sequence number.
-    heartbeats: BTreeMap<u64, Instant>,
+    heartbeats: VecDeque<(u64, Instant)>,
     next_sequence: u64,
     /// The heartbeat interval that the coordinator sends with each assignment; `None` before the first assignment.
     heartbeat_interval: Option<Duration>,
@@ -56,7 +56,7 @@ impl Session {
         Self {
             address,
             requests,
-            heartbeats: BTreeMap::new(),
+            heartbeats: VecDeque::new(),
             next_sequence: 0,
             heartbeat_interval: None,
             heartbeat_due: opened + member.settings.session_timeout,
@@ -116,7 +116,7 @@ impl Session {
     fn deadline(&self, member: &Member) -> Instant {
         let session_timeout = member.settings.session_timeout;
         let alive_until = member.alive_until.unwrap_or(self.opened + session_timeout);
-        let unanswered = self.heartbeats.values().next().map(|sent| *sent + session_timeout / 2);
+        let unanswered = self.heartbeats.front().map(|(_, sent)| *sent + session_timeout / 2);
         unanswered.map_or(alive_until, |unanswered| unanswered.min(alive_until))
     }
 
@@ -143,7 +143,7 @@ impl Session {
         let reading = member.membership.take_report();
         if reading.is_some() || now >= self.heartbeat_due {
             self.next_sequence += 1;
-            self.heartbeats.insert(self.next_sequence, now);
+            self.heartbeats.push_back((self.next_sequence, now));
             let heartbeat = v1::MemberHeartbeat { sequence: self.next_sequence, reading };
             self.send(v1::join_request::Step::Heartbeat(heartbeat));
             self.heartbeat_due = now + interval;
@@ -228,8 +228,8 @@ impl Session {
                 member.assign(&assignment).map_err(|error| self.failed(&Status::internal(error.to_string())))
             }
             Some(v1::join_response::Event::Alive(alive)) => {
-                let later = self.heartbeats.split_off(&alive.sequence.saturating_add(1));
-                if let Some((_, sent)) = std::mem::replace(&mut self.heartbeats, later).pop_last() {
+                let answered = self.heartbeats.partition_point(|(sequence, _)| *sequence <= alive.sequence);
+                if let Some((_, sent)) = self.heartbeats.drain(..answered).next_back() {
                     member.extend_session(sent + member.settings.session_timeout);
                 }
                 Ok(())

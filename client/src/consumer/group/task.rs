@@ -19,8 +19,9 @@ use super::membership::{AutoCommit, GroupSettings, Membership};
 use super::rebalance_events::Rebalances;
 use super::session::{Session, request};
 use crate::cluster::{Cluster, coordinator_topic};
-use crate::connection::pool::Stub;
+use crate::connection::channel::MESSAGE_BYTES_MAX;
 use crate::consumer::shared::ConsumerShared;
+use crate::spawn::spawn;
 use crate::{Admin, CallError, ConsumeError};
 
 /// How many commands can be queued. While the queue is full, senders wait.
@@ -77,7 +78,7 @@ impl MemberHandle {
             must_refresh: false,
         };
         let (open, closed) = oneshot::channel();
-        Self { auto_commit, commands, open, task: tokio::spawn(task.run(closed)), commits, admin }
+        Self { auto_commit, commands, open, task: spawn(task.run(closed)), commits, admin }
     }
 
     /// Returns a stream of rebalances, starting with the current assignment.
@@ -196,7 +197,8 @@ impl MemberTask {
         // The queue is empty, so the first request always fits.
         drop(requests.try_send(request(v1::join_request::Step::Subscribe(subscription))));
         let outgoing = stream::poll_fn(move |context| receiver.poll_recv(context));
-        match GroupsClient::on(channel).join(outgoing).await {
+        let stub = GroupsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        match stub.max_encoding_message_size(MESSAGE_BYTES_MAX).join(outgoing).await {
             Ok(responses) => Ok((address, responses.into_inner())),
             Err(status) => Err(CallError::from_status(&address, &status)),
         }

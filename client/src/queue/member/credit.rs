@@ -5,16 +5,15 @@
 //! brokers report a backlog, all free credit goes to them in drain requests. A drain request makes the broker push the
 //! records that it has, and give back the rest of its credit.
 
-use std::collections::BTreeMap;
-
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::consume_request::Step;
 use tidelog_proto::ids::BrokerId;
+use tidelog_proto::small_map::SmallMap;
 
 /// The flow control credit of a queue consumer: how many records each broker may still push.
 #[derive(Debug, Default)]
 pub(super) struct Credits {
-    streams: BTreeMap<BrokerId, Credit>,
+    streams: SmallMap<BrokerId, Credit>,
     last_turn: u64,
 }
 

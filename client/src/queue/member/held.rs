@@ -1,12 +1,13 @@
 //! Tracks the records that a queue consumer holds, and keeps each settlement until a broker has answered it. Does no
 //! I/O and reads no clock.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::settlement::Outcome;
 use tidelog_proto::ids::BrokerId;
+use tidelog_proto::small_map::SmallMap;
 
 use super::command::{Reply, Settlement};
 use crate::BrokerError;
@@ -32,9 +33,9 @@ pub(super) struct Held {
     /// Settlements that are not sent yet, or must be sent again.
     unsent: Vec<Settlement>,
     /// The partitions whose locks still need renewing, once their leader is reachable.
-    unrenewed: BTreeSet<u32>,
-    /// The settlements in each unanswered message, keyed by broker and message sequence number.
-    sent: BTreeMap<(BrokerId, u64), Vec<Settlement>>,
+    unrenewed: HashSet<u32>,
+    /// The settlements in each unanswered message, with its broker and sequence number, oldest first.
+    sent: VecDeque<((BrokerId, u64), Vec<Settlement>)>,
     last_sequence: u64,
     /// For each partition, the highest lock ID seen so far and the broker that issued it.
     newest: BTreeMap<u32, (u64, BrokerId)>,
@@ -71,7 +72,7 @@ impl Held {
 
     /// Checks whether any settlement message sent to `broker` is still unanswered.
     pub(super) fn awaits(&self, broker: BrokerId) -> bool {
-        self.sent.keys().any(|(to, _)| *to == broker)
+        self.sent.iter().any(|((to, _), _)| *to == broker)
     }
 
     /// Adds a delivered record. Returns `false`, and releases the record, if it comes from a former leader.
@@ -140,18 +141,18 @@ impl Held {
         route: impl Fn(u32) -> Option<BrokerId>,
         mut send: impl FnMut(BrokerId, v1::Settlements),
     ) {
-        let due: BTreeSet<u32> = self.unrenewed.extract_if(.., |partition| route(*partition).is_some()).collect();
+        let due: HashSet<u32> = self.unrenewed.extract_if(|partition| route(*partition).is_some()).collect();
         let renewals = if due.is_empty() { Vec::new() } else { self.renewals(|partition| due.contains(&partition)) };
         let mut ready = std::mem::take(&mut self.unsent);
         self.unsent.extend(ready.extract_if(.., |it| route(it.id.partition).is_none()));
         // Send the renewals first. A new leader learns of a lock from its renewal, and must know the lock before the
         // record is settled.
         for mut left in [renewals, ready] {
-            left.sort_by_key(|it| it.id);
+            sort(&mut left);
             while let Some(broker) = left.first().and_then(|first| route(first.id.partition)) {
                 let settlements = take_message(&mut left, |partition| route(partition) == Some(broker));
                 send(broker, self.message(&settlements));
-                self.sent.insert((broker, self.last_sequence), settlements);
+                self.sent.push_back(((broker, self.last_sequence), settlements));
             }
         }
     }
@@ -177,14 +178,19 @@ impl Held {
     }
 
     /// Handles the answer of a broker. Returns the partitions with a retriable error; their settlements are sent again.
-    pub(super) fn answered(&mut self, broker: BrokerId, result: v1::SettlementResult) -> BTreeMap<u32, BrokerError> {
+    pub(super) fn answered(&mut self, broker: BrokerId, result: v1::SettlementResult) -> SmallMap<u32, BrokerError> {
         let refused = result.refused.into_iter();
-        let mut refused: BTreeMap<(u32, u64), BrokerError> =
+        let mut refused: HashMap<(u32, u64), BrokerError> =
             refused.map(|item| ((item.partition, item.offset), item.error.unwrap_or_default().into())).collect();
-        let mut retried = BTreeMap::new();
-        for settlement in self.sent.remove(&(broker, result.sequence)).unwrap_or_default() {
+        // A message is sorted by partition, so each insertion appends.
+        let mut retried = SmallMap::new();
+        let place = self.sent.iter().position(|(message, _)| *message == (broker, result.sequence));
+        let Some((_, settlements)) = place.and_then(|place| self.sent.remove(place)) else { return retried };
+        for settlement in settlements {
             let id = settlement.id;
-            match refused.remove(&(id.partition, id.offset)) {
+            // Most answers refuse nothing, and then no key is hashed.
+            let error = if refused.is_empty() { None } else { refused.remove(&(id.partition, id.offset)) };
+            match error {
                 None => settlement.reply.send(Ok(())),
                 Some(error) if error.is_retriable() => {
                     retried.insert(id.partition, error);
@@ -203,12 +209,17 @@ impl Held {
 
     /// Handles the loss of the stream to `broker`: queues its unanswered settlements to be sent again.
     pub(super) fn lose_stream(&mut self, broker: BrokerId) {
-        let lost: Vec<_> = self.sent.extract_if(.., |(to, _), _| *to == broker).flat_map(|(_, sent)| sent).collect();
-        lost.into_iter().for_each(|settlement| self.resend(settlement));
+        for ((to, sequence), settlements) in std::mem::take(&mut self.sent) {
+            if to == broker {
+                settlements.into_iter().for_each(|settlement| self.resend(settlement));
+            } else {
+                self.sent.push_back(((to, sequence), settlements));
+            }
+        }
     }
 
     fn unanswered(&self) -> impl Iterator<Item = &Settlement> {
-        self.unsent.iter().chain(self.sent.values().flatten())
+        self.unsent.iter().chain(self.sent.iter().flat_map(|(_, sent)| sent))
     }
 
     fn resend(&mut self, settlement: Settlement) {
@@ -224,11 +235,15 @@ impl Held {
         // Also renew a record's lock while its accept is in flight: the accept may have gone to a former leader that
         // never answers. Skip records with another outcome in flight, such as a release: if that outcome has taken
         // effect, a renewal could lock the record again.
-        let accepted = self.sent.values().flatten().filter(|sent| matches!(sent.outcome, Outcome::Accept(_)));
+        let accepted =
+            self.sent.iter().flat_map(|(_, sent)| sent).filter(|sent| matches!(sent.outcome, Outcome::Accept(_)));
         let all = jobs.chain(self.unsent.iter().chain(accepted).map(|settlement| settlement.id));
-        let ids: BTreeSet<DeliveryId> = all.filter(|id| includes(id.partition)).collect();
+        let ids = all.filter(|id| includes(id.partition));
         let outcome = |id| if self.jobs.get(&id).is_some_and(|job| !job.is_started()) { RENEW_WAITING } else { RENEW };
-        ids.into_iter().map(|id| Settlement { id, outcome: outcome(id), reply: Reply::None }).collect()
+        let mut renewals: Vec<_> = ids.map(|id| Settlement { id, outcome: outcome(id), reply: Reply::None }).collect();
+        sort(&mut renewals);
+        renewals.dedup_by_key(|it| it.id);
+        renewals
     }
 
     fn message(&mut self, settlements: &[Settlement]) -> v1::Settlements {
@@ -243,6 +258,11 @@ impl Drop for Held {
             job.interrupt(Interruption::Revoked);
         }
     }
+}
+
+/// Sorts settlements by delivery. Those of the same delivery keep their order.
+fn sort(settlements: &mut [Settlement]) {
+    settlements.sort_by_key(|it| it.id);
 }
 
 /// Removes and returns as many settlements from the sorted list `left` as fit into one message. Takes only the

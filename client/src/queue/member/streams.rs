@@ -1,6 +1,5 @@
 //! The `Consume` streams of a member, at most one to each broker.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::stream;
@@ -8,6 +7,7 @@ use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::consume_request::Step;
 use tidelog_proto::api::v1::queues_client::QueuesClient;
 use tidelog_proto::ids::BrokerId;
+use tidelog_proto::small_map::SmallMap;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tonic::Status;
@@ -18,8 +18,9 @@ use tower::ServiceExt as _;
 use super::liveness::Liveness;
 use crate::CallError;
 use crate::connection::broker_streams::ended_by_broker;
-use crate::connection::channel::Channel;
-use crate::connection::pool::{Connections, MESSAGE_BYTES_MAX};
+use crate::connection::channel::{Channel, MESSAGE_BYTES_MAX};
+use crate::connection::pool::Connections;
+use crate::spawn::spawn;
 
 /// The capacity of the event channel that all streams share. While it is full, they stop reading from their brokers.
 pub(super) const EVENTS_MAX: usize = 64;
@@ -33,7 +34,7 @@ pub(super) struct Event {
 
 pub(super) struct Streams {
     connections: Arc<Connections>,
-    open: BTreeMap<BrokerId, Stream>,
+    open: SmallMap<BrokerId, Stream>,
     last_id: u64,
     sender: mpsc::Sender<Event>,
     pub(super) events: mpsc::Receiver<Event>,
@@ -53,7 +54,7 @@ struct Stream {
 impl Streams {
     pub(super) fn new(connections: Arc<Connections>) -> Self {
         let (sender, events) = mpsc::channel(EVENTS_MAX);
-        Self { connections, open: BTreeMap::new(), last_id: 0, sender, events }
+        Self { connections, open: SmallMap::new(), last_id: 0, sender, events }
     }
 
     pub(super) fn brokers(&self) -> Vec<BrokerId> {
@@ -82,7 +83,7 @@ impl Streams {
             liveness: Arc::clone(&liveness),
             events: self.sender.clone(),
         };
-        let task = tokio::spawn(async move { call.report(Err(call.run(receiver).await)).await }).abort_handle();
+        let task = spawn(async move { call.report(Err(call.run(receiver).await)).await }).abort_handle();
         self.open.insert(broker, Stream { id, address, requests, liveness, task });
         self.send(broker, Step::Open(open));
     }

@@ -4,7 +4,7 @@
 //! It keeps a stream to every replica of the topic, not only to the leaders. A new leader can then announce itself, and
 //! the member reports its locks within one round trip, even if the former leader hangs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use std::time::Duration;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::consume_request::Step;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
+use tidelog_proto::small_map::{SmallMap, SmallSet};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -79,12 +80,12 @@ pub(crate) struct MemberTask {
     /// The last known leader of each partition.
     routes: Vec<Option<(BrokerId, LeaderEpoch)>>,
     /// The brokers in `routes`.
-    leaders: BTreeSet<BrokerId>,
+    leaders: SmallSet<BrokerId>,
     /// The partitions whose settlements are held back after a retriable error.
-    paused: BTreeSet<u32>,
-    timers: BTreeMap<Timer, Instant>,
+    paused: HashSet<u32>,
+    timers: SmallMap<Timer, Instant>,
     /// For each timer, the number of consecutive retries and the time of the last retry.
-    retries: BTreeMap<Timer, (u32, Instant)>,
+    retries: SmallMap<Timer, (u32, Instant)>,
     is_stopped: bool,
     is_closing: bool,
 }
@@ -107,10 +108,10 @@ impl MemberTask {
             suspects: Suspects::default(),
             topic_id: None,
             routes: Vec::new(),
-            leaders: BTreeSet::new(),
-            paused: BTreeSet::new(),
-            timers: BTreeMap::new(),
-            retries: BTreeMap::new(),
+            leaders: SmallSet::new(),
+            paused: HashSet::new(),
+            timers: SmallMap::new(),
+            retries: SmallMap::new(),
             is_stopped: false,
             is_closing: false,
         }
@@ -241,8 +242,8 @@ impl MemberTask {
                 self.back_off(Timer::Retry);
             }
         }
-        let leaders: BTreeSet<BrokerId> = self.routes.iter().flatten().map(|(leader, _)| *leader).collect();
-        for former in &self.leaders - &leaders {
+        let leaders: SmallSet<BrokerId> = self.routes.iter().flatten().map(|(leader, _)| *leader).collect();
+        for &former in self.leaders.iter().filter(|broker| !leaders.contains(broker)) {
             self.timers.insert(Timer::FormerLeader(former), Instant::now() + FORMER_LEADER_TIMEOUT);
         }
         self.leaders = leaders;
@@ -252,7 +253,7 @@ impl MemberTask {
             }
         }
         let mut brokers = self.leaders.clone();
-        brokers.extend(topic.partitions.iter().flat_map(|partition| partition.replicas.iter()));
+        brokers.extend(topic.partitions.iter().flat_map(|partition| partition.replicas.iter().copied()));
         for broker in brokers {
             let is_due = self.streams.address(broker).is_none() && !self.timers.contains_key(&Timer::Reconnect(broker));
             if let Some(address) = snapshot.address(broker).filter(|_| is_due) {
@@ -380,8 +381,9 @@ impl MemberTask {
 
     fn expire_timers(&mut self) -> Result<(), QueueError> {
         let now = Instant::now();
-        let expired: Vec<_> = self.timers.extract_if(.., |_, due| *due <= now).collect();
-        for (timer, _) in expired {
+        let expired: Vec<Timer> = self.timers.iter().filter(|(_, due)| **due <= now).map(|(timer, _)| *timer).collect();
+        self.timers.retain(|_, due| *due > now);
+        for timer in expired {
             match timer {
                 Timer::Renew => self.held.renew_all().into_iter().for_each(|lock| self.renew_within(lock)),
                 Timer::Retry => {
@@ -411,12 +413,13 @@ impl MemberTask {
     /// Sets a timer to fire after `delay`. If the timer is already set to fire earlier, it stays unchanged.
     fn start_timer(&mut self, timer: Timer, delay: Duration) {
         let due = Instant::now() + delay;
-        self.timers.entry(timer).and_modify(|earlier| *earlier = due.min(*earlier)).or_insert(due);
+        let set = self.timers.get_or_insert_with(timer, || due);
+        *set = due.min(*set);
     }
 
     /// Sets a timer to fire after its next backoff delay. Does nothing if the timer is already running.
     fn back_off(&mut self, timer: Timer) {
-        self.timers.entry(timer).or_insert_with(|| {
+        self.timers.get_or_insert_with(timer, || {
             let recent = self.retries.get(&timer).filter(|(_, last)| last.elapsed() < BACKOFF_RESET);
             let retries = recent.map_or(1, |(retries, _)| retries.saturating_add(1));
             let due = Instant::now() + self.queue.cluster.backoff.random_delay(retries);

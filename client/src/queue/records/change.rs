@@ -1,8 +1,7 @@
 //! Administrative changes to the delivery state of records: seek, replay, settle and cancel. The caller need not hold
 //! the records' locks.
 
-use tidelog_proto::api::v1;
-use tidelog_proto::api::v1::queues_client::QueuesClient;
+use tidelog_proto::api::v1::{self, queues_client};
 use tidelog_proto::queue::RECORDS_PER_CALL_MAX;
 
 use super::list::{QueueRecord, RecordPages, RecordSelection};
@@ -79,12 +78,9 @@ impl Queue {
         });
         let (leader, mut all) = (self.leader(partition).await?, ChangedRecords::default());
         for offsets in offsets.chunks(RECORDS_PER_CALL_MAX) {
-            let change = |tries| {
-                let (queue, offsets) = (self.name().to_owned(), offsets.to_vec());
-                let request = v1::ChangeRecordsRequest { queue, partition, offsets, action, follow_duplicates: true };
-                self.cluster.call_once(leader, tries, &QueuesClient::change_records, request)
-            };
-            let answer = self.cluster.retried(change).await?;
+            let (queue, offsets) = (self.name().to_owned(), offsets.to_vec());
+            let request = v1::ChangeRecordsRequest { queue, partition, offsets, action, follow_duplicates: true };
+            let answer = self.cluster.call(leader, queues_client::CHANGE_RECORDS, request).await?;
             all.changed.extend(answer.changed);
             all.missing.extend(answer.missing);
         }
@@ -147,8 +143,7 @@ impl Queue {
     pub async fn seek_partition(&self, partition: u32, offset: u64) -> Result<(), QueueError> {
         let leader = self.leader(partition).await?;
         let request = v1::SeekQueueRequest { queue: self.name().to_owned(), partition, offset };
-        let seek = |tries| self.cluster.call_once(leader, tries, &QueuesClient::seek_queue, request.clone());
-        self.cluster.retried(seek).await.map(drop).map_err(QueueError::Call)
+        self.cluster.call(leader, queues_client::SEEK_QUEUE, request).await.map(drop).map_err(QueueError::Call)
     }
 }
 

@@ -3,8 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use tidelog_proto::api::v1;
-use tidelog_proto::api::v1::queues_client::QueuesClient;
+use tidelog_proto::api::v1::{self, queues_client};
 use tidelog_proto::queue::RECORDS_PER_CALL_MAX;
 
 use crate::queue::definition::Queue;
@@ -114,8 +113,7 @@ impl RecordPages {
                 records_max: u32::try_from(self.page_size).unwrap_or(u32::MAX),
             };
             let leader = queue.leader(partition).await?;
-            let list = |tries| queue.cluster.call_once(leader, tries, &QueuesClient::list_records, request.clone());
-            let page = queue.cluster.retried(list).await?;
+            let page = queue.cluster.call(leader, queues_client::LIST_RECORDS, request).await?;
             let mut records = Vec::with_capacity(page.records.len());
             for listed in page.records {
                 let status = RecordStatus::read(listed.status).map_err(|error| queue.malformed(error))?;

@@ -7,13 +7,13 @@ use tidelog_proto::frame::Frame;
 use tidelog_proto::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader, SegmentHeaderError};
 
 use super::error::DumpError;
+use crate::continuity::{Density, FrameChain};
 use crate::damage::Fault;
 use crate::identity::{LOG_ENDING, LogIdentity, SegmentName};
 use crate::inspect::file_window::FileWindow;
 use crate::inspect::finding::{Finding, Reason};
 use crate::inspect::segment_walk::{Found, FoundFrame, SegmentWalk};
 use crate::recovery::torn_tail::SegmentBytes;
-use crate::segment::continuity::{Density, FrameChain};
 
 /// The frames of one segment file, in order.
 ///

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use crate::continuity::FrameMeta;
 use crate::identity::{OFFSET_INDEX_ENDING, SegmentName, TIME_INDEX_ENDING};
 use crate::index::header::{IndexHeader, IndexKind, SegmentSummary};
 use crate::index::sparse::{ENTRY_BYTES, IndexEntry, OffsetEntry, TimeEntry};
@@ -10,7 +11,6 @@ use crate::inspect::finding::{Finding, Reason};
 use crate::inspect::index_fault::{IndexFault, IndexFileEntry};
 use crate::inspect::index_file::{IndexFile, entry_position};
 use crate::inspect::log_files::LogFiles;
-use crate::segment::continuity::FrameMeta;
 use crate::segment::tail::SegmentTail;
 
 /// Both index files of a segment.

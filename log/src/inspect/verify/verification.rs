@@ -10,6 +10,7 @@ use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
 use super::observer::{Observer, Verified};
 use super::seals::Seals;
 use crate::checkpoint::Checkpoint;
+use crate::continuity::{Density, FrameChain};
 use crate::damage::Fault;
 use crate::identity::{LOG_ENDING, SegmentName};
 use crate::inspect::file_window::FileWindow;
@@ -17,7 +18,6 @@ use crate::inspect::finding::{Finding, Reason, Severity};
 use crate::inspect::log_files::LogFiles;
 use crate::inspect::segment_walk::{Found, FoundFrame, SegmentWalk};
 use crate::recovery::torn_tail::SegmentBytes;
-use crate::segment::continuity::{Density, FrameChain};
 use crate::segment::scan::{check_header, density_of};
 use crate::segment::tail::SegmentTail;
 

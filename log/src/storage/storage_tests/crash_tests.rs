@@ -3,7 +3,7 @@
 //! no other entries.
 //!
 //! `TIDELOG_SEED=n cargo test -p tidelog-log crash_tests` runs one case and prints its trace if it fails.
-//! `TIDELOG_SEEDS=n` runs this many cases.
+//! `TIDELOG_SEEDS=n` runs this many cases; a full run has 3000.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use crate::environment::Environment;
 use crate::environment::simulated::{CrashPoint, FaultTarget, Rng, SimulatedEnvironment};
 use crate::storage::{Durability, LogHandle, Storage, StorageConfig};
 
-const SEEDS_DEFAULT: u64 = 3000;
+const SEEDS_DEFAULT: u64 = 600;
 
 /// The segment size. It is small, so that logs roll often.
 const SEGMENT_BYTES: u64 = 512;

@@ -7,12 +7,12 @@ use openraft::entry::RaftEntry;
 use openraft::storage::RaftLogStorage;
 use tidelog_log::storage::Durability;
 use tidelog_proto::ids::{RaftIndex, RaftTerm};
+use tidelog_state::ReplicaId;
 
 use super::{LogStore, READ_BYTES_MAX, log_id};
 use crate::consensus::entry::{LogEntry, Payload};
 use crate::consensus::membership::Membership;
 use crate::consensus::type_config::{LogId, StoredMembership, Vote};
-use crate::replica_id::ReplicaId;
 
 impl LogStore {
     /// Durably writes the initial voters as the first entry of an empty log. Every initial voter writes an identical

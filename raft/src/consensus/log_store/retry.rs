@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::{Arc, Weak};
 
+use futures_util::FutureExt;
 use openraft::entry::RaftEntry;
 use tidelog_log::storage::Durability;
 use tidelog_log::{AppendError, LogWriter, WriteError};
@@ -31,7 +32,7 @@ impl SharedStore {
                     }
                     _ => tracing::error!(partition = %self.log.identity, %error, "partition paused"),
                 }
-                self.runtime.spawn(try_again(Arc::downgrade(self)));
+                self.runtime.spawn(try_again(Arc::downgrade(self)).boxed());
             }
             error if was_stalled && (is_passing || matches!(error, AppendError::Chain { .. })) => {
                 // Keep the queue in log order: later appends may have been queued while this one was still in flight.
@@ -68,7 +69,7 @@ impl SharedStore {
             return outcome.map_err(io::Error::other);
         }
         let store = Arc::downgrade(self);
-        self.runtime.spawn(async move {
+        let retries = async move {
             loop {
                 sleep(RETRY).await;
                 let Some(store) = store.upgrade() else { return };
@@ -77,7 +78,8 @@ impl SharedStore {
                     return;
                 }
             }
-        });
+        };
+        self.runtime.spawn(retries.boxed());
         Ok(())
     }
 

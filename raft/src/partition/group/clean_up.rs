@@ -12,13 +12,13 @@ use tidelog_proto::batch::DecodeLimits;
 use tidelog_proto::ids::Offset;
 
 use super::{Group, Hold};
-use crate::blocking;
 use crate::consensus::apply_result::Outcome;
 use crate::consensus::entry::Proposal;
 use crate::consensus::storage_requests::{ask_writer, with_writer};
-use crate::partition::producer_state::Trim;
+use crate::producers::Trim;
 use crate::replica::Release;
 use crate::replicated_log::ProduceError;
+use crate::tasks::blocking;
 
 impl Group {
     /// Runs [`Group::apply_retention`], then [`Group::compact`].

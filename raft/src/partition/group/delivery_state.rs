@@ -3,13 +3,13 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tidelog_proto::ids::{LeaderEpoch, Offset, RaftIndex, RaftTerm};
+use tidelog_state::queues::{PartitionQueues, QueueChange};
 use tokio::sync::oneshot;
 
 use super::{Group, Proposed};
 use crate::consensus::apply_result::Outcome;
 use crate::consensus::entry::Proposal;
 use crate::consensus::responder::WriteResponder;
-use crate::queues::{PartitionQueues, QueueChange};
 use crate::replica::applied;
 use crate::replica::leadership_transfer::TransferDelay;
 use crate::replicated_log::ProduceError;

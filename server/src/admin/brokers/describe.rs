@@ -5,24 +5,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::OptionFuture;
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::DescribeCluster;
+use tidelog_broker::access::permit::Permit;
+use tidelog_broker::cluster::describe;
+use tidelog_broker::open_files;
+use tidelog_broker::replicas::health::{Trouble, troubles};
+use tidelog_broker::replicas::{Node, disk_check, status};
+use tidelog_broker::reply_error::{self, CallError};
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::METADATA_GROUP_NAME;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::ClusterVersion;
 use tidelog_raft::{Election, METADATA_LOG};
-use tonic::Status;
 
-use crate::access::Access;
-use crate::access::permission::DescribeCluster;
-use crate::access::permit::Permit;
-use crate::admin::describe;
 use crate::admin::replicas::sizes;
-use crate::alerts::Alert;
-use crate::broker::open_files;
-use crate::replicas::health::{Trouble, troubles};
-use crate::replicas::{Node, disk_check, status};
-use crate::reply_error;
+use crate::alerts::{Alert, AlertBook};
 
 /// The maximum number of under-replicated or leaderless partitions that a response lists.
 const TROUBLED_MAX: usize = 1000;
@@ -31,7 +30,7 @@ pub(crate) async fn describe_cluster(
     node: &Node,
     _: &Access,
     _: v1::DescribeClusterRequest,
-) -> Result<v1::DescribeClusterResponse, Status> {
+) -> Result<v1::DescribeClusterResponse, CallError> {
     let state = node.metadata.state().borrow().clone();
     Ok(v1::DescribeClusterResponse {
         cluster_id: describe::cluster_id(&state),
@@ -48,7 +47,7 @@ pub(crate) async fn describe_broker(
     node: &Node,
     _: &Permit<DescribeCluster>,
     request: v1::DescribeBrokerRequest,
-) -> Result<v1::DescribeBrokerResponse, Status> {
+) -> Result<v1::DescribeBrokerResponse, CallError> {
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let (replicas, leads, log_bytes) = status::look(node, |statuses| {
         let leads = statuses.values().filter(|status| status.is_serving && status.health.is_led).count();
@@ -62,11 +61,11 @@ pub(crate) async fn describe_broker(
     .await;
     let (total_bytes, free_bytes) = space.and_then(|space| space).map_err(|error| {
         let message = format!("failed to read the free space of the data directory: {error}");
-        reply_error::status(&v1::Error::new(ErrorCode::StorageError, message))
+        CallError::from(v1::Error::new(ErrorCode::StorageError, message))
     })?;
     let disk_check = OptionFuture::from(request.check_disk.then(|| disk_check::run(node))).await;
     let (alerts, alerts_left_out) = {
-        let known = node.alerts.lock();
+        let known = AlertBook::of(node);
         (known.firing().map(alert).collect(), count(known.left_out()))
     };
     let (troubled_partitions, troubled_partitions_left_out) = troubled(node);
@@ -91,7 +90,7 @@ pub(crate) async fn describe_broker(
         elections: elections(node),
         troubled_partitions,
         troubled_partitions_left_out,
-        traffic: Some(node.path.metrics.traffic()),
+        traffic: Some(node.plane.metrics.traffic()),
         exhausted_descriptors_max: open_files::limit().filter(|_| node.lacks_descriptors.load(Ordering::Relaxed)),
         replica_sizes: if request.include_replica_sizes { sizes::own(node) } else { Vec::new() },
         disk_check,

@@ -1,23 +1,23 @@
 //! `Admin.RemoveBroker`.
 
+use tidelog_broker::access::permission::AlterCluster;
+use tidelog_broker::access::permit::Permit;
+use tidelog_broker::cluster::change;
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::CallError;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::MetadataCommand;
-use tonic::Status;
 
-use crate::access::permission::AlterCluster;
-use crate::access::permit::Permit;
-use crate::admin::change;
 use crate::admin::replicas::assign::{assign_all, down_brokers};
-use crate::replicas::Node;
 
 /// Moves the broker's replicas to other brokers, or removes the broker if it has no replicas.
 pub(crate) async fn remove_broker(
     node: &Node,
     permit: &Permit<AlterCluster>,
     request: v1::RemoveBrokerRequest,
-) -> Result<v1::RemoveBrokerResponse, Status> {
+) -> Result<v1::RemoveBrokerResponse, CallError> {
     let broker_id = BrokerId::new(request.broker_id);
     let state = node.metadata.state().borrow().clone();
     let partitions = state.replicas_on(broker_id).count();

@@ -1,20 +1,18 @@
 //! `Admin.SetLinkCuts`.
 
+use tidelog_broker::access::permission::AlterCluster;
+use tidelog_broker::access::permit::Permit;
+use tidelog_broker::cluster::checks::check_count;
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::{self, CallError};
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::BrokerId;
-use tonic::Status;
-
-use crate::access::permission::AlterCluster;
-use crate::access::permit::Permit;
-use crate::admin::checks::check_count;
-use crate::replicas::Node;
-use crate::reply_error;
 
 pub(crate) async fn set_link_cuts(
     node: &Node,
     _: &Permit<AlterCluster>,
     request: v1::SetLinkCutsRequest,
-) -> Result<v1::SetLinkCutsResponse, Status> {
+) -> Result<v1::SetLinkCutsResponse, CallError> {
     if !node.config.allow_link_cuts {
         return Err(reply_error::invalid_request(
             "link cuts are disabled; set allow_link_cuts = true in the broker's configuration",

@@ -1,19 +1,18 @@
 //! `Admin.UpgradeCluster`.
 
+use tidelog_broker::access::permission::AlterCluster;
+use tidelog_broker::access::permit::Permit;
+use tidelog_broker::cluster::change;
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::CallError;
 use tidelog_proto::api::v1;
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand};
-use tonic::Status;
-
-use crate::access::permission::AlterCluster;
-use crate::access::permit::Permit;
-use crate::admin::change;
-use crate::replicas::Node;
 
 pub(crate) async fn upgrade_cluster(
     node: &Node,
     permit: &Permit<AlterCluster>,
     _: v1::UpgradeClusterRequest,
-) -> Result<v1::UpgradeClusterResponse, Status> {
+) -> Result<v1::UpgradeClusterResponse, CallError> {
     let version = || node.metadata.state().borrow().cluster_version().map_or(0, ClusterVersion::get);
     let previous_cluster_version = version();
     let command = MetadataCommand::SetClusterVersion { cluster_version: ClusterVersion::NEWEST };

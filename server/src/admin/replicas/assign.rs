@@ -1,23 +1,23 @@
 //! `Admin.AssignReplicas` and `Admin.SpreadReplicas`.
 
+use tidelog_broker::access::permission::{AlterCluster, DescribeTopic};
+use tidelog_broker::access::permit::Permit;
+use tidelog_broker::cluster::change;
+use tidelog_broker::cluster::checks::{check_count, check_distinct, find_topic, for_placement, known_id};
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::CallError;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::{BrokerId, PartitionId};
 use tidelog_raft::metadata::{Assignment, MetadataCommand, MetadataState, Move};
-use tonic::Status;
 
-use crate::access::permission::{AlterCluster, DescribeTopic};
-use crate::access::permit::Permit;
-use crate::admin::change;
-use crate::admin::checks::{check_count, check_distinct, find_topic, for_placement, known_id};
 use crate::admin::replicas::sizes::Sizes;
-use crate::replicas::Node;
 
 /// Assigns the replicas of each listed partition. A failure for one partition does not affect the others.
 pub(crate) async fn assign_replicas(
     node: &Node,
     permit: &Permit<AlterCluster>,
     request: v1::AssignReplicasRequest,
-) -> Result<v1::AssignReplicasResponse, Status> {
+) -> Result<v1::AssignReplicasResponse, CallError> {
     check_count("assignments", request.assignments.len())?;
     let state = node.metadata.state().borrow().clone();
     let access = for_placement(node, permit);
@@ -55,7 +55,7 @@ pub(crate) async fn spread_replicas(
     node: &Node,
     permit: &Permit<AlterCluster>,
     _: v1::SpreadReplicasRequest,
-) -> Result<v1::SpreadReplicasResponse, Status> {
+) -> Result<v1::SpreadReplicasResponse, CallError> {
     let sizes = Sizes::collect(node).await;
     let state = node.metadata.state().borrow().clone();
     let down = down_brokers(node, &state);
@@ -71,7 +71,9 @@ pub(crate) async fn spread_replicas(
     };
     // In a large cluster, planning takes long enough to delay heartbeats.
     let moves = tidelog_raft::blocking(plan).await;
-    let moves = moves.map_err(|error| Status::internal(format!("failed to plan the moves: {error}")))?;
+    let moves = moves.map_err(|error| {
+        tidelog_grpc::status::call_error(tonic::Status::internal(format!("failed to plan the moves: {error}")))
+    })?;
     let (moves, error) = match assign_all(node, permit, moves).await {
         Ok(moves) => (moves, None),
         Err((moves, error)) => (moves, Some(error)),

@@ -1,25 +1,24 @@
 //! `Admin.RecoverPartition`.
 
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::{AlterCluster, DeleteTopic};
+use tidelog_broker::access::permit::Permit;
+use tidelog_broker::cluster::change;
+use tidelog_broker::cluster::checks::find_topic;
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::CallError;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::PartitionId;
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::metadata::MetadataCommand;
-use tonic::Status;
-
-use crate::access::Access;
-use crate::access::permission::{AlterCluster, DeleteTopic};
-use crate::access::permit::Permit;
-use crate::admin::change;
-use crate::admin::checks::find_topic;
-use crate::replicas::Node;
 
 pub(crate) async fn recover_partition(
     node: &Node,
     access: &Access,
     request: v1::RecoverPartitionRequest,
-) -> Result<v1::RecoverPartitionResponse, Status> {
+) -> Result<v1::RecoverPartitionResponse, CallError> {
     let failed = |error| v1::RecoverPartitionResponse { error: Some(error), ..Default::default() };
     Ok(recover(node, access, &access.permit(())?, &request).await.unwrap_or_else(failed))
 }

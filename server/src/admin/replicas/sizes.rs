@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tidelog_broker::cluster::describe;
+use tidelog_broker::replicas::Node;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_client::AdminClient;
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicId};
 use tokio::time::timeout;
 use tonic::Status;
-
-use crate::admin::describe;
-use crate::replicas::Node;
 
 /// How long to wait for a broker. The other replicas of its partitions usually have the same sizes.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,25 +1,23 @@
 //! `Admin.TransferLeadership`.
 
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::{AlterCluster, DescribeTopic};
+use tidelog_broker::access::permit::Permit;
+use tidelog_broker::cluster::checks::{find_topic, for_placement};
+use tidelog_broker::fetch::locate::find;
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::{self, CallError};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, PartitionId};
 use tidelog_raft::{ReplicatedLog as _, TransferError};
-use tonic::Status;
-
-use crate::access::Access;
-use crate::access::permission::{AlterCluster, DescribeTopic};
-use crate::access::permit::Permit;
-use crate::admin::checks::{find_topic, for_placement};
-use crate::fetch::locate::find;
-use crate::replicas::Node;
-use crate::reply_error;
 
 pub(crate) async fn transfer_leadership(
     node: &Node,
     permit: &Permit<AlterCluster>,
     request: v1::TransferLeadershipRequest,
-) -> Result<v1::TransferLeadershipResponse, Status> {
+) -> Result<v1::TransferLeadershipResponse, CallError> {
     let result = match transfer(node, &for_placement(node, permit), &request).await {
         Ok(leader) => v1::transfer_leadership_response::Result::LeaderId(leader.get()),
         Err(error) => v1::transfer_leadership_response::Result::Error(error),
@@ -34,7 +32,7 @@ async fn transfer(
 ) -> Result<BrokerId, Box<v1::Error>> {
     let selector = TopicSelector::from_field(request.topic.as_ref()).map_err(|error| Box::new(error.into_error("")))?;
     let partition = PartitionId::new(request.partition);
-    find::<DescribeTopic>(&node.path, access, &selector, partition)?;
+    find::<DescribeTopic>(&node.plane, access, &selector, partition)?;
     let topic_id = find_topic::<DescribeTopic>(node, access, request.topic.as_ref(), "")?.0.id;
     let open = node.partitions().get(&LogIdentity { topic_id, partition }).cloned();
     // The replica may have been removed from this broker since the partition was looked up above.
@@ -51,7 +49,7 @@ async fn transfer(
             TransferError::NobodyElse => ErrorCode::InvalidReplicaAssignment,
             TransferError::NotTakenOver { .. } => ErrorCode::RequestTimedOut,
         };
-        let leader = reply_error::leader_hint(&node.path.table.load(), *group.leadership().borrow());
+        let leader = reply_error::leader_hint(&node.plane.table.load(), *group.leadership().borrow());
         Box::new(v1::Error { leader, ..v1::Error::new(code, error.to_string()) })
     })
 }

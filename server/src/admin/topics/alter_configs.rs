@@ -1,21 +1,20 @@
 //! `Admin.AlterTopicConfigs`.
 
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::AlterTopicConfigs;
+use tidelog_broker::cluster::change;
+use tidelog_broker::cluster::checks::{check_count, check_distinct, find_topic, invalid, known_id};
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::CallError;
 use tidelog_proto::api::v1;
 use tidelog_raft::metadata::{MetadataCommand, canonical_config};
-use tonic::Status;
-
-use crate::access::Access;
-use crate::access::permission::AlterTopicConfigs;
-use crate::admin::change;
-use crate::admin::checks::{check_count, check_distinct, find_topic, invalid, known_id};
-use crate::replicas::Node;
 
 /// Changes the configs of each topic independently. A topic with any invalid change is left unchanged.
 pub(crate) async fn alter_topic_configs(
     node: &Node,
     access: &Access,
     request: v1::AlterTopicConfigsRequest,
-) -> Result<v1::AlterTopicConfigsResponse, Status> {
+) -> Result<v1::AlterTopicConfigsResponse, CallError> {
     check_count("topics", request.topics.len())?;
     let state = node.metadata.state().borrow().clone();
     check_distinct("topics", request.topics.iter().map(|topic| known_id(&state, access, topic.topic.as_ref())))?;

@@ -1,24 +1,24 @@
 //! `Admin.CreatePartitions`.
 
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::AlterTopic;
+use tidelog_broker::cluster::change;
+use tidelog_broker::cluster::checks::{check_count, check_distinct, find_topic, known_id};
+use tidelog_broker::cluster::create_topics::assignments;
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::CallError;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::PartitionId;
 use tidelog_proto::text::Counted;
 use tidelog_raft::metadata::{Assignment, MetadataCommand, MetadataLimit};
-use tonic::Status;
-
-use crate::access::Access;
-use crate::access::permission::AlterTopic;
-use crate::admin::change;
-use crate::admin::checks::{check_count, check_distinct, find_topic, known_id};
-use crate::replicas::Node;
 
 /// Adds partitions to the requested topics. A failure for one topic does not affect the others.
 pub(crate) async fn create_partitions(
     node: &Node,
     access: &Access,
     request: v1::CreatePartitionsRequest,
-) -> Result<v1::CreatePartitionsResponse, Status> {
+) -> Result<v1::CreatePartitionsResponse, CallError> {
     create_assigned_partitions(node, access, request, &[]).await
 }
 
@@ -29,7 +29,7 @@ pub(crate) async fn create_assigned_partitions(
     access: &Access,
     request: v1::CreatePartitionsRequest,
     assigned: &[Vec<Assignment>],
-) -> Result<v1::CreatePartitionsResponse, Status> {
+) -> Result<v1::CreatePartitionsResponse, CallError> {
     check_count("topics", request.topics.len())?;
     let state = node.metadata.state().borrow().clone();
     check_distinct("topics", request.topics.iter().map(|topic| known_id(&state, access, topic.topic.as_ref())))?;
@@ -64,7 +64,7 @@ async fn create(
     let count = usize::try_from(wanted).unwrap_or(usize::MAX);
     MetadataLimit::PartitionsPerTopic.check(count).map_err(|passed| v1::Error::from(&passed))?;
     let loads = node.metadata.state().borrow().broker_loads_of([&topic]);
-    let assignments = super::create::assignments(node, loads, assigned, more, topic.replication_factor)?;
+    let assignments = assignments(node, loads, assigned, more, topic.replication_factor)?;
     let command =
         MetadataCommand::CreatePartitions { topic_id: topic.id, first_partition: PartitionId::new(has), assignments };
     change::apply(node, &permit, &command, validate_only).await?;

@@ -1,21 +1,20 @@
 //! `Admin.DeleteTopics`.
 
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::DeleteTopic;
+use tidelog_broker::cluster::change;
+use tidelog_broker::cluster::checks::{check_count, find_topic};
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::CallError;
 use tidelog_proto::api::v1;
 use tidelog_raft::metadata::MetadataCommand;
-use tonic::Status;
-
-use crate::access::Access;
-use crate::access::permission::DeleteTopic;
-use crate::admin::change;
-use crate::admin::checks::{check_count, find_topic};
-use crate::replicas::Node;
 
 /// Deletes the requested topics. A failure for one topic does not affect the others.
 pub(crate) async fn delete_topics(
     node: &Node,
     access: &Access,
     request: v1::DeleteTopicsRequest,
-) -> Result<v1::DeleteTopicsResponse, Status> {
+) -> Result<v1::DeleteTopicsResponse, CallError> {
     check_count("topics", request.topics.len())?;
     let mut results = Vec::with_capacity(request.topics.len());
     for (place, topic) in request.topics.iter().enumerate() {

@@ -1,23 +1,22 @@
 //! `Admin.DeleteRecords`.
 
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::DeleteTopic;
+use tidelog_broker::cluster::checks::{check_count, check_distinct, invalid, known_id};
+use tidelog_broker::fetch::locate::{find, in_time, latest, log_error};
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::CallError;
 use tidelog_proto::api::{TopicSelector, offset, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, PartitionId};
 use tidelog_proto::security::AUDIT_TOPIC;
-use tonic::Status;
-
-use crate::access::Access;
-use crate::access::permission::DeleteTopic;
-use crate::admin::checks::{check_count, check_distinct, invalid, known_id};
-use crate::fetch::locate::{find, in_time, latest, log_error};
-use crate::replicas::Node;
 
 /// Deletes records from the requested partitions. A failure for one partition does not affect the others.
 pub(crate) async fn delete_records(
     node: &Node,
     access: &Access,
     request: v1::DeleteRecordsRequest,
-) -> Result<v1::DeleteRecordsResponse, Status> {
+) -> Result<v1::DeleteRecordsResponse, CallError> {
     check_count("partitions", request.partitions.len())?;
     let state = node.metadata.state().borrow().clone();
     let named = |partition: &v1::DeleteRecordsPartition| {
@@ -54,20 +53,20 @@ async fn delete(
             Some(offset("before_offset", before).map_err(|error| Box::new(error.into_error(&path)))?)
         }
     };
-    let (partition, permit) = find::<DeleteTopic>(&node.path, access, &selector, PartitionId::new(request.partition))?;
+    let (partition, permit) = find::<DeleteTopic>(&node.plane, access, &selector, PartitionId::new(request.partition))?;
     if permit.target().name.as_str() == AUDIT_TOPIC {
         return Err(Box::new(v1::Error::new(
             ErrorCode::InvalidTopic,
             "only retention deletes records of the audit log",
         )));
     }
-    in_time(&node.path, async {
+    in_time(&node.plane, async {
         let before = match before {
             Some(before) => before,
-            None => latest(&node.path, &partition).await?,
+            None => latest(&node.plane, &partition).await?,
         };
         let deleted = partition.log().delete_records(before).await;
-        deleted.map_err(|error| log_error(&node.path, &partition, &error))
+        deleted.map_err(|error| log_error(&node.plane, &partition, &error))
     })
     .await
 }

@@ -1,24 +1,23 @@
 //! `Admin.ListTopics` and `Admin.DescribeTopics`.
 
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::DescribeTopic;
+use tidelog_broker::cluster::checks::{check_count, find_topic};
+use tidelog_broker::cluster::describe;
+use tidelog_broker::queues::holds;
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::CallError;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::ReplicatedLog;
 use tidelog_raft::metadata::Topic;
-use tonic::Status;
-
-use crate::access::Access;
-use crate::access::permission::DescribeTopic;
-use crate::admin::checks::{check_count, find_topic};
-use crate::admin::describe;
-use crate::queues::holds;
-use crate::replicas::Node;
 
 pub(crate) async fn list_topics(
     node: &Node,
     access: &Access,
     request: v1::ListTopicsRequest,
-) -> Result<v1::ListTopicsResponse, Status> {
+) -> Result<v1::ListTopicsResponse, CallError> {
     let state = node.metadata.state().borrow().clone();
     let listed = state.topics().filter(|topic| request.include_internal || !topic.internal);
     let listed = listed.filter(|topic| access.sees_topic(topic.name.as_str()));
@@ -36,7 +35,7 @@ pub(crate) async fn describe_topics(
     node: &Node,
     access: &Access,
     request: v1::DescribeTopicsRequest,
-) -> Result<v1::DescribeTopicsResponse, Status> {
+) -> Result<v1::DescribeTopicsResponse, CallError> {
     check_count("topics", request.topics.len())?;
     let named = request.topics.iter().filter_map(|topic| TopicSelector::from_field(Some(topic)).ok());
     describe::check_partitions(&node.metadata.state().borrow(), access, named)?;

@@ -1,18 +1,17 @@
 //! `Admin.DescribeConfigs`.
 
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::{DescribeClusterConfigs, DescribeTopicConfigs};
+use tidelog_broker::cluster::checks::{check_count, find_topic, invalid};
+use tidelog_broker::replicas::Node;
+use tidelog_broker::reply_error::CallError;
 use tidelog_proto::api::v1;
-use tonic::Status;
-
-use crate::access::Access;
-use crate::access::permission::{DescribeClusterConfigs, DescribeTopicConfigs};
-use crate::admin::checks::{check_count, find_topic, invalid};
-use crate::replicas::Node;
 
 pub(crate) async fn describe_configs(
     node: &Node,
     access: &Access,
     request: v1::DescribeConfigsRequest,
-) -> Result<v1::DescribeConfigsResponse, Status> {
+) -> Result<v1::DescribeConfigsResponse, CallError> {
     check_count("resources", request.resources.len())?;
     let describe_one = |(place, resource): (usize, &v1::ConfigResource)| match configs(node, access, place, resource) {
         Ok(configs) => v1::DescribeConfigsResult { configs, error: None },

@@ -1,10 +1,10 @@
 //! Finds records whose failed delivery attempts the queue has counted wrongly.
 
-use super::events::Verb;
 use super::locks::keeps_locks;
 use super::observed::{Delivery, Queue, Record};
 use super::timeline::Timeline;
 use crate::anomalies::{Anomalies, Rule};
+use crate::queue_events::Verb;
 
 /// Once a record has been released this many times, the queue counts a release as a failed attempt.
 const RELEASES_MAX: u32 = 100;

@@ -1,8 +1,8 @@
 //! Finds dead letters that are missing, repeated, altered or without cause.
 
-use super::events::{Content, Verb};
 use super::observed::{Admission, Queue, Record};
 use crate::anomalies::{Anomalies, Rule};
+use crate::queue_events::{Content, Verb};
 
 pub(super) fn check(queue: &Queue<'_>, anomalies: &mut Anomalies) {
     for record in queue.records.values() {

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::events::Verb;
 use super::observed::{Delivery, Queue, Record};
 use super::timeline::Timeline;
 use crate::anomalies::{Anomalies, Rule};
+use crate::queue_events::Verb;
 
 /// How many records each member holds over time. Maps a member to pairs of (time in ms, number held from then on).
 type Loads = BTreeMap<u64, Vec<(u64, usize)>>;

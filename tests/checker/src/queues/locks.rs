@@ -2,10 +2,10 @@
 
 use std::collections::HashSet;
 
-use super::events::Verb;
 use super::observed::{Delivery, Queue, Record};
 use super::timeline::Timeline;
 use crate::anomalies::{Anomalies, Rule};
+use crate::queue_events::Verb;
 
 pub(super) fn check(queue: &Queue<'_>, timeline: &Timeline<'_>, anomalies: &mut Anomalies) {
     let mut locks = HashSet::new();

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 
-use super::events::{Content, Delivered, Description, Policy, QueueEvent, Settle, Status, Verb};
 use super::timeline::Point;
 use crate::anomalies::{Anomalies, Rule};
 use crate::history::{Action, History, Operation, Outcome, Value};
 use crate::logs::Logs;
+use crate::queue_events::{Content, Delivered, Description, Policy, QueueEvent, Settle, Status, Verb};
 
 /// A queue as all clients observed it.
 #[derive(Debug)]

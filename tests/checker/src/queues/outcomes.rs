@@ -2,9 +2,9 @@
 
 use std::collections::HashSet;
 
-use super::events::Verb;
 use super::observed::{Admission, Queue, Record};
 use crate::anomalies::{Anomalies, Rule};
+use crate::queue_events::Verb;
 
 pub(super) fn check(queue: &Queue<'_>, anomalies: &mut Anomalies) {
     if !queue.is_inspected() {

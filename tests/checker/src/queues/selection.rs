@@ -1,6 +1,5 @@
 //! Finds deliveries that are altered, too early, too late, out of order or from the wrong queue.
 
-use super::events::{QueueEvent, Verb};
 use super::locks::keeps_locks;
 use super::observed::{Admission, Delivery, Queue, Record, events, submitted};
 use super::outcomes::is_unsettled;
@@ -8,6 +7,7 @@ use super::timeline::Timeline;
 use crate::anomalies::{Anomalies, Rule};
 use crate::history::History;
 use crate::logs::Logs;
+use crate::queue_events::{QueueEvent, Verb};
 
 /// How far the clock readings of two hosts can differ. The hosts share one clock, but simulated hosts take turns within
 /// each tick.

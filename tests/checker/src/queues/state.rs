@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::events::Description;
 use super::observed::{Queue, Record};
 use crate::anomalies::{Anomalies, Rule};
+use crate::queue_events::Description;
 
 /// The maximum size of the state that a queue keeps for a partition when it tracks no records.
 const EMPTY_BYTES_MAX: u64 = 512;

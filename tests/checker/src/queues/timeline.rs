@@ -1,7 +1,7 @@
 //! The times of faults and of planned leadership transfers.
 
-use super::events::QueueEvent;
 use crate::history::{Action, FaultState, History, Operation, Outcome};
+use crate::queue_events::QueueEvent;
 
 /// How long a fault may still have effects after it has healed. This covers the 7 s that a client needs to detect a
 /// silent connection.

@@ -13,6 +13,8 @@ use crate::ledger::Round;
 /// A test method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Layer {
+    /// Runs the tests that `cargo test` ignores, and the tests of the log with all their seeds.
+    LongTests,
     /// Kills a single broker again and again.
     Kills,
     /// Kills one or all of three brokers.
@@ -46,6 +48,9 @@ pub(crate) enum Layer {
 const CLUSTER_SEEDS: u64 = 100;
 const STORAGE_SEEDS: u64 = 10_000;
 
+/// The script that runs the long tests.
+const LONG: &str = "tests/prove/long";
+
 /// The script that runs the fuzz targets.
 const FUZZ: &str = "tests/fuzz/run";
 
@@ -67,6 +72,7 @@ impl Layer {
     /// Runs one round, which takes one to a few minutes.
     pub(crate) fn round(self, seeds_done: u64, time_left: Duration) -> Result<Round, Box<dyn Error>> {
         match self {
+            Self::LongTests => long_tests(),
             Self::Kills => prove(&["--brokers", "1", "--faults", "50", "--fault", "kill", "--hurry"]),
             Self::ClusterKills => prove(&["--faults", "50", "--fault", "kill,kill-all", "--hurry"]),
             Self::PowerCuts => prove(&["--brokers", "1", "--faults", "50", "--fault", "power-cut", "--hurry"]),
@@ -85,6 +91,12 @@ impl Layer {
             Self::FastFuzz => fuzz(&["fast"], &["messages", "frame_scan"], time_left),
         }
     }
+}
+
+/// Runs the tests that the quick suite leaves out.
+fn long_tests() -> Result<Round, Box<dyn Error>> {
+    let output = Command::new(LONG).output()?;
+    Ok(Round { done: vec![("runs".to_owned(), 1)], found: found(&output, LONG, &said(&output)), obstacle: None })
 }
 
 /// Runs `prove` with some arguments.
@@ -122,8 +134,7 @@ fn cluster_seeds(options: &[&str], first: u64) -> Result<Round, Box<dyn Error>> 
 /// Runs crash tests of the log, starting with the seed `first`.
 fn storage_seeds(first: u64) -> Result<Round, Box<dyn Error>> {
     let range = format!("{first}..{}", first + STORAGE_SEEDS);
-    // Pass `--workspace`: selecting one package would change the enabled features and make cargo rebuild crates.
-    let arguments = ["test", "--workspace", "--locked", "--test", "integration", "crash_seeds"];
+    let arguments = ["test", "--locked", "-p", "tidelog-log-tests", "crash_seeds"];
     let output = Command::new("cargo").args(arguments).env("TIDELOG_SEED", &range).output()?;
     let command = format!("TIDELOG_SEED={range} cargo {}", arguments.join(" "));
     let found = found(&output, &command, &said(&output));

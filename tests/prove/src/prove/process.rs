@@ -2,13 +2,14 @@
 
 use std::error::Error;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tidelog_client::Client;
 use tidelog_prove::rack;
+use tidelog_testkit::{BrokerProcess, Process, serve};
 
 use crate::disk::Disk;
 
@@ -60,7 +61,7 @@ pub(crate) struct Broker {
     /// The directory to which the broker's log messages are written.
     dir: PathBuf,
     log: File,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 impl Broker {
@@ -116,35 +117,25 @@ impl Broker {
 
     /// Starts the process, and waits until it is ready.
     pub(crate) fn start(&mut self) -> io::Result<()> {
-        let mut command = Command::new(&self.program);
-        command.arg("serve").arg("--data-dir").arg(&self.data_dir).args(["--node-id", &self.id.to_string()]);
-        command.args(["--listen", self.address(), "--http", "127.0.0.1:0"]);
-        command.env("TIDELOG_ALLOW_LINK_CUTS", "true").env("TIDELOG_DISK_RESERVE_BYTES", "0");
-        command.env("TIDELOG_CLEANUP_INTERVAL_MS", "1000").env("TIDELOG_RACK", &self.rack);
-        if let Some(join) = &self.join {
-            command.args(["--join", join]);
-        }
-        let mut child = command.stdout(Stdio::piped()).stderr(self.log.try_clone()?).spawn()?;
-        let said = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
-        self.child = Some(child);
-        let mut line = String::new();
-        match BufReader::new(said).read_line(&mut line)? {
-            0 => Err(io::Error::other(format!("broker {} exited before it was ready", self.id))),
-            _ => Ok(()),
-        }
+        let (id, address, rack) = (self.id, self.address(), &self.rack);
+        let configs =
+            format!("node_id={id} listen={address} rack={rack} allow_link_cuts=true cleanup_interval_ms=1000");
+        let mut command = serve(self.command(), &self.data_dir, &configs);
+        command.args(self.join.iter().flat_map(|join| ["--join", join])).stderr(self.log.try_clone()?);
+        let started = BrokerProcess::start(&mut command);
+        self.child = Some(started.map_err(|error| io::Error::other(format!("broker {id}: {error}")))?.process);
+        Ok(())
     }
 
     /// Kills the process, and waits for it to exit.
     pub(crate) fn kill(&mut self) -> io::Result<()> {
-        let Some(mut child) = self.child.take() else { return Ok(()) };
-        child.kill()?;
-        child.wait().map(drop)
+        self.child.take().map_or(Ok(()), |mut child| child.0.kill())
     }
 
     /// Requests a clean shutdown, and waits for the process to exit.
     pub(crate) fn shut_down(&mut self) -> io::Result<()> {
         self.signal(Signal::TERM)?;
-        self.child.take().map_or(Ok(()), |mut child| child.wait().map(drop))
+        self.child.take().map_or(Ok(()), |mut child| child.0.wait().map(drop))
     }
 
     /// Kills the process and deletes the data directory.
@@ -155,7 +146,7 @@ impl Broker {
 
     /// Returns whether the process exited unexpectedly.
     pub(crate) fn has_ended(&mut self) -> bool {
-        self.child.as_mut().is_some_and(|child| !matches!(child.try_wait(), Ok(None)))
+        self.child.as_mut().is_some_and(|child| !matches!(child.0.try_wait(), Ok(None)))
     }
 
     /// Pauses the process with SIGSTOP.
@@ -170,7 +161,7 @@ impl Broker {
 
     /// Returns the id of the running process.
     pub(crate) fn pid(&self) -> io::Result<Pid> {
-        let pid = self.child.as_ref().and_then(|child| Pid::from_raw(child.id().cast_signed()));
+        let pid = self.child.as_ref().map(|child| Pid::from_child(&child.0));
         pid.ok_or(io::ErrorKind::NotFound.into())
     }
 
@@ -193,11 +184,5 @@ pub(crate) fn succeed(command: &mut Command) -> io::Result<()> {
         Ok(())
     } else {
         Err(io::Error::other(format!("{command:?}: {}: {printed}", output.status)))
-    }
-}
-
-impl Drop for Broker {
-    fn drop(&mut self) {
-        self.kill().ok();
     }
 }

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 
 use tempfile::TempDir;
-use tidelog_benches::child_process::ChildProcess;
 use tidelog_benches::raw::settle;
 use tidelog_benches::report::{Bound, Report, Row, Section, Target};
 use tidelog_benches::rounds::Rounds;
 use tidelog_benches::{Outcome, interrupt};
+use tidelog_testkit::Process;
 
 use super::loads;
 use super::workers::Workers;
@@ -36,7 +36,7 @@ struct RunningPeer {
     peer: Peer,
     driver: Child,
     /// The server process; `None` only after `drop` has taken it.
-    server: Option<ChildProcess>,
+    server: Option<Process>,
     dir: TempDir,
 }
 
@@ -94,7 +94,7 @@ impl Drop for RunningPeer {
         // Errors are ignored, because `drop` cannot return them. The server is killed rather than stopped, because only
         // `kill` also ends its child processes.
         let _ = self.driver.kill().and_then(|()| self.driver.wait());
-        let _ = self.server.take().map(ChildProcess::kill);
+        self.server = None;
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tidelog_benches::Outcome;
 use tidelog_benches::cluster_process::ClusterProcess;
+use tidelog_benches::process_usage::ProcessUsage;
 use tidelog_benches::report::{Bound, Row, Section, Target};
 use tidelog_benches::rounds::Rounds;
 use tidelog_benches::samples::Samples;
@@ -93,7 +94,9 @@ fn single_acks(dir: &Path, tidelog: &Tidelog, scale: &Scale) -> Outcome<Vec<f64>
 /// `plain`, which has none. Returns the extra memory that the queue needs in MB, the number of records that it has not
 /// read, and the p50 and p99 of how late records are delivered.
 fn delayed(plain: &Tidelog, tidelog: &Tidelog, scale: &Scale) -> Outcome<Vec<f64>> {
-    let anonymous = |of: &Tidelog| of.broker.usage().map(|usage| usage.resident_anonymous_bytes as f64 / 1e6);
+    let anonymous = |of: &Tidelog| {
+        ProcessUsage::of(of.broker.process.0.id()).map(|usage| usage.resident_anonymous_bytes as f64 / 1e6)
+    };
     let excess = || Outcome::Ok(anonymous(tidelog)? - anonymous(plain)?);
     let counted = scale.queue_seconds * 1000 * DUE_PER_MS;
     let store = async |client: &Client, topic: &str, delay: Duration| {

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 use tidelog_client::{Admin, BrokerDescription, Client, ConfigEntry, ConfigSource};
+use tidelog_console::views::groups::look_up_all;
+use tidelog_console::views::health::look_at;
+use tidelog_proto::text::Timestamp;
 use tokio::time::{Instant, timeout_at};
 
 use super::metrics;
-use crate::commands::cluster::health;
 use crate::commands::cluster::members;
 use crate::commands::group::describe as group_describe;
 use crate::commands::monitoring::alert;
 use crate::commands::topic::describe as topic_describe;
-use crate::ranges::timestamp::Timestamp;
 use crate::session::Trust;
 use crate::terminal::Table;
 
@@ -74,7 +75,7 @@ impl Snapshot {
     }
 
     async fn health(&mut self, client: &Client) {
-        let look = async { Ok::<_, String>(health::look_at(client).await) };
+        let look = async { Ok::<_, String>(look_at(client).await) };
         let Some(findings) = self.ask("health", look).await else { return };
         let (text, object) = findings.sum();
         self.line("\n== Health");
@@ -145,7 +146,7 @@ impl Snapshot {
             let committed = group.partitions.iter_mut().filter_map(|partition| partition.committed.as_mut());
             committed.for_each(|committed| committed.metadata.clear());
             let what = format!("the lag of group {name}");
-            let lookups = async { Ok::<_, String>(group_describe::look_up_all(admin, &group).await) };
+            let lookups = async { Ok::<_, String>(look_up_all(admin, &group).await) };
             let found = self.ask(&what, lookups).await.unwrap_or_default();
             let failed = found.iter().find_map(|found| found.as_ref().err());
             self.unanswered.extend(failed.map(|error| format!("{what}, in some partitions: {error}")));

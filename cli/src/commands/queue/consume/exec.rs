@@ -11,15 +11,15 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::json;
 use tidelog_client::{Interruption, Job, SettleError, TaskId};
 use tidelog_proto::queue::RESULT_BYTES_MAX;
+use tidelog_records::format::OutputRecord;
+use tidelog_records::queue::Intake;
 use tokio::process::Command;
 
 use super::guard::Guard;
-use super::intake::Intake;
 use super::process::{self, Exit};
 use super::session;
 use crate::commands::queue::task::task_id;
 use crate::error::{CommandError, QueueCommandError};
-use crate::records::output_format::OutputRecord;
 use crate::terminal::{Output, note, printable};
 
 /// `EX_DATAERR` of sysexits.h: the record cannot be processed.
@@ -107,7 +107,7 @@ impl Exec<'_> {
                     settling.push(report);
                     Ok(())
                 }
-                next = next, if !is_ending => next.map(|job| match job {
+                next = next, if !is_ending => next.map_err(CommandError::from).map(|job| match job {
                     Some(job) => running.push(self.process(job)),
                     None => is_ending = true,
                 }),
@@ -116,7 +116,7 @@ impl Exec<'_> {
             is_ending |= failure.is_some() || output.is_closed();
         }
         // Closing limits the wait for the remaining answers, which would otherwise last as long as an outage.
-        let closed = intake.close().await;
+        let closed = intake.close().await.map_err(CommandError::from);
         while let Some(report) = settling.next().await {
             failure = failure.or(write(report, output).err());
         }

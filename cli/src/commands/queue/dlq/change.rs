@@ -5,15 +5,16 @@ use std::collections::BTreeSet;
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{ChangeSummary, DeadLetters, Filter, Pace, Queue, RecordSelection};
+use tidelog_console::views::queues::change_each;
 
 use super::letter_id::LetterId;
 use super::show;
 use crate::commands::queue::listing::Listing;
-use crate::commands::queue::replay::{Pacing, change_each};
+use crate::commands::queue::replay::Pacing;
 use crate::error::{CommandError, QueueCommandError};
 use crate::flags::values;
-use crate::session::Cluster;
-use crate::terminal::{Confirmation, Counted, Output, note};
+use crate::session::{Cluster, Confirmation};
+use crate::terminal::{Counted, Output, note};
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Selected {

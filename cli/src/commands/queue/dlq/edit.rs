@@ -8,14 +8,14 @@ use std::{env, fs};
 use bytes::Bytes;
 use clap::Args;
 use tidelog_client::{DeadLetter, DeadLetters, Queue};
-use tidelog_proto::queue::{DELIVER_AT, DLQ_PREFIX, EXPIRES_AT, MESSAGE_ID, ONLY_FOR_QUEUE};
+use tidelog_console::views::queues::is_redriven;
+use tidelog_records::copy::new_record;
+use tidelog_records::input::read_bytes;
 
 use super::letter_id::LetterId;
 use crate::commands::queue::task::id_object;
 use crate::error::{CommandError, QueueCommandError, UsageError};
 use crate::flags::values;
-use crate::records::copy::new_record;
-use crate::records::text_input::read_bytes;
 use crate::terminal::{Output, note};
 
 #[derive(Clone, Debug, Args)]
@@ -63,17 +63,11 @@ impl Edit {
         let has_other_changes = self.key.is_some() || !self.header.is_empty() || !self.remove_header.is_empty();
         match (&self.value, &self.file) {
             (Some(value), _) => Ok(Some(value.clone().into())),
-            (None, Some(path)) => read_bytes(path).map(Some),
+            (None, Some(path)) => Ok(Some(read_bytes(path)?)),
             (None, None) if has_other_changes && letter.incomplete.is_none() => Ok(letter.record.value.clone()),
             (None, None) => in_editor(letter.record.value.as_deref().unwrap_or_default()).map(Some),
         }
     }
-}
-
-/// Checks whether a header is kept when a dead letter is redriven as a copy. The copy omits the failure headers, and
-/// the headers that applied only to the original delivery.
-pub(crate) fn is_redriven(header: &str) -> bool {
-    !header.starts_with(DLQ_PREFIX) && ![DELIVER_AT, EXPIRES_AT, MESSAGE_ID, ONLY_FOR_QUEUE].contains(&header)
 }
 
 /// Opens a value in the user's editor, and returns the changed value.

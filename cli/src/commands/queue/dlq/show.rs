@@ -2,12 +2,13 @@
 
 use serde_json::{Value, json};
 use tidelog_client::{DeadLetter, DeadLetters, FailedAttempt, QueueRecord, RecordSelection};
+use tidelog_console::views::queues::{letter_name, letter_position};
 use tidelog_proto::queue::DLQ_PREFIX;
+use tidelog_proto::text::Timestamp;
+use tidelog_records::format::record_object;
 
 use crate::commands::queue::listing::{Listing, cell};
 use crate::error::CommandError;
-use crate::ranges::timestamp::Timestamp;
-use crate::records::output_format::record_object;
 use crate::terminal::{Output, Quoted, Table, or_dash, printable};
 
 /// Lists the selected dead letters.
@@ -20,7 +21,7 @@ pub(super) async fn list(
     let row = |listed: QueueRecord| {
         let letter = DeadLetter::from(listed.record);
         let cells = [
-            name(&letter),
+            letter_name(&letter),
             cell(Some(letter.cause.as_bytes())),
             letter.attempts.to_string(),
             cell(letter.record.key.as_deref()),
@@ -40,8 +41,8 @@ pub(super) fn one(letter: &DeadLetter, output: &mut Output) -> Result<(), Comman
     }
     let record = &letter.record;
     let mut fields = vec![
-        ("record", name(letter)),
-        ("stored at", position(letter)),
+        ("record", letter_name(letter)),
+        ("stored at", letter_position(letter)),
         ("timestamp", Timestamp(record.timestamp_ms).to_string()),
         ("cause", letter.cause.clone()),
         ("reason", letter.reason.clone()),
@@ -72,16 +73,6 @@ pub(super) fn one(letter: &DeadLetter, output: &mut Output) -> Result<(), Comman
 fn content(bytes: Option<&[u8]>) -> String {
     let text = bytes.and_then(|bytes| std::str::from_utf8(bytes).ok()).filter(|text| !text.is_empty());
     text.map_or_else(|| Quoted(bytes).to_string(), str::to_owned)
-}
-
-/// Returns the ID that users see for a dead letter: the position of the original record. If that is unknown, returns
-/// the position in the dead-letter topic.
-pub(crate) fn name(letter: &DeadLetter) -> String {
-    letter.source.as_ref().map_or_else(|| position(letter), |source| printable(&source.to_string()))
-}
-
-fn position(letter: &DeadLetter) -> String {
-    format!("{}/{}@{}", letter.record.topic, letter.record.partition, letter.record.offset)
 }
 
 fn object(letter: &DeadLetter) -> Value {

@@ -1,0 +1,54 @@
+# Builds the archives and Debian packages of a tag, and attaches them to a draft release.
+name: release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  package:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm] # x86_64 and aarch64
+    runs-on: ${{ matrix.runner }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      # The program runs on every system whose C library is at least as new as that of Debian 12.
+      - name: Build the archive and the package
+        run: >
+          docker run --rm -v "$PWD:/tidelog" -w /tidelog docker.io/library/rust:1.95-bookworm sh -c
+          'cargo build --release --locked -p tidelog && packaging/package target/release/tidelog target/package'
+      - name: Check the version, the archive and the image
+        run: |
+          archive=tidelog-${GITHUB_REF_NAME#v}-$(uname -m)-linux.tar.gz
+          tar -xzf "target/package/$archive" -C "$RUNNER_TEMP" --strip-components=1
+          "$RUNNER_TEMP/tidelog" demo docs
+          docker build -t tidelog -f packaging/Containerfile --build-arg "ARCHIVE=$archive" target/package
+          docker run --rm tidelog --version
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.runner }}
+          path: target/package/*
+          if-no-files-found: error
+
+  release:
+    needs: package
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          merge-multiple: true
+      - name: Create a draft release
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          sha256sum -- *.tar.gz *.deb >SHA256SUMS
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes 'See CHANGELOG.md.' -- *.tar.gz *.deb SHA256SUMS

@@ -1,0 +1,93 @@
+//! The list of queues.
+
+use maud::{Markup, html};
+
+use super::changes;
+use crate::components::form::name_search;
+use crate::components::number::{known, known_rate};
+use crate::components::table::{Column, numbers, table, text};
+use crate::components::time::span;
+use crate::view::{ANSWER_TIMEOUT, Shown, View};
+use crate::views::queues::{Queues, Summary, ready};
+
+/// The maximum number of queues that are listed. It is limited because each queue costs extra requests.
+const QUEUES_MAX: usize = 200;
+
+const COLUMNS: [Column; 14] = [
+    text("Queue"),
+    text("Topic"),
+    numbers("Ready"),
+    numbers("Unread"),
+    numbers("Acquired"),
+    numbers("Delayed"),
+    numbers("Backoff"),
+    numbers("Blocked"),
+    numbers("Dead letters"),
+    numbers("In/s"),
+    numbers("Accepted/s"),
+    numbers("Oldest"),
+    text("Trend"),
+    numbers("Members"),
+];
+
+pub(super) async fn show(view: View<'_>, queues: &Queues<'_>) -> Shown {
+    let name = view.parameter("name").to_lowercase();
+    let mut named = queues.sources();
+    named.retain(|queue| queue.name.to_lowercase().contains(&name));
+    let summaries = queues.summaries(&named[..named.len().min(QUEUES_MAX)], ANSWER_TIMEOUT).await;
+    let when_empty = if queues.listings.is_empty() {
+        "There are none. To create one, run: tidelog queue create NAME --topic TOPIC"
+    } else {
+        "No queue has this in its name."
+    };
+    Ok(html! {
+        @if !view.is_refresh {
+            h1 { "Queues" }
+            (name_search(view.parameter("name")))
+        }
+        section data-live id="queues" {
+            (table("Queues", &COLUMNS, summaries.iter().map(|queue| row(view, queue)), when_empty))
+            @if named.len() > QUEUES_MAX {
+                p.hint {
+                    "Only the first " (QUEUES_MAX) " of " (named.len()) " queues are listed. Search by name for others."
+                }
+            }
+            @if !summaries.is_empty() {
+                p.hint {
+                    "Rates and the trend of the backlog cover the last minute. In/s counts all records of the topic. "
+                    "Unread records may turn out to be ready, delayed, blocked or filtered out."
+                }
+            }
+        }
+        @if view.may_change && !view.is_refresh {
+            (changes::create_form(view, &view.client.admin().list_topics(false).await?))
+        }
+    })
+}
+
+fn row(view: View<'_>, queue: &Summary) -> Vec<Markup> {
+    let (name, topic) = (&queue.listing.name, &queue.listing.topic);
+    let flow = view.history.queue_flow(name);
+    vec![
+        html! {
+            a href={ "/queues/" (name) } { (name) }
+            @if queue.state() != "active" { " " span.problem.word { (queue.state()) } }
+        },
+        html! { a href={ "/topics/" (topic) } { (topic) } },
+        known(queue.sum(ready)),
+        known(queue.sum(|partition| partition.unread)),
+        known(queue.sum(|partition| partition.acquired)),
+        known(queue.sum(|partition| partition.delayed)),
+        known(queue.sum(|partition| partition.backoff)),
+        known(queue.sum(|partition| partition.blocked)),
+        html! { @match queue.dead_letters {
+            Some(_) => { a href={ "/queues/" (name) "/dlq" } { (known(queue.dead_letters)) } },
+            None => "–",
+        } },
+        known_rate(flow.map(|flow| flow.produced)),
+        known_rate(flow.map(|flow| flow.accepted)),
+        html! { @if let Some(age_ms) = queue.oldest_age_ms() { (span(age_ms)) } },
+        html! { @if let Some(flow) = flow { (flow.trend) } },
+        known(queue.member_count()),
+    ]
+}

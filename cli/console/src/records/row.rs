@@ -1,0 +1,93 @@
+//! Renders a record as a table row, or as a list of its parts.
+
+use maud::{Markup, html};
+use serde_json::Value;
+use tidelog_client::ConsumedRecord;
+
+use super::json_text::indented;
+use crate::components::number::number;
+use crate::components::time::{moment, zone};
+
+/// How many characters of a value are shown while it is collapsed.
+const SHORT_CHARACTERS: usize = 240;
+
+/// How many bytes of a value are shown when it is expanded.
+const SHOWN_BYTES: usize = 64 * 1024;
+
+/// The maximum number of headers shown for a record, and the maximum number of characters shown per header.
+const HEADERS_SHOWN: (usize, usize) = (20, 200);
+
+/// Returns the table cells for a record. With `may_write`, they include a link to produce a copy of the record.
+pub(super) fn row(record: &ConsumedRecord, shape: &str, may_write: bool) -> Vec<Markup> {
+    let (topic, partition, offset) = (&record.topic, record.partition, record.offset);
+    vec![
+        moment(record.timestamp_ms),
+        html! { (partition) },
+        number(offset.get()),
+        html! { div.key { (content(record.key.as_deref(), shape)) } },
+        content(record.value.as_deref(), shape),
+        headers(record, |_| true),
+        html! {
+            a.copy href={ "/topics/" (topic) "/records/" (partition) "/" (offset) } title="The record as JSON" {
+                "Copy"
+            }
+            @if may_write { " " a href={ "?again=" (partition) ":" (offset) "#write" } { "Write again" } }
+        },
+    ]
+}
+
+/// Renders a record as a list of its parts. Includes a header only if `is_shown` accepts its name.
+pub(crate) fn facts(record: &ConsumedRecord, is_shown: fn(&str) -> bool) -> Markup {
+    let headers = headers(record, is_shown);
+    html! {
+        dl.facts {
+            dt { "Time" } dd { (moment(record.timestamp_ms)) " " (zone()) }
+            dt { "Key" } dd { (content(record.key.as_deref(), "")) }
+            dt { "Value" } dd { (content(record.value.as_deref(), "")) }
+            @if !headers.0.is_empty() { dt { "Headers" } dd { (headers) } }
+        }
+    }
+}
+
+fn headers(record: &ConsumedRecord, is_shown: fn(&str) -> bool) -> Markup {
+    let (headers_max, characters_max) = HEADERS_SHOWN;
+    let headers = record.headers.into_iter().filter(|header| is_shown(header.key)).take(headers_max).map(|header| {
+        let value = header.value.map_or(&b"null"[..], |value| &value[..value.len().min(4 * characters_max)]);
+        let text = format!("{}: {}", header.key, String::from_utf8_lossy(value));
+        text.chars().take(characters_max).collect()
+    });
+    let headers: Vec<String> = headers.collect();
+    html! { @for header in &headers { div { (header) } } }
+}
+
+/// Shows the start of a key or value; a click expands it. JSON is indented. Bytes that are not UTF-8 are shown in
+/// hexadecimal, unless `shape` selects a format.
+pub(crate) fn content(bytes: Option<&[u8]>, shape: &str) -> Markup {
+    let Some(bytes) = bytes else { return html! { span.hint { "null" } } };
+    if bytes.is_empty() {
+        return html! { span.hint { "empty" } };
+    }
+    let shown = &bytes[..bytes.len().min(SHOWN_BYTES)];
+    // Truncation may have split the last UTF-8 character. The bytes still count as text in that case.
+    let is_text = std::str::from_utf8(shown).map_or_else(|error| error.error_len().is_none(), |_| true);
+    let text = match shape == "text" || shape != "hex" && is_text {
+        true => String::from_utf8_lossy(shown).into_owned(),
+        false => shown.iter().map(|byte| format!("{byte:02x} ")).collect(),
+    };
+    let is_json = text.starts_with(['{', '[']) && serde_json::from_str::<Value>(&text).is_ok();
+    let whole = if is_json { indented(&text, 2 * SHOWN_BYTES) } else { None }.unwrap_or_else(|| text.clone());
+    let short: String = text.chars().take(SHORT_CHARACTERS).collect();
+    html! {
+        @if whole == short {
+            code { (short) }
+        } @else {
+            details {
+                summary { code { (short) @if short.len() < text.len() { "…" } } }
+                pre { (whole) }
+                @if shown.len() < bytes.len() {
+                    p.hint { "Only the first " (SHOWN_BYTES) " of " (bytes.len()) " bytes are shown." }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Resets the committed offsets of a group, after a preview.
+
+use maud::{Markup, html};
+use tidelog_client::{Admin, Client, GroupMember, Offset};
+
+use super::components::form::{Field, Form, Refusal, read_only};
+use super::components::number::known;
+use super::components::table::{Column, numbers, table, text};
+use super::request::{FieldError, Parameters, encoded};
+use super::view::View;
+use crate::views::error::RequestError;
+use crate::views::groups::{self, Offsets};
+use crate::views::offsets::OffsetsError;
+use crate::views::text::listed;
+
+const COLUMNS: [Column; 6] =
+    [text("Topic"), numbers("Partition"), numbers("From"), numbers("To"), numbers("Skipped"), numbers("Read again")];
+
+pub(super) async fn section(view: View<'_>, group: &str, members: &[GroupMember]) -> Markup {
+    let (to, topics) = (view.parameter("to"), view.parameter("topics"));
+    let previewed = if to.is_empty() { None } else { Some(preview(&view.client.admin(), group, to, topics).await) };
+    let refusal = Refusal::of("preview", view.parameters, previewed.as_ref().and_then(|it| it.as_ref().err()));
+    let form = Form::new("preview", refusal.as_ref());
+    let to_field = Field {
+        label: "To",
+        name: "to",
+        value: to,
+        placeholder: "start",
+        hint: "start, end, an offset, -100 (before the committed offset), @-1h, @2026-12-18T10:00:00Z",
+        is_required: true,
+        ..Field::default()
+    };
+    let topics_field = Field {
+        label: "Topics",
+        name: "topics",
+        value: topics,
+        placeholder: "those with committed offsets, or some: orders, payments",
+        is_wide: true,
+        ..Field::default()
+    };
+    html! {
+        section id="seek" {
+            h2 { "Reset offsets" }
+            form method="get" action="#seek" {
+                (form.input(to_field))
+                (form.input(topics_field))
+                button { "Preview" }
+                (form.problem())
+            }
+            (Form::new("seek", view.refusal).problem())
+            @if let Some(Ok((before, targets))) = previewed { (shown(view, group, members, &before, &targets)) }
+        }
+    }
+}
+
+/// Returns the current committed offsets of a group, and the offsets that a reset would commit.
+async fn preview(admin: &Admin, group: &str, to: &str, topics: &str) -> Result<(Offsets, Offsets), FieldError> {
+    let place = to.parse().map_err(|error: OffsetsError| FieldError::new("to", error))?;
+    let topics: Vec<String> =
+        topics.split(',').map(|topic| topic.trim().to_owned()).filter(|topic| !topic.is_empty()).collect();
+    let before = groups::committed(admin, group).await.map_err(FieldError::form)?;
+    let targets =
+        groups::places(admin, &before, &topics, place).await.map_err(|error| FieldError::new("topics", error))?;
+    Ok((before, targets))
+}
+
+fn shown(view: View<'_>, group: &str, members: &[GroupMember], before: &Offsets, targets: &Offsets) -> Markup {
+    let row = |(partition, to): (&(String, u32), &Offset)| {
+        let from = before.get(partition);
+        vec![
+            html! { (partition.0) },
+            html! { (partition.1) },
+            known(from.map(|from| from.get())),
+            known(Some(to.get())),
+            known(from.map(|from| to.get().saturating_sub(from.get()))),
+            known(from.map(|from| from.get().saturating_sub(to.get()))),
+        ]
+    };
+    let names = listed(members.iter().map(|member| member.instance_id.as_ref().unwrap_or(&member.member_id)));
+    html! {
+        (table("Offsets after the reset", &COLUMNS, targets.iter().map(row), "The group has no committed offsets there."))
+        @if !view.may_change {
+            (read_only("tidelog group seek"))
+        } @else if !targets.is_empty() {
+            form method="post" action={ "/groups/" (encoded(group)) "/offsets" } {
+                @for ((topic, partition), offset) in targets {
+                    input type="hidden" name={ (topic) "/" (partition) } value=(offset);
+                }
+                button disabled[!names.is_empty()] { "Reset to these offsets" }
+                @if !names.is_empty() {
+                    span.problem {
+                        "The offsets of a group with members cannot be reset. Stop " (names)
+                        ", then preview again."
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Commits the previewed offsets for a group, and returns the URL of the group's page.
+pub(super) async fn set(client: &Client, group: &str, fields: &Parameters) -> Result<String, FieldError> {
+    let target = |(name, offset): (&String, &String)| {
+        let (topic, partition) = name.rsplit_once('/')?;
+        let offset = Offset::new(offset.parse().ok()?);
+        Some(((topic.to_owned(), partition.parse().ok()?), offset)).filter(|_| offset <= Offset::MAX)
+    };
+    let targets: Option<Offsets> = fields.iter().map(target).collect();
+    let targets = targets.ok_or_else(|| FieldError::form("the form has invalid offsets; preview the reset again"))?;
+    let set = groups::set(&client.admin(), group, &targets).await;
+    set.map_err(|error| FieldError::form(RequestError::from(error)))?;
+    Ok(format!("/groups/{}?done=moved", encoded(group)))
+}

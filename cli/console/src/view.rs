@@ -1,0 +1,103 @@
+//! The types for rendering a page: its inputs, and the resulting content or failure.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use maud::Markup;
+use tidelog_client::{AdminError, Client, ErrorCode, Operation, QueueError, Resource};
+use tidelog_server::transport::http::{Page, StatusCode, Visitor};
+
+use super::components::form::Refusal;
+use super::history::History;
+use super::request::{Parameters, field};
+use crate::views::error::RequestError;
+
+/// How long a page waits for a broker, so that an offline one does not delay it.
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A page, or the reason why it cannot be shown.
+pub(super) type Shown = Result<Markup, Failure>;
+
+/// The reason why a page cannot be shown.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// The page or its subject does not exist.
+    NotFound(String),
+    /// The visitor lacks a permission.
+    Forbidden(String),
+    /// The request is not allowed.
+    Refused(String),
+    /// The cluster does not answer, or answers with an error.
+    Cluster(String),
+    /// A form was rejected, and is shown again.
+    Form(Box<Refusal>),
+}
+
+impl From<AdminError> for Failure {
+    fn from(error: AdminError) -> Self {
+        match RequestError::from(error) {
+            RequestError::Admin(AdminError::Refused { error, .. }) if is_forbidden(error.code) => {
+                Self::Forbidden(error.message)
+            }
+            RequestError::UnknownTopic(topic) => Self::NotFound(format!("There is no topic {topic}.")),
+            error @ RequestError::Admin(AdminError::TopicName { .. }) => {
+                Self::NotFound(format!("There is no such topic: {error}."))
+            }
+            error => Self::Cluster(error.to_string()),
+        }
+    }
+}
+
+impl From<QueueError> for Failure {
+    fn from(error: QueueError) -> Self {
+        match (&error, error.code()) {
+            (QueueError::Unknown { name }, _) => Self::NotFound(format!("There is no queue {name}.")),
+            (QueueError::NoDeadLetters { name }, _) => Self::NotFound(format!("Queue {name} keeps no dead letters.")),
+            (_, Some(ErrorCode::OffsetOutOfRange | ErrorCode::UnknownTopicOrPartition)) => {
+                Self::NotFound("There is no such record.".to_owned())
+            }
+            (_, code) if is_forbidden(code) => Self::Forbidden(error.to_string()),
+            _ => Self::Cluster(error.to_string()),
+        }
+    }
+}
+
+const fn is_forbidden(code: Option<ErrorCode>) -> bool {
+    use ErrorCode::{ClusterAuthorizationFailed, GroupAuthorizationFailed, TopicAuthorizationFailed};
+    matches!(code, Some(ClusterAuthorizationFailed | GroupAuthorizationFailed | TopicAuthorizationFailed))
+}
+
+/// The request data and shared state that are needed to render a page.
+#[derive(Clone, Copy)]
+pub(super) struct View<'a> {
+    pub(super) client: &'a Client,
+    pub(super) visitor: &'a Visitor,
+    pub(super) parameters: &'a Parameters,
+    /// The form that was just rejected and must be shown again, if any.
+    pub(super) refusal: Option<&'a Refusal>,
+    pub(super) may_change: bool,
+    /// Whether the request is an automatic refresh, which needs only the sections that update periodically.
+    pub(super) is_refresh: bool,
+    pub(super) history: &'a History,
+}
+
+impl<'a> View<'a> {
+    pub(super) fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.visitor.may(operation, resource)
+    }
+
+    /// Checks whether to show a form that changes a group or queue by this operation.
+    pub(super) fn may_change_group(&self, operation: Operation, name: &str) -> bool {
+        self.may_change && self.may(operation, Resource::Group(name))
+    }
+
+    /// Returns a parameter of the URL; empty if it is missing.
+    pub(super) fn parameter(&self, name: &str) -> &'a str {
+        field(self.parameters, name)
+    }
+}
+
+/// Builds an ordinary response, as opposed to a redirect.
+pub(super) fn page(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Page {
+    Page { status, content_type, body: body.into(), location: None }
+}

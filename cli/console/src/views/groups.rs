@@ -1,0 +1,94 @@
+//! The committed offsets of consumer groups.
+
+mod behind;
+
+use std::collections::BTreeMap;
+
+use tidelog_client::{Admin, AdminError, ErrorCode, GroupDescription, IsolationLevel, Offset, OffsetCommit};
+
+pub use self::behind::{Behind, Trend, look_up_all};
+use super::error::RequestError;
+use super::offsets::Place;
+use super::partitions::offset_at;
+
+/// Offsets by topic and partition.
+pub type Offsets = BTreeMap<(String, u32), Offset>;
+
+/// Resolves a target position to an offset in each partition of `topics`. If `topics` is empty, uses the partitions for
+/// which the group has a committed offset.
+///
+/// # Errors
+/// A topic is unknown, or a partition has no leader.
+pub async fn places(admin: &Admin, before: &Offsets, topics: &[String], place: Place) -> Result<Offsets, RequestError> {
+    let mut partitions: Vec<(String, u32)> = before.keys().cloned().collect();
+    if !topics.is_empty() {
+        partitions.clear();
+        for topic in topics {
+            let described = admin.describe_topic(topic).await?;
+            partitions.extend(described.partitions.iter().map(|it| (topic.clone(), it.partition.get())));
+        }
+    }
+    let mut targets = Offsets::new();
+    for partition in partitions {
+        let place = match (place, before.get(&partition)) {
+            (Place::AfterStart(count), Some(at)) => Place::Offset(at.get().saturating_add(count)),
+            (Place::BeforeEnd(count), Some(at)) => Place::Offset(at.get().saturating_sub(count)),
+            // +N and -N are relative to the committed offset, so skip a partition that has none.
+            (Place::AfterStart(_) | Place::BeforeEnd(_), None) => continue,
+            (place, _) => place,
+        };
+        let at = |place| offset_at(admin, (&partition.0, partition.1), place, IsolationLevel::ReadUncommitted);
+        let (start, end) = (at(Place::Start).await?, at(Place::End).await?);
+        let offset = at(place).await?.clamp(start, end);
+        targets.insert(partition, offset);
+    }
+    Ok(targets)
+}
+
+/// Commits offsets for a group, after the same checks as `group seek`.
+///
+/// # Errors
+/// The group has members, or an offset is invalid.
+pub async fn set(admin: &Admin, group: &str, offsets: &Offsets) -> Result<(), AdminError> {
+    admin.commit_group_offsets(group, &commits(offsets)).await
+}
+
+/// Converts offsets to commits without metadata.
+pub fn commits(offsets: &Offsets) -> Vec<OffsetCommit> {
+    let commit = |((topic, partition), offset): (&(String, u32), &Offset)| OffsetCommit {
+        topic: topic.clone(),
+        partition: *partition,
+        offset: *offset,
+        metadata: String::new(),
+    };
+    offsets.iter().map(commit).collect()
+}
+
+/// Returns the committed offsets of a group; none if it does not exist.
+///
+/// # Errors
+/// The group cannot be described.
+pub async fn committed(admin: &Admin, group: &str) -> Result<Offsets, RequestError> {
+    Ok(existing(admin, group).await?.map(offsets_of).unwrap_or_default())
+}
+
+/// Describes a group; `None` if it does not exist.
+///
+/// # Errors
+/// The group cannot be described.
+pub async fn existing(admin: &Admin, group: &str) -> Result<Option<GroupDescription>, RequestError> {
+    match admin.describe_group(group).await {
+        Ok(group) => Ok(Some(group)),
+        Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::GroupIdNotFound) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns the committed offsets of a group in the topics that exist.
+pub fn offsets_of(group: GroupDescription) -> Offsets {
+    let offset = |partition: tidelog_client::GroupPartition| {
+        let topic = partition.topic?.to_string();
+        Some(((topic, partition.partition.get()), partition.committed?.offset))
+    };
+    group.partitions.into_iter().filter_map(offset).collect()
+}

@@ -1,0 +1,168 @@
+//! Sums a queue's record counts over its partitions.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use tidelog_client::{CallError, Client, QueueDescription, QueueError, QueueListing, QueuePartition};
+use tidelog_proto::queue::DLQ_SUFFIX;
+use tokio::time::{Instant, timeout_at};
+
+use super::config;
+use crate::views::error::UNIMPLEMENTED;
+
+/// The maximum number of queues that are described in parallel.
+const LOOKUPS_MAX: usize = 16;
+
+/// How long a command waits for the counts of all queues, so that an offline partition cannot block the listing.
+pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The queues of a cluster.
+#[derive(Debug)]
+pub struct Queues<'a> {
+    client: &'a Client,
+    /// The name, topic and configs of each queue.
+    pub listings: Vec<QueueListing>,
+    /// The names of the queues whose owners lack permissions.
+    suspended: BTreeSet<String>,
+}
+
+/// A queue with the number of its records in each state.
+#[derive(Debug)]
+pub struct Summary {
+    /// The name, topic and configs of the queue.
+    pub listing: QueueListing,
+    /// The state of the queue's partitions; `None` if any of them has no leader, or its leader does not answer.
+    pub described: Option<QueueDescription>,
+    /// The number of dead letters that are neither redriven nor dropped. `None` if the lookup failed, or if the queue
+    /// has no dead-letter topic.
+    pub dead_letters: Option<u64>,
+    /// Whether the queue writes no dead letters, because its owner lacks permissions.
+    pub is_suspended: bool,
+}
+
+impl<'a> Queues<'a> {
+    /// Lists the queues that the user may see.
+    ///
+    /// # Errors
+    /// The request fails.
+    pub async fn list(client: &'a Client) -> Result<Self, QueueError> {
+        let owned = match client.queues_with_owners().await {
+            // A broker that predates queues does not implement this request, and has no queues to list.
+            Err(CallError::Status { grpc_status: UNIMPLEMENTED, .. }) => Vec::new(),
+            listed => listed.map_err(QueueError::Call)?,
+        };
+        let suspended = owned.iter().filter(|(_, owner)| owner.as_ref().is_some_and(|it| it.suspension.is_some()));
+        let suspended = suspended.map(|(listing, _)| listing.name.clone()).collect();
+        Ok(Self { client, listings: owned.into_iter().map(|(listing, _)| listing).collect(), suspended })
+    }
+
+    /// Returns the queue with this name.
+    pub fn get(&self, name: &str) -> Option<&QueueListing> {
+        self.listings.iter().find(|listing| listing.name == name)
+    }
+
+    /// Returns all queues except dead-letter queues.
+    pub fn sources(&self) -> Vec<&QueueListing> {
+        let holds_dead_letters = |queue: &QueueListing| {
+            let source = queue.name.strip_suffix(DLQ_SUFFIX).and_then(|name| self.get(name));
+            source.is_some_and(|source| source.dead_letter_topic.as_ref() == Some(&queue.topic))
+        };
+        self.listings.iter().filter(|queue| !holds_dead_letters(queue)).collect()
+    }
+
+    /// Looks up the record counts of `queues`. A count that does not arrive within `timeout` is left unknown.
+    pub async fn summaries(&self, queues: &[&QueueListing], timeout: Duration) -> Vec<Summary> {
+        let deadline = Instant::now() + timeout;
+        let lookups: Vec<_> = queues.iter().map(|queue| self.summary(queue, deadline)).collect();
+        let mut summaries: Vec<Summary> = stream::iter(lookups).buffer_unordered(LOOKUPS_MAX).collect().await;
+        summaries.sort_by(|one, other| one.listing.name.cmp(&other.listing.name));
+        summaries
+    }
+
+    /// Looks up the counts of one queue.
+    pub async fn summary(&self, queue: &QueueListing, deadline: Instant) -> Summary {
+        let (described, dead_letters) =
+            tokio::join!(self.describe(queue, deadline), self.dead_letters(queue, deadline));
+        self.summary_of(queue, described, dead_letters)
+    }
+
+    /// Combines the counts that were looked up for a queue.
+    pub fn summary_of(
+        &self,
+        queue: &QueueListing,
+        described: Option<QueueDescription>,
+        dead_letters: Option<u64>,
+    ) -> Summary {
+        Summary { listing: queue.clone(), described, dead_letters, is_suspended: self.suspended.contains(&queue.name) }
+    }
+
+    /// Checks whether all counts of a queue are known, including that of its dead letters.
+    pub fn is_complete(&self, queue: &Summary) -> bool {
+        queue.described.is_some() && (queue.dead_letters.is_some() || self.dead_letter_queue(&queue.listing).is_none())
+    }
+
+    /// Counts the dead letters of a queue: see [`Summary::dead_letters`].
+    pub async fn dead_letters(&self, queue: &QueueListing, deadline: Instant) -> Option<u64> {
+        Some(self.describe(self.dead_letter_queue(queue)?, deadline).await?.partitions.iter().map(unsettled).sum())
+    }
+
+    fn dead_letter_queue(&self, queue: &QueueListing) -> Option<&QueueListing> {
+        self.get(&format!("{}{DLQ_SUFFIX}", queue.name)).filter(|_| queue.dead_letter_topic.is_some())
+    }
+
+    /// Describes all partitions of a queue, or none: a sum over some of them would pass for the total.
+    async fn describe(&self, queue: &QueueListing, deadline: Instant) -> Option<QueueDescription> {
+        let queue = self.client.listed_queue(queue.clone()).ok()?;
+        let described = timeout_at(deadline, queue.describe()).await.ok()?.ok()?;
+        queue.missing_partitions(&described).ok()?.is_empty().then_some(described)
+    }
+}
+
+impl Summary {
+    /// Sums `count` over all partitions of the queue; `None` if they could not be described.
+    pub fn sum(&self, count: fn(&QueuePartition) -> u64) -> Option<u64> {
+        Some(self.described.as_ref()?.partitions.iter().map(count).sum())
+    }
+
+    /// Returns the number of members; `None` if the queue could not be described.
+    pub fn member_count(&self) -> Option<u64> {
+        Some(self.described.as_ref()?.members.len() as u64)
+    }
+
+    /// Returns the age of the oldest unsettled record that is not delayed.
+    pub fn oldest_age_ms(&self) -> Option<u64> {
+        self.described.as_ref()?.partitions.iter().filter_map(|partition| partition.oldest_age_ms).max()
+    }
+
+    /// Checks whether deliveries are paused.
+    pub fn is_paused(&self) -> bool {
+        config(&self.listing, "paused") == "true"
+    }
+
+    /// Returns the queue's delivery state: `active`, `paused`, `suspended`, `full` or `unknown`.
+    pub fn state(&self) -> &'static str {
+        match self.sum(|partition| partition.is_full.into()) {
+            None => "unknown",
+            Some(_) if self.is_paused() => "paused",
+            Some(_) if self.is_suspended => "suspended",
+            Some(0) => "active",
+            Some(_) => "full",
+        }
+    }
+}
+
+/// Counts the records that can be delivered as soon as a member asks for them.
+pub const fn ready(partition: &QueuePartition) -> u64 {
+    partition.ready()
+}
+
+/// Counts the records that are delayed, waiting for a retry, or blocked by an earlier record with the same key.
+pub const fn waiting(partition: &QueuePartition) -> u64 {
+    partition.delayed + partition.backoff + partition.blocked
+}
+
+/// Counts the records that members may still have to process, including the unread ones.
+pub const fn unsettled(partition: &QueuePartition) -> u64 {
+    ready(partition) + partition.unread + waiting(partition) + partition.acquired
+}

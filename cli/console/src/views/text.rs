@@ -1,0 +1,76 @@
+//! Formats bytes, sizes and counts for display.
+
+use std::fmt;
+
+pub use tidelog_proto::text::Counted;
+
+/// Escapes control characters, so that text from a record or a client stays on one line and cannot control the
+/// terminal.
+pub fn printable(text: &str) -> String {
+    let mut line = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() {
+            line.extend(character.escape_default());
+        } else {
+            line.push(character);
+        }
+    }
+    line
+}
+
+/// Formats a duration in the largest unit that gives a number of at least 2. For example, 90 seconds are shown in
+/// seconds, not in minutes.
+pub fn rounded_duration(ms: u64) -> String {
+    match ms / 1000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7200 => format!("{} min", seconds / 60),
+        seconds @ ..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+/// Joins texts with commas.
+pub fn listed(items: impl IntoIterator<Item = impl ToString>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// Shows a number of bytes in a binary unit, rounded down to one decimal.
+#[derive(Clone, Copy, Debug)]
+pub struct ByteCount(pub u64);
+
+impl fmt::Display for ByteCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+        if self.0 < 1024 {
+            return Counted(self.0, "byte", "bytes").fmt(f);
+        }
+        let power = (self.0.ilog2() / 10) as usize;
+        let tenths = u128::from(self.0) * 10 / (1_u128 << (10 * power));
+        write!(f, "{}.{} {}", tenths / 10, tenths % 10, UNITS[power - 1])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_count_of_one_is_singular() {
+        assert_eq!(Counted(1, "batch", "batches").to_string(), "1 batch");
+        assert_eq!(Counted(0, "batch", "batches").to_string(), "0 batches");
+    }
+
+    #[test]
+    fn byte_counts_have_units() {
+        for (bytes, expected) in [
+            (0, "0 bytes"),
+            (1, "1 byte"),
+            (1023, "1023 bytes"),
+            (1024, "1.0 KiB"),
+            (5 * 1024 * 1024 + 500 * 1024, "5.4 MiB"),
+            (u64::MAX, "15.9 EiB"),
+        ] {
+            assert_eq!(ByteCount(bytes).to_string(), expected);
+        }
+    }
+}

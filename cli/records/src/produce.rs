@@ -1,0 +1,291 @@
+//! Sends the input of `tidelog produce`.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use tidelog_client::{Producer, Record, TraceContext};
+use tidelog_proto::text::Counted;
+use tokio::sync::mpsc;
+
+use crate::copy::new_record;
+use crate::deliveries::{Deliveries, DeliveryCounts};
+use crate::error::RunError;
+use crate::input::csv::CsvColumns;
+use crate::input::csv_rows::CsvRows;
+use crate::input::input_format::{InputFormat, InputRecord};
+use crate::input::parser::{RecordFormat, RecordParser};
+use crate::input::text_input::looks_like_utf16;
+use crate::input::{self, Chunk, Origin, ReadRecord, Source};
+use crate::progress::Progress;
+use crate::runtime::Interrupt;
+
+/// Where records come from, and what is added to each.
+#[derive(Debug)]
+pub struct Production<'a> {
+    /// The topic of all records.
+    pub topic: &'a str,
+    /// Values to send instead of the files.
+    pub values: &'a [String],
+    /// The files to read; `-` is the standard input.
+    pub files: Vec<PathBuf>,
+    /// How many records to skip in the values or the first file.
+    pub skip: u64,
+    /// The format of the files; `None` for a value in each line, or for CSV with a header row.
+    pub format: Option<&'a RecordFormat>,
+    /// Whether the files are CSV.
+    pub csv: bool,
+    /// The CSV column that is also the key.
+    pub key_column: Option<&'a str>,
+    /// Whether the CR of a CR LF line end is part of the record.
+    pub keeps_cr: bool,
+    /// Whether records in JSON keep their partition.
+    pub keeps_partition: bool,
+    /// The key of records that have none.
+    pub key: Option<&'a str>,
+    /// Headers that precede those of each record.
+    pub headers: &'a [(String, String)],
+    /// Whether empty values become null.
+    pub null: bool,
+    /// The partition of records that name none.
+    pub partition: Option<u32>,
+    /// The trace context of all records.
+    pub traceparent: Option<TraceContext>,
+}
+
+impl Production<'_> {
+    /// Sends all records, and waits for their results. Returns the number of stored records and of input bytes.
+    ///
+    /// # Errors
+    /// A file cannot be opened, or the command stopped before the end of its input.
+    pub fn send<'a>(
+        &'a self,
+        producer: Producer,
+        progress: &'a dyn Progress,
+        interrupt: &'a mut Interrupt,
+    ) -> LocalBoxFuture<'a, Result<(u64, u64), RunError>> {
+        Box::pin(self.send_input(producer, progress, interrupt))
+    }
+
+    async fn send_input(
+        &self,
+        producer: Producer,
+        progress: &dyn Progress,
+        interrupt: &mut Interrupt,
+    ) -> Result<(u64, u64), RunError> {
+        let mut chunks = self.chunks()?;
+        let mut sending = Sending {
+            producer,
+            deliveries: Deliveries::new(),
+            progress,
+            bytes: 0,
+            next: None,
+            may_be_csv: self.parser().may_misread_csv(),
+            may_be_utf16: true,
+            has_warned_of_quotes: false,
+        };
+        let mut stopped = None;
+        while stopped.is_none() && !sending.deliveries.has_failed() {
+            let chunk = tokio::select! {
+                biased;
+                () = interrupt.asked() => {
+                    stopped = Some(Stop { first: sending.next.clone(), cause: None });
+                    break;
+                }
+                chunk = chunks.recv() => chunk,
+            };
+            let Some(chunk) = chunk else { break };
+            stopped = self.send_all(chunk, &mut sending, interrupt).await;
+        }
+        sending.finish(interrupt).await;
+        let counts = sending.deliveries.counts();
+        let failure = sending.deliveries.take_failure();
+        let failure = failure.map(|(first, error)| Stop { first: Some(first), cause: Some(error.to_string()) });
+        match failure.or(stopped) {
+            Some(stop) => Err(RunError::Produce(stop.describe(counts))),
+            None => Ok((counts.acked, sending.bytes)),
+        }
+    }
+
+    /// Sends all records of one input chunk. If the command has to stop early, returns the reason.
+    async fn send_all(&self, chunk: Chunk, sending: &mut Sending<'_>, interrupt: &mut Interrupt) -> Option<Stop> {
+        let bytes_before = sending.bytes;
+        let origin = |number| Origin { source: chunk.source.clone(), number };
+        let stop = |first, cause: &dyn fmt::Display| Stop { first: Some(first), cause: Some(cause.to_string()) };
+        sending.next = Some(origin(chunk.first));
+        for (number, read) in (chunk.first..).zip(chunk.records) {
+            sending.warn_of_quotes(&read.record, || origin(number));
+            sending.warn_of_utf16(&read.record, || origin(number));
+            let sent = tokio::select! {
+                biased;
+                sent = sending.producer.send(self.record(read.record)) => sent,
+                () = interrupt.asked() => return Some(Stop { first: sending.next.take(), cause: None }),
+            };
+            match sent {
+                Ok(delivery) => sending.deliveries.push(origin(number), delivery).await,
+                Err(error) => return Some(stop(origin(number), &error)),
+            }
+            sending.next.iter_mut().for_each(|next| next.number = number + 1);
+            sending.bytes += read.input_bytes as u64;
+            if sending.deliveries.has_failed() {
+                return None;
+            }
+        }
+        sending.progress.advance(sending.bytes - bytes_before);
+        sending.deliveries.collect_ready();
+        chunk.failure.map(|(origin, error)| stop(origin, &error))
+    }
+
+    fn parser(&self) -> RecordParser {
+        match self.format {
+            _ if self.csv => {
+                let (columns, separator) = match self.format {
+                    Some(RecordFormat::Fields(format)) => (CsvColumns::of_format(format), format.table_separator()),
+                    _ => (CsvColumns::Unnamed { key: self.key_column.map(str::to_owned) }, None),
+                };
+                RecordParser::Csv { rows: CsvRows::new(separator), columns }
+            }
+            Some(RecordFormat::Json) => RecordParser::Json { keeps_partition: self.keeps_partition },
+            Some(RecordFormat::Fields(format)) => {
+                RecordParser::Fields { format: format.clone(), keeps_cr: self.keeps_cr }
+            }
+            None => RecordParser::Fields { format: InputFormat::value_line(), keeps_cr: self.keeps_cr },
+        }
+    }
+
+    /// Starts to read the input. Values from the command line form a single chunk.
+    fn chunks(&self) -> Result<mpsc::Receiver<Chunk>, RunError> {
+        if self.values.is_empty() {
+            return input::start(&self.files, &self.parser(), self.skip);
+        }
+        let record = |value: &String| {
+            let bytes = Some(Bytes::copy_from_slice(value.as_bytes()));
+            ReadRecord { record: InputRecord { value: bytes, ..InputRecord::default() }, input_bytes: value.len() }
+        };
+        let skipped = usize::try_from(self.skip).unwrap_or(usize::MAX).min(self.values.len());
+        let records = self.values[skipped..].iter().map(record).collect();
+        let chunk = Chunk { source: Source::Values, first: skipped as u64 + 1, records, failure: None };
+        let (sender, receiver) = mpsc::channel(1);
+        // This cannot fail: the new channel has room for one chunk.
+        drop(sender.try_send(chunk));
+        Ok(receiver)
+    }
+
+    fn record(&self, input: InputRecord) -> Record {
+        let key = input.key.or_else(|| self.key.map(|key| Bytes::copy_from_slice(key.as_bytes())));
+        let value = input.value.filter(|value| !(self.null && value.is_empty()));
+        let headers = self.headers.iter().map(|(name, value)| (name.clone(), Some(value.clone().into())));
+        let mut record = new_record(self.topic, key, value, headers.chain(input.headers));
+        if let Some(partition) = input.partition.or(self.partition) {
+            record = record.partition(partition);
+        }
+        if let Some(timestamp_ms) = input.timestamp_ms {
+            record = record.timestamp(timestamp_ms);
+        }
+        if let Some(context) = self.traceparent {
+            record = record.trace(context);
+        }
+        record
+    }
+}
+
+/// The state of a running `produce`: the records in flight, and how much of the input has been sent.
+struct Sending<'a> {
+    producer: Producer,
+    deliveries: Deliveries<Origin>,
+    progress: &'a dyn Progress,
+    /// The number of input bytes sent so far.
+    bytes: u64,
+    /// The input position of the next record to send; `None` until a record has been read.
+    next: Option<Origin>,
+    /// Whether to warn about quoted fields, which suggest that the input is CSV.
+    may_be_csv: bool,
+    /// True until the first record has been checked for UTF-16 text. Later records are not checked.
+    may_be_utf16: bool,
+    has_warned_of_quotes: bool,
+}
+
+/// Why and where the command stopped before the end of its input.
+struct Stop {
+    /// The first record that was not stored; `None` if none was read.
+    first: Option<Origin>,
+    /// The error message; `None` if a signal stopped the command.
+    cause: Option<String>,
+}
+
+impl Stop {
+    /// Returns the message for an early stop: its cause, the record counts, and the option for resuming at the first
+    /// record that was not stored.
+    fn describe(&self, counts: DeliveryCounts) -> String {
+        let cause = match (&self.first, &self.cause) {
+            (Some(first), Some(cause)) => format!("{first}: {cause}"),
+            _ => "interrupted".to_owned(),
+        };
+        let Some(Origin { source, number }) = &self.first else { return format!("{cause}; {counts}") };
+        let name = match source {
+            Source::Input(name) => name,
+            Source::Values => "the values",
+        };
+        let again = match counts.behind_failure {
+            0 => String::new(),
+            behind => format!(", which stores {} again", Counted(behind, "record", "records")),
+        };
+        let skipped = number - 1;
+        format!(
+            "{cause}; {counts}; the rest of {name} was not sent; to resume there, add --skip {skipped} to the same \
+             command{again}"
+        )
+    }
+}
+
+impl Sending<'_> {
+    /// Waits for the results of all records in flight. After a signal, prints how many records are still in flight.
+    async fn finish(&mut self, interrupt: &mut Interrupt) {
+        let Self { producer, deliveries, progress, .. } = self;
+        let waiting = deliveries.waiting();
+        let closed = async {
+            // Fails only if the producer is closed already.
+            drop(producer.clone().close().await);
+            deliveries.collect_all().await;
+        };
+        tokio::pin!(closed);
+        tokio::select! {
+            biased;
+            () = &mut closed => return,
+            () = interrupt.asked() => {}
+        }
+        progress.aside(&|| interrupt.explain(format_args!("waiting for {}", Counted(waiting, "record", "records"))));
+        closed.await;
+    }
+
+    /// Warns, at most once, if a field's quotation marks will be stored as data rather than removed.
+    fn warn_of_quotes(&mut self, record: &InputRecord, origin: impl Fn() -> Origin) {
+        let is_quoted = |field: &Option<Bytes>| field.as_ref().is_some_and(|field| field.starts_with(b"\""));
+        let advice = if record.has_spaced_quote {
+            "a field starts with a space and a quotation mark, which are stored too; remove the space to quote it"
+        } else if self.may_be_csv && (is_quoted(&record.key) || is_quoted(&record.value)) {
+            "a field starts with a quotation mark, which is stored too; to read quoted fields, add --csv"
+        } else {
+            return;
+        };
+        if !std::mem::replace(&mut self.has_warned_of_quotes, true) {
+            let text = format!("{}: {advice}", origin());
+            self.progress.aside(&|| eprintln!("warning: {text}"));
+        }
+    }
+
+    /// Warns if the first record looks like UTF-16. The record is not converted, because input without a byte order
+    /// mark could also be binary data.
+    fn warn_of_utf16(&mut self, record: &InputRecord, origin: impl Fn() -> Origin) {
+        if std::mem::take(&mut self.may_be_utf16) && record.value.as_ref().is_some_and(|value| looks_like_utf16(value))
+        {
+            let text = format!(
+                "{}: every second byte is 0, as in UTF-16, and is stored too; convert text with \
+                 iconv -f UTF-16LE -t UTF-8",
+                origin()
+            );
+            self.progress.aside(&|| eprintln!("warning: {text}"));
+        }
+    }
+}

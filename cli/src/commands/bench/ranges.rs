@@ -1,0 +1,43 @@
+//! The offsets that the consumers of a benchmark read.
+
+use tidelog_client::{Client, Consumer, IsolationLevel, Offset, OffsetSpec, Position};
+use tidelog_records::bench::{Range, shares};
+
+use super::load::BenchTopic;
+use crate::error::CommandError;
+
+/// Lists the partitions that have records.
+pub(super) async fn filled(topic: &BenchTopic) -> Result<Vec<Range>, CommandError> {
+    let mut ranges = ranges(topic).await?;
+    ranges.retain(|(_, start, end)| start < end);
+    if ranges.is_empty() {
+        return Err(CommandError::NothingToRead { topic: topic.name().to_owned() });
+    }
+    Ok(ranges)
+}
+
+/// Creates consumers that start at the current log end offsets.
+pub(super) async fn consumers(readers: &[Client], topic: &BenchTopic) -> Result<Vec<Consumer>, CommandError> {
+    let ranges = ranges(topic).await?;
+    let mut consumers = Vec::new();
+    for (reader, ranges) in readers.iter().zip(shares(&ranges, readers.len())).filter(|(_, ranges)| !ranges.is_empty())
+    {
+        let assigned = ranges.into_iter().map(|(partition, _, end)| (topic.name(), partition, Position::Offset(end)));
+        consumers.push(reader.consumer().assign(assigned).build().await?);
+    }
+    Ok(consumers)
+}
+
+/// Returns the current range of each partition.
+async fn ranges(topic: &BenchTopic) -> Result<Vec<Range>, CommandError> {
+    let admin = topic.client.admin();
+    let mut ranges = Vec::new();
+    for partition in 0..topic.partition_count() {
+        let offset = async |spec| -> Result<Offset, CommandError> {
+            Ok(admin.list_offset(topic.name(), partition, spec).await?.offset.unwrap_or(Offset::ZERO))
+        };
+        let latest = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
+        ranges.push((partition, offset(OffsetSpec::Earliest).await?, offset(latest).await?));
+    }
+    Ok(ranges)
+}

@@ -1,0 +1,40 @@
+//! Errors of `tidelog backup` and `tidelog restore`.
+
+use std::path::PathBuf;
+
+use tidelog_console::views::text::listed;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackupError {
+    #[error("{dir} exists; choose a new directory for the backup")]
+    Exists { dir: PathBuf },
+    #[error("{cause}; the backup in {dir} is incomplete: delete the directory, and run the same command again")]
+    Unfinished { dir: PathBuf, cause: String },
+    #[error("there is no directory {path}; name a directory that tidelog backup created")]
+    NoDirectory { path: PathBuf },
+    #[error("{path} is a file, but a backup is a directory with a backup.json; if it is an archive, unpack it first")]
+    NotADirectory { path: PathBuf },
+    #[error("the backup in {dir} is incomplete or missing: there is no backup.json in it")]
+    NotWhole { dir: PathBuf },
+    #[error("{dir} holds {} backups; name one of {}", .within.len(), listed(.within.iter().map(|path| path.display())))]
+    Several { dir: PathBuf, within: Vec<PathBuf> },
+    #[error("{path}: the description of the backup cannot be read: {reason}")]
+    Description { path: PathBuf, reason: String },
+    #[error(
+        "checksum mismatch: the records in {dir} differ from the backed-up ones; copy the backup again from its source"
+    )]
+    OtherRecords { dir: PathBuf },
+    /// The restore failed, and the partly restored topic was deleted.
+    #[error("{cause}; the incomplete topic {topic} was deleted")]
+    Unrestored { topic: String, cause: String },
+    /// The restore failed, and the partly restored topic could not be deleted.
+    #[error("{cause}; topic {topic} is incomplete and could not be deleted: run tidelog topic delete {topic}")]
+    Left { topic: String, cause: String },
+    #[error(
+        "the backup holds no committed offsets of consumer groups: none were committed, or an older version made it; \
+         restore topic {topic} without --groups"
+    )]
+    NoGroups { topic: String },
+    #[error("topic {topic} was restored, but the committed offsets of group {group} were not: {cause}")]
+    GroupNotRestored { topic: String, group: String, cause: String },
+}

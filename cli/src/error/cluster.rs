@@ -1,0 +1,31 @@
+//! Errors of `tidelog cluster`.
+
+use std::time::Duration;
+
+use tidelog_client::BrokerId;
+use tidelog_console::views::text::{Counted, listed};
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ClusterError {
+    #[error("broker {address} runs an older version, which has no cluster versions; upgrade every broker first")]
+    OldProgram { address: String },
+    /// A later reassignment overrode the replica assignment that this command requested.
+    #[error(
+        "another change moved {partition} to brokers {}; the cluster itself keeps up to 3 replicas of each \
+         partition of __coordinator",
+        listed(.brokers)
+    )]
+    Superseded { partition: String, brokers: Vec<BrokerId> },
+    #[error(
+        "{partition} continues with the replica of broker {broker}, but accepts no records after {} s; see the log of \
+         broker {broker} for the reason, and tidelog cluster health for its state",
+        .waited.as_secs()
+    )]
+    NotRecovered { partition: String, broker: BrokerId, waited: Duration },
+    #[error(
+        "{} recovered, {} not; see the notes above for the reasons",
+        Counted(*.recovered, "partition", "partitions"),
+        Counted(*.failed, "was", "were")
+    )]
+    PartlyRecovered { recovered: u64, failed: u64 },
+}

@@ -1,0 +1,158 @@
+//! Identity of a data directory: written once, checked at every start.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use tidelog_log::environment::Environment;
+use tidelog_log::small_file::{self, SmallFileError, SmallFileKind};
+use tidelog_proto::ids::BrokerId;
+use tidelog_state::metadata::{ClusterId, DirectoryId};
+
+const FILE: &str = "identity";
+
+/// Payload of the identity file: `cluster_id [16] | directory_id [16] | broker_id u32 | is_founder u32`, little-endian.
+const PAYLOAD_BYTES: usize = 40;
+
+const BOOT_FILE: &str = "boot";
+
+/// The identity of a broker's data directory. It prevents a broker from starting on another broker's directory, and
+/// thus from using that broker's Raft votes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DirectoryIdentity {
+    /// Random ID of the cluster. It never changes.
+    pub cluster_id: ClusterId,
+    /// Random ID of the directory. Distinguishes a wiped directory from the original.
+    pub directory_id: DirectoryId,
+    /// Broker that owns the directory.
+    pub broker_id: BrokerId,
+    /// Whether this broker created the cluster. All others joined it.
+    pub is_founder: bool,
+}
+
+impl DirectoryIdentity {
+    /// Reads the identity; `None` if the directory is new.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read or is damaged.
+    pub fn read(environment: &dyn Environment, dir: &Path) -> Result<Option<Self>, DirectoryError> {
+        let path = dir.join(FILE);
+        let payload = small_file::read(environment, &path, SmallFileKind::DirectoryIdentity);
+        let Some(payload) = payload.map_err(DirectoryError::File)? else { return Ok(None) };
+        let Ok(payload) = <[u8; PAYLOAD_BYTES]>::try_from(payload.as_slice()) else {
+            return Err(DirectoryError::Length { path, len_bytes: payload.len() });
+        };
+        let id_at = |start: usize| std::array::from_fn(|at| payload[start + at]);
+        let number_at = |start: usize| u32::from_le_bytes(std::array::from_fn(|at| payload[start + at]));
+        Ok(Some(Self {
+            cluster_id: ClusterId::new(id_at(0)),
+            directory_id: DirectoryId::new(id_at(16)),
+            broker_id: BrokerId::new(number_at(32)),
+            is_founder: number_at(36) != 0,
+        }))
+    }
+
+    /// Creates an identity for the given cluster, or for a new one if `cluster_id` is `None`.
+    pub(crate) fn new(environment: &dyn Environment, broker_id: BrokerId, cluster_id: Option<ClusterId>) -> Self {
+        Self {
+            cluster_id: cluster_id.unwrap_or_else(|| ClusterId::new(random_id(environment))),
+            directory_id: DirectoryId::new(random_id(environment)),
+            broker_id,
+            is_founder: cluster_id.is_none(),
+        }
+    }
+
+    /// Writes the identity into a new directory, durably.
+    pub(crate) fn write(&self, environment: &dyn Environment, dir: &Path) -> io::Result<()> {
+        let mut payload = Vec::with_capacity(PAYLOAD_BYTES);
+        payload.extend_from_slice(&self.cluster_id.get());
+        payload.extend_from_slice(&self.directory_id.get());
+        payload.extend_from_slice(&self.broker_id.get().to_le_bytes());
+        payload.extend_from_slice(&u32::from(self.is_founder).to_le_bytes());
+        small_file::write(environment, &dir.join(FILE), SmallFileKind::DirectoryIdentity, &payload)
+    }
+
+    /// Removes the identity, durably. The directory then belongs to no cluster.
+    pub(crate) fn remove(environment: &dyn Environment, dir: &Path) -> io::Result<()> {
+        environment.remove_file(&dir.join(FILE))?;
+        environment.sync_dir(dir)
+    }
+
+    /// Returns this identity if it belongs to `broker_id`.
+    pub(crate) fn of(self, broker_id: BrokerId, dir: &Path) -> Result<Self, DirectoryError> {
+        if self.broker_id == broker_id {
+            return Ok(self);
+        }
+        Err(DirectoryError::Foreign { path: dir.to_owned(), found: self.broker_id, wanted: broker_id })
+    }
+}
+
+/// Increments the directory's boot counter, durably, and returns the new value.
+///
+/// # Errors
+/// Fails if the file cannot be read or written, or is damaged.
+pub(crate) fn count_boot(environment: &dyn Environment, dir: &Path) -> Result<u64, DirectoryError> {
+    let path = dir.join(BOOT_FILE);
+    let payload = small_file::read(environment, &path, SmallFileKind::BootCounter).map_err(DirectoryError::File)?;
+    let counter = match payload.as_deref() {
+        None => 0,
+        Some(payload) => u64::from_le_bytes(
+            payload.try_into().map_err(|_| DirectoryError::Length { path: path.clone(), len_bytes: payload.len() })?,
+        ),
+    };
+    let counter = counter.saturating_add(1);
+    small_file::write(environment, &path, SmallFileKind::BootCounter, &counter.to_le_bytes())
+        .map_err(|error| DirectoryError::File(SmallFileError::Io { path, error }))?;
+    Ok(counter)
+}
+
+/// Undoes the increment of [`count_boot`] after the cluster has rejected the broker. Otherwise, repeated starts from an
+/// outdated copy of the directory would raise its boot counter until the cluster accepts it.
+///
+/// # Errors
+/// Fails if the file cannot be written.
+pub(crate) fn uncount_boot(environment: &dyn Environment, dir: &Path, counted: u64) -> io::Result<()> {
+    let path = dir.join(BOOT_FILE);
+    small_file::write(environment, &path, SmallFileKind::BootCounter, &counted.saturating_sub(1).to_le_bytes())
+}
+
+pub(crate) fn random_id(environment: &dyn Environment) -> [u8; 16] {
+    let number = u128::from(environment.random_u64()) << 64 | u128::from(environment.random_u64());
+    number.to_le_bytes()
+}
+
+impl fmt::Display for DirectoryIdentity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "broker {} of cluster {}", self.broker_id, self.cluster_id)
+    }
+}
+
+/// Error from reading or checking the identity of a data directory.
+#[derive(Debug, thiserror::Error)]
+pub enum DirectoryError {
+    /// The file cannot be read.
+    #[error("{0}")]
+    File(SmallFileError),
+    /// The checksum is valid, but the payload has an unexpected length.
+    #[error("{}: unexpected payload length of {len_bytes} bytes", .path.display())]
+    Length {
+        /// File.
+        path: PathBuf,
+        /// Length of the payload.
+        len_bytes: usize,
+    },
+    /// The directory belongs to another broker.
+    #[error(
+        "data directory {} belongs to broker {found}, not to broker {wanted}; start it with node_id {found}, or use \
+         another directory for broker {wanted}",
+        .path.display()
+    )]
+    Foreign {
+        /// Data directory.
+        path: PathBuf,
+        /// Broker that owns it.
+        found: BrokerId,
+        /// Broker that was started.
+        wanted: BrokerId,
+    },
+}

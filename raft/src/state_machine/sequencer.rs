@@ -1,0 +1,213 @@
+//! Decides whether a batch of an idempotent producer may be proposed, based on committed batches and those in flight.
+
+use std::collections::{HashMap, VecDeque};
+
+use tidelog_proto::batch::{ProducerStamp, RecordBatch};
+use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence};
+use tokio::sync::oneshot;
+
+use crate::producers::{ProducedBatch, Producer, Producers, Trim, Verdict};
+use crate::replicated_log::{AppendedBatch, ProduceError};
+
+/// Receives the outcome of a batch.
+pub(crate) type Waiter = oneshot::Sender<Result<AppendedBatch, ProduceError>>;
+
+/// Checks the sequence numbers of a partition's producers, taking their batches in flight into account.
+///
+/// A new batch is checked against `expected`, the state that its producer will have once all batches in flight are
+/// committed. If Raft rejects one of them, `expected` is wrong, and a batch could be appended twice. The sequencer
+/// therefore rejects all idempotent batches from then on, until no batch is in flight.
+#[derive(Debug, Default)]
+pub(crate) struct Sequencer {
+    committed: Producers,
+    in_flight: HashMap<ProducerId, InFlight>,
+    /// Set when a batch is rejected while others are in flight. New idempotent batches are refused until none is in
+    /// flight.
+    is_draining: bool,
+    /// For each producer that has no committed batch yet, the first batch that was rejected. An unknown producer may
+    /// start at any sequence number, so without this map its next batch would be accepted and leave a gap.
+    refused: HashMap<ProducerId, (ProducerEpoch, Sequence)>,
+}
+
+/// The map of rejected first batches (`Sequencer::refused`) is cleared at this size. By then, most producers in it have
+/// long stopped retrying.
+const REFUSED_MAX: usize = 1024;
+
+#[derive(Debug)]
+struct InFlight {
+    expected: Producer,
+    /// The producer's batches in flight, oldest first. They complete in this order, except that a batch may be rejected
+    /// before earlier ones complete.
+    batches: VecDeque<WaitedFor>,
+}
+
+#[derive(Debug)]
+struct WaitedFor {
+    base_sequence: Sequence,
+    /// The callers that retried this batch while it was in flight. They get the same outcome as the original.
+    repeats: Vec<Waiter>,
+}
+
+/// The producer and the sequence numbers of an idempotent batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sequenced {
+    pub(crate) stamp: ProducerStamp,
+    pub(crate) base_sequence: Sequence,
+    pub(crate) offset_count: u32,
+}
+
+/// What the caller must do with a batch after the sequence check.
+#[derive(Debug)]
+pub(crate) enum Decision {
+    /// Propose the batch, and report the outcome to [`Sequencer::answered`].
+    Propose(Waiter),
+    /// Do nothing. The batch is a retry of one that is still in flight, and its waiter will get the original's outcome.
+    Wait,
+    /// The batch is a retry of a committed one. Return the offset of the original.
+    Repeat(ProducedBatch),
+    /// Reject the batch with this error.
+    Refuse(ProduceError),
+}
+
+impl Sequenced {
+    /// Reads the batch header; `None` if the producer is not idempotent.
+    pub(crate) fn of(batch: &RecordBatch) -> Option<Self> {
+        let header = batch.header();
+        let stamp = header.producer()?;
+        let base_sequence = stamp.base_sequence?;
+        Some(Self { stamp, base_sequence, offset_count: header.last_offset_delta() + 1 })
+    }
+}
+
+impl Sequencer {
+    pub(crate) fn new(committed: Producers) -> Self {
+        Self { committed, ..Self::default() }
+    }
+
+    /// Returns the producers as of the last applied entry.
+    pub(crate) fn committed(&self) -> &Producers {
+        &self.committed
+    }
+
+    /// Checks the sequence number of a batch, assuming that all batches in flight will be committed before it.
+    pub(crate) fn judge(&mut self, batch: Sequenced, waiter: Waiter) -> Decision {
+        if self.is_draining {
+            return Decision::Refuse(ProduceError::Behind);
+        }
+        let Sequenced { stamp, base_sequence, offset_count } = batch;
+        if let Some((epoch, first)) = self.refused.get(&stamp.id).copied() {
+            let is_known = self.committed.get(stamp.id).is_some() || self.in_flight.contains_key(&stamp.id);
+            if !is_known && epoch == stamp.epoch && first != base_sequence {
+                return Decision::Refuse(ProduceError::Behind);
+            }
+            self.refused.remove(&stamp.id);
+        }
+        let verdict = match self.in_flight.get(&stamp.id) {
+            Some(in_flight) => in_flight.expected.check(&stamp, offset_count),
+            None => self.committed.check(&stamp, offset_count),
+        };
+        match verdict {
+            Err(error) => Decision::Refuse(ProduceError::Sequence(error)),
+            Ok(Verdict::Repeat(_)) => {
+                let retried = self.in_flight.get_mut(&stamp.id).and_then(|in_flight| {
+                    in_flight.batches.iter_mut().find(|waited_for| waited_for.base_sequence == base_sequence)
+                });
+                match retried {
+                    Some(waited_for) => {
+                        waited_for.repeats.push(waiter);
+                        Decision::Wait
+                    }
+                    // The retried batch is not in flight, so look up its offset among the committed batches.
+                    None => match self.committed.check(&stamp, offset_count) {
+                        Ok(Verdict::Repeat(known)) => Decision::Repeat(known),
+                        _ => Decision::Refuse(ProduceError::Behind),
+                    },
+                }
+            }
+            Ok(Verdict::Next) => {
+                let committed = self.committed.get(stamp.id);
+                let in_flight = self.in_flight.entry(stamp.id).or_insert_with(|| InFlight {
+                    expected: committed.cloned().unwrap_or_else(|| Producer::new(stamp.epoch)),
+                    batches: VecDeque::new(),
+                });
+                // `Offset::ZERO` is a placeholder: the offset is not assigned yet, and sequence checks do not need it.
+                in_flight
+                    .expected
+                    .note(stamp.epoch, ProducedBatch { base_sequence, offset_count, base_offset: Offset::ZERO });
+                in_flight.batches.push_back(WaitedFor { base_sequence, repeats: Vec::new() });
+                Decision::Propose(waiter)
+            }
+        }
+    }
+
+    /// Records a committed batch. Must precede the answer to its proposer.
+    pub(crate) fn apply(&mut self, stamp: &ProducerStamp, batch: ProducedBatch, index: RaftIndex, append_time_ms: i64) {
+        self.committed.apply(stamp, batch, index, append_time_ms);
+    }
+
+    /// Applies a committed [`Trim`].
+    pub(crate) fn trim(&mut self, trim: Trim, append_time_ms: i64) {
+        self.committed.trim(trim, append_time_ms);
+    }
+
+    /// Records the outcome of a proposed batch. Returns the callers that retried it, which must get the same outcome.
+    pub(crate) fn answered(&mut self, batch: Sequenced, is_committed: bool) -> Vec<Waiter> {
+        let id = batch.stamp.id;
+        if !is_committed && self.committed.get(id).is_none() {
+            if self.refused.len() >= REFUSED_MAX {
+                self.refused.clear();
+            }
+            self.refused.entry(id).or_insert((batch.stamp.epoch, batch.base_sequence));
+        }
+        let Some(in_flight) = self.in_flight.get_mut(&id) else { return Vec::new() };
+        let place = in_flight.batches.iter().position(|waited_for| waited_for.base_sequence == batch.base_sequence);
+        let repeats = place.and_then(|place| in_flight.batches.remove(place)).map(|waited_for| waited_for.repeats);
+        if in_flight.batches.is_empty() {
+            self.in_flight.remove(&id);
+        }
+        self.is_draining = (self.is_draining || !is_committed) && !self.in_flight.is_empty();
+        repeats.unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn batch(base_sequence: u32) -> Sequenced {
+        let base_sequence = Sequence::new(base_sequence);
+        let (id, epoch) = (ProducerId::new(1), ProducerEpoch::new(0));
+        Sequenced {
+            stamp: ProducerStamp { id, epoch, base_sequence: Some(base_sequence) },
+            base_sequence,
+            offset_count: 1,
+        }
+    }
+
+    fn is_taken(sequencer: &mut Sequencer, base_sequence: u32) -> bool {
+        matches!(sequencer.judge(batch(base_sequence), oneshot::channel().0), Decision::Propose(_))
+    }
+
+    #[test]
+    fn retry_gets_its_offset_while_later_batches_are_in_flight() {
+        let mut sequencer = Sequencer::default();
+        assert!(is_taken(&mut sequencer, 0) && is_taken(&mut sequencer, 1));
+        let stored = ProducedBatch { base_sequence: Sequence::new(0), offset_count: 1, base_offset: Offset::new(7) };
+        sequencer.apply(&batch(0).stamp, stored, RaftIndex::new(9), 0);
+        sequencer.answered(batch(0), true);
+        let repeated = sequencer.judge(batch(0), oneshot::channel().0);
+        assert!(matches!(repeated, Decision::Repeat(known) if known == stored), "{repeated:?}");
+    }
+
+    /// An unknown producer may normally start with any sequence number. If its first batch was rejected, however,
+    /// accepting its second batch would leave a gap.
+    #[test]
+    fn batch_after_a_rejected_first_one_does_not_count_as_the_first() {
+        let mut sequencer = Sequencer::default();
+        assert!(is_taken(&mut sequencer, 0));
+        sequencer.answered(batch(0), false);
+        assert!(!is_taken(&mut sequencer, 1));
+        assert!(is_taken(&mut sequencer, 0));
+        assert!(is_taken(&mut sequencer, 1));
+    }
+}

@@ -1,0 +1,219 @@
+//! Encoding of commands and of the coordinator's state.
+//!
+//! Decoding is strict, like the decoding of metadata: encoding the decoded value again must reproduce the input bytes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use tidelog_log::LogIdentity;
+use tidelog_proto::api::{Assignor, v1};
+use tidelog_proto::group::{GroupId, MemberId};
+use tidelog_proto::ids::{RaftIndex, TopicId};
+
+use self::messages::command::Change;
+use super::{
+    ClassicMember, CommittedOffset, Committer, ConsumerGroup, CoordinatorCommand, CoordinatorState, Generation,
+    GroupChange, GroupEpoch, Member, Owner, Transfer,
+};
+use crate::stored::{Stored, StoredEntry, StoredError, stored_entries, stored_field, stored_structs, stored_variants};
+
+/// Messages of `raft/state/proto/coordinator.proto`.
+#[allow(unreachable_pub, reason = "generated code")]
+mod messages {
+    include!("../generated/tidelog.coordinator.rs");
+}
+
+/// Maximum size of a command in bytes.
+const COMMAND_BYTES_MAX: usize = 1024 * 1024;
+
+/// Error from encoding or decoding a command or state. Permanent: do not retry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StoredGroupError {
+    /// A command is too large.
+    #[error("consumer group change of {bytes} bytes exceeds the maximum of {max}", max = COMMAND_BYTES_MAX)]
+    TooLarge {
+        /// Size of the command.
+        bytes: usize,
+    },
+    /// The bytes are not an encoding that this release produces. A later release may have written them.
+    #[error("consumer group state has an unknown encoding, possibly from a later release")]
+    NotOurs,
+}
+
+impl From<StoredError> for StoredGroupError {
+    fn from(_: StoredError) -> Self {
+        Self::NotOurs
+    }
+}
+
+impl CoordinatorCommand {
+    /// Encodes the command. Equal commands have equal encodings.
+    ///
+    /// # Errors
+    /// [`StoredGroupError::TooLarge`] if it exceeds 1 MiB. Split it into smaller commands.
+    pub fn encode(&self) -> Result<Bytes, StoredGroupError> {
+        let stored = self.stored();
+        match stored.encoded_len() {
+            bytes if bytes > COMMAND_BYTES_MAX => Err(StoredGroupError::TooLarge { bytes }),
+            _ => Ok(stored.encode_to_vec().into()),
+        }
+    }
+
+    /// Decodes a command. Safe for arbitrary bytes.
+    ///
+    /// # Errors
+    /// Fails if the bytes are not exactly what [`CoordinatorCommand::encode`] returns.
+    pub fn decode(bytes: &Bytes) -> Result<Self, StoredGroupError> {
+        let command = Self::restored(decode(bytes)?, "command")?;
+        if command.encode()? == *bytes { Ok(command) } else { Err(StoredGroupError::NotOurs) }
+    }
+
+    /// Combines encoded commands into one entry. They are applied in order.
+    #[must_use]
+    pub fn join(commands: Vec<Bytes>) -> Bytes {
+        messages::Entry { commands }.encode_to_vec().into()
+    }
+
+    /// Decodes an entry made by [`CoordinatorCommand::join`].
+    ///
+    /// # Errors
+    /// See [`CoordinatorCommand::decode`].
+    pub fn decode_all(entry: &Bytes) -> Result<Vec<Self>, StoredGroupError> {
+        let stored: messages::Entry = decode(entry)?;
+        let commands = stored.commands.iter().map(Self::decode).collect();
+        if Self::join(stored.commands) == *entry { commands } else { Err(StoredGroupError::NotOurs) }
+    }
+}
+
+impl CoordinatorState {
+    /// Encodes the state. Equal states have equal encodings.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        messages::Groups { groups: self.groups.stored() }.encode_to_vec().into()
+    }
+
+    /// Decodes a state made by [`CoordinatorState::encode`]. Safe for arbitrary bytes.
+    ///
+    /// # Errors
+    /// Fails if the bytes are not exactly what this release writes, or if no sequence of commands leads to the state.
+    pub fn decode(bytes: &Bytes) -> Result<Self, StoredGroupError> {
+        let stored: messages::Groups = decode(bytes)?;
+        let groups: BTreeMap<GroupId, Arc<ConsumerGroup>> = Stored::restored(stored.groups, "groups")?;
+        let state = Self {
+            bytes: groups.iter().map(|(group_id, group)| group_id.as_str().len() + group.bytes()).sum(),
+            groups,
+        };
+        if state.encode() == *bytes { Ok(state) } else { Err(StoredGroupError::NotOurs) }
+    }
+}
+
+fn decode<M: Message + Default>(bytes: &Bytes) -> Result<M, StoredGroupError> {
+    M::decode(bytes.clone()).map_err(|_| StoredGroupError::NotOurs)
+}
+
+impl StoredEntry<GroupId, messages::Group> for Arc<ConsumerGroup> {
+    fn stored_entry(&self, group_id: &GroupId) -> messages::Group {
+        messages::Group {
+            group_id: group_id.stored(),
+            epoch: self.epoch.stored(),
+            members: self.members.stored(),
+            owners: self.owners.stored(),
+            offsets: self.offsets.stored(),
+            last_active_ms: self.last_active_ms,
+            partition_counts: self.partition_counts.stored(),
+            generation: self.generation().map(Generation::stored),
+        }
+    }
+
+    fn restored_entry(stored: messages::Group) -> Result<(GroupId, Self), StoredError> {
+        let epoch = Stored::restored(stored.epoch, "epoch")?;
+        let mut group = ConsumerGroup::new(epoch, stored.last_active_ms);
+        for (member_id, member) in BTreeMap::restored(stored.members, "members")? {
+            group.put_member(member_id, member);
+        }
+        for (partition, owner) in BTreeMap::<_, Owner>::restored(stored.owners, "owners")? {
+            if group.member(&owner.member_id).is_none() {
+                return Err(StoredError::NotOurs);
+            }
+            group.set_owner(partition, Some(owner));
+        }
+        for (partition, offset) in BTreeMap::restored(stored.offsets, "offsets")? {
+            group.set_offset(partition, Some(offset));
+        }
+        for (topic_id, count) in BTreeMap::restored(stored.partition_counts, "partition_counts")? {
+            group.note_partition_count(topic_id, count);
+        }
+        group.set_generation(Stored::restored(stored.generation, "generation")?);
+        let is_impossible = |generation: &Generation| generation.members.is_empty() || group.members().len() > 0;
+        if group.is_over() || group.generation().is_some_and(is_impossible) {
+            return Err(StoredError::NotOurs);
+        }
+        Ok((Stored::restored(stored.group_id, "group_id")?, Arc::new(group)))
+    }
+}
+
+stored_variants! {
+    GroupChange = Change {
+        Leave { member_ids, time_ms }
+        Assign { transfers, partition_counts }
+        DeleteOffsets { partitions }
+        Delete { inactive_since_ms }
+        SetGeneration { generation, time_ms }
+        CommitInGeneration { generation, offsets }
+    }
+    Self::Join { member_id, member } => Change::Join(member.stored_entry(member_id)),
+    Change::Join(stored) => {
+        let (member_id, member) = Member::restored_entry(stored)?;
+        Self::Join { member_id, member }
+    };
+    Self::Commit { by, offsets } => Change::Commit(messages::Commit {
+        member_id: by.as_ref().map(|by| by.member_id.stored()),
+        epoch: by.as_ref().map_or(0, |by| by.epoch.stored()),
+        offsets: offsets.stored(),
+    }),
+    Change::Commit(stored) => {
+        let epoch = Stored::restored(stored.epoch, "epoch")?;
+        let member_id: Option<MemberId> = Stored::restored(stored.member_id, "member_id")?;
+        let by = member_id.map(|member_id| Committer { member_id, epoch });
+        Self::Commit { by, offsets: Stored::restored(stored.offsets, "offsets")? }
+    };
+}
+
+stored_structs! {
+    CoordinatorCommand = Command { group_id, change }
+    Generation = Generation { number, protocol_type, protocol, leader, members }
+    Transfer = Transfer { partition, from, to }
+    LogIdentity = Partition { topic_id, partition }
+}
+
+stored_entries! {
+    member_id: MemberId => Member = Member {
+        instance_id, client_id, rack, topics, pattern, session_timeout_ms, rebalance_timeout_ms, assignor
+    }
+    member_id: MemberId => ClassicMember = ClassicMember {
+        instance_id, client_id, host, session_timeout_ms, rebalance_timeout_ms, subscription, assignment
+    }
+    partition: LogIdentity => Owner = Owner { member_id, since }
+    partition: LogIdentity => CommittedOffset = Offset { offset, leader_epoch, metadata, time_ms }
+}
+
+stored_field!(GroupEpoch = u64: |epoch| epoch.get().get(), |stored| Some(Self::new(RaftIndex::new(stored))));
+stored_field!(Assignor = i32: |assignor| v1::Assignor::from(*assignor).into(), |stored| Self::from_field(stored).ok());
+// proto3 makes every message-typed field optional. The fields below are required, so decoding fails if one is absent.
+stored_field!(GroupChange = Option<Change>: |change| Some(change.stored()),
+    |stored| stored.and_then(|stored| Self::restored(stored, "change").ok()));
+stored_field!(LogIdentity = Option<messages::Partition>: |partition| Some(partition.stored()),
+    |stored| stored.and_then(|stored| Self::restored(stored, "partition").ok()));
+
+/// The number of partitions of a topic.
+impl StoredEntry<TopicId, messages::PartitionCount> for u32 {
+    fn stored_entry(&self, topic_id: &TopicId) -> messages::PartitionCount {
+        messages::PartitionCount { topic_id: topic_id.stored(), count: *self }
+    }
+
+    fn restored_entry(stored: messages::PartitionCount) -> Result<(TopicId, Self), StoredError> {
+        Ok((Stored::restored(stored.topic_id, "topic_id")?, stored.count))
+    }
+}

@@ -1,0 +1,140 @@
+//! Configs of a topic: overrides, effective values and their sources.
+//!
+//! | File | Responsibility |
+//! |---|---|
+//! | `key` | all configs, with bounds and defaults |
+//! | `value` | values and their text form |
+//! | `settings` | conversion of effective configs to settings of the log and of produce requests |
+//! | `error` | errors |
+//! | `nearest` | suggestions for misspelled names |
+//! | `quantity` | numbers with units, such as `7d` |
+//! | `spelling` | alternative names and values, such as those of Kafka |
+
+mod error;
+mod key;
+mod nearest;
+mod quantity;
+mod settings;
+mod spelling;
+#[cfg(test)]
+mod tests;
+mod value;
+
+pub use error::TopicConfigError;
+pub use key::{TOPIC_BATCH_BYTES_MAX, TopicConfigKey};
+pub use nearest::nearest;
+pub use quantity::{QuantityRule, annotated_quantity, parse_quantity};
+pub use settings::{FlushMode, TopicSettings};
+pub use spelling::canonical_config;
+pub use value::{ConfigKind, ConfigValue};
+
+use tidelog_proto::small_map::SmallMap;
+
+use super::ClusterVersion;
+use super::command::ConfigChange;
+
+/// The configs that are explicitly set for a topic. The same type holds the topic defaults from a broker's config file.
+///
+/// Every value is valid for its key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TopicConfigs {
+    set: SmallMap<TopicConfigKey, ConfigValue>,
+}
+
+/// Effective value of a config.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConfigInForce {
+    /// Key.
+    pub key: TopicConfigKey,
+    /// Value.
+    pub value: ConfigValue,
+    /// Source of the value.
+    pub source: ConfigSource,
+}
+
+/// Source of a config's value, lowest precedence first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ConfigSource {
+    /// Built-in default.
+    Default,
+    /// Set in the broker's config file for all topics.
+    Broker,
+    /// Set for this topic.
+    Topic,
+}
+
+impl TopicConfigs {
+    /// Sets a config; `None` resets it to the default.
+    ///
+    /// # Errors
+    /// Fails if the key is unknown or the value is invalid. The configs are then unchanged.
+    pub fn set(&mut self, key: &str, value: Option<&str>) -> Result<(), TopicConfigError> {
+        let known = find(key)?;
+        match value {
+            Some(text) => {
+                let refused = || TopicConfigError::Value { key: known, value: text.to_owned() };
+                self.set.insert(known, known.kind().parse(text).ok_or_else(refused)?);
+            }
+            None => {
+                self.set.remove(&known);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the configs after applying all changes.
+    ///
+    /// # Errors
+    /// Returns the error of the first invalid change. A key may occur only once.
+    pub fn altered(&self, changes: &[ConfigChange]) -> Result<Self, TopicConfigError> {
+        let mut altered = self.clone();
+        for (position, change) in changes.iter().enumerate() {
+            let key = find(&change.key)?;
+            // A linear search is cheap enough. The keys before `position` are valid and distinct, so there are no more
+            // of them than there are configs.
+            if changes[..position].iter().any(|before| before.key == change.key) {
+                return Err(TopicConfigError::Twice { key });
+            }
+            altered.set(&change.key, change.value.as_deref())?;
+        }
+        Ok(altered)
+    }
+
+    /// Returns the cluster version that the changes need. Older brokers also refuse to reset a config that they lack.
+    pub(super) fn cluster_version(changes: &[ConfigChange]) -> ClusterVersion {
+        let keys = changes.iter().filter_map(|change| TopicConfigKey::from_key(&change.key));
+        keys.map(TopicConfigKey::cluster_version).max().unwrap_or(ClusterVersion::FIRST)
+    }
+
+    /// Returns the value set for this topic, if any.
+    #[must_use]
+    pub fn get(&self, key: TopicConfigKey) -> Option<ConfigValue> {
+        self.set.get(&key).copied()
+    }
+
+    /// Lists the explicitly set configs, ordered by key.
+    pub fn iter(&self) -> impl Iterator<Item = (TopicConfigKey, ConfigValue)> {
+        self.set.iter().map(|(key, value)| (*key, *value))
+    }
+
+    /// Returns the effective value of a config: the topic's own value if set, else the broker-wide default in `broker`,
+    /// else the built-in default.
+    #[must_use]
+    pub fn in_force(&self, key: TopicConfigKey, broker: &Self) -> ConfigInForce {
+        let of = |source, value| ConfigInForce { key, value, source };
+        let topic = self.get(key).map(|value| of(ConfigSource::Topic, value));
+        topic
+            .or_else(|| broker.get(key).map(|value| of(ConfigSource::Broker, value)))
+            .unwrap_or_else(|| of(ConfigSource::Default, key.default_value()))
+    }
+
+    /// Lists the effective value of every config, ordered by key. `broker` holds the broker-wide defaults.
+    pub fn describe(&self, broker: &Self) -> impl Iterator<Item = ConfigInForce> {
+        TopicConfigKey::ALL.iter().map(|key| self.in_force(*key, broker))
+    }
+}
+
+fn find(key: &str) -> Result<TopicConfigKey, TopicConfigError> {
+    let unknown = || TopicConfigError::UnknownKey { key: key.to_owned(), nearest: TopicConfigKey::nearest(key) };
+    TopicConfigKey::from_key(key).ok_or_else(unknown)
+}

@@ -1,0 +1,31 @@
+//! Decides what each caller may do.
+//!
+//! Each protocol authenticates a call before its body is read, and creates an [`Access`]. A handler needs a
+//! `Permit` to reach a topic, a group, a queue or the cluster, and only `Access` creates permits. An open cluster runs
+//! the same code, and grants every permit.
+//!
+//! - `gate`, `scram`: authentication of callers
+//! - `identity`, `origin`: a caller, and its connection
+//! - `permission`, `permit`: authorization
+//! - `cluster_secret`, `tokens`, `jwt`, `claims`: keys and credentials
+//! - `failed_logins`: slows down the guessing of passwords
+//! - `quota`: limits the rates of each user
+//! - `audit`, `unauthorized`: what callers did, and what a required login would refuse
+
+pub mod audit;
+mod claims;
+pub mod cluster_secret;
+mod failed_logins;
+pub mod gate;
+pub mod identity;
+pub(crate) mod jwt;
+pub mod origin;
+pub mod permission;
+pub mod permit;
+pub mod quota;
+pub mod scram;
+pub mod tokens;
+mod unauthorized;
+
+pub use cluster_secret::{ClusterSecret, ClusterSecretError, read_secret_file};
+pub use permit::Access;

@@ -1,0 +1,387 @@
+//! The state that a broker needs to authenticate its callers.
+
+use std::borrow::Cow;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidelog_proto::api::v1;
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::security::crypto::is_equal;
+use tidelog_proto::security::scram::{Mechanism, Verifier};
+use tidelog_proto::security::{AccessMode, Name, Secret};
+use tidelog_raft::metadata::security::{Roles, Security};
+use tokio::sync::{Semaphore, watch};
+
+use super::audit::{AuditLog, Event, Kind};
+use super::cluster_secret::{ClusterSecret, Purpose};
+use super::failed_logins::FailedLogins;
+use super::identity::{Credential, Identity};
+use super::jwt::{JwtError, JwtKeys};
+use super::origin::Origin;
+use super::quota::Buckets;
+use super::tokens::{self, Holder, Session};
+use super::unauthorized::Unauthorized;
+use crate::clock::{after, now_ms};
+use crate::config::BrokerConfig;
+use crate::metrics::{AccessMetrics, Label};
+
+/// The text for all credentials that are refused, so that it does not reveal which users and tokens exist.
+const INVALID: &str = "the credentials are invalid, expired or revoked: run tidelog login, or use another token";
+
+/// The text for a valid JWT without access. It does not reveal whether a user has the name of the subject.
+const UNLINKED: &str = "the JWT is valid, but gives no access to this cluster; an admin can link its subject to a \
+                        user: tidelog user alter NAME --add-jwt SUBJECT";
+
+const NO_LOGIN: &str = "this cluster requires authentication: run tidelog login, or set TIDELOG_TOKEN_FILE";
+
+/// Authenticates the callers of one broker.
+#[derive(Debug)]
+pub struct Gate {
+    pub config: Arc<BrokerConfig>,
+    /// The replicated settings. Set before the broker serves. A server without a cluster is open.
+    security: OnceLock<watch::Receiver<Arc<Security>>>,
+    open: watch::Receiver<Arc<Security>>,
+    /// Set at the start, or when a single broker first needs it.
+    pub secret: OnceLock<ClusterSecret>,
+    /// Whether the broker has registered since its start. Before that, its metadata may be arbitrarily old.
+    is_current: AtomicBool,
+    /// What the broker requires at least, until its metadata is current.
+    remembered: Mutex<Requirement>,
+    pub jwt: JwtKeys,
+    failed_logins: FailedLogins,
+    pub audit: AuditLog,
+    pub unauthorized: Unauthorized,
+    pub buckets: Buckets,
+    pub metrics: AccessMetrics,
+}
+
+/// What a cluster requires of its callers. Each level includes the one before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Requirement {
+    Nothing,
+    /// Brokers must know the cluster secret.
+    Secret,
+    /// Clients must log in.
+    Login,
+}
+
+/// An identity, and when its credentials expire.
+pub type Authenticated = (Identity, Option<i64>);
+
+/// Why a caller is not authenticated.
+enum Rejection {
+    Missing,
+    /// Holds the claimed user, if it is known, and the reason for the audit log.
+    Invalid(Option<Name>, &'static str),
+    /// A JWT is valid, but stands for no user. Holds the reason for the audit log.
+    Unlinked(String),
+    /// The broker cannot decide yet.
+    NotReady(&'static str),
+}
+
+impl Requirement {
+    pub fn of(security: &Security) -> Self {
+        match (security.mode, security.brokers_authenticate) {
+            (AccessMode::Login, _) => Self::Login,
+            (_, true) => Self::Secret,
+            (_, false) => Self::Nothing,
+        }
+    }
+}
+
+impl Gate {
+    pub(crate) fn new(config: Arc<BrokerConfig>, metrics: AccessMetrics) -> Self {
+        Self {
+            audit: AuditLog::new(config.node_id.get(), metrics.audit_dropped.clone()),
+            config,
+            security: OnceLock::new(),
+            open: watch::channel(Arc::default()).1,
+            secret: OnceLock::new(),
+            is_current: AtomicBool::new(false),
+            remembered: Mutex::new(Requirement::Nothing),
+            jwt: JwtKeys::default(),
+            failed_logins: FailedLogins::default(),
+            unauthorized: Unauthorized::default(),
+            buckets: Buckets::default(),
+            metrics,
+        }
+    }
+
+    /// Follows the settings of the metadata group. Only the first call has an effect.
+    pub(crate) fn follow(&self, security: watch::Receiver<Arc<Security>>) {
+        drop(self.security.set(security));
+    }
+
+    pub fn security(&self) -> &watch::Receiver<Arc<Security>> {
+        self.security.get().unwrap_or(&self.open)
+    }
+
+    /// Requires at least this until the metadata is current, so that a restart opens no gap.
+    pub fn remember(&self, requirement: Requirement) {
+        let mut remembered = self.remembered.lock();
+        *remembered = requirement.max(*remembered);
+    }
+
+    pub(crate) fn set_current(&self) {
+        self.is_current.store(true, Ordering::Release);
+    }
+
+    pub fn is_current(&self) -> bool {
+        self.is_current.load(Ordering::Acquire)
+    }
+
+    pub fn requirement(&self) -> Requirement {
+        let remembered = if self.is_current() { Requirement::Nothing } else { *self.remembered.lock() };
+        Requirement::of(&self.security().borrow()).max(remembered)
+    }
+
+    /// Returns the access mode in force, and the settings. They are read last, so they are current if the mode is.
+    pub fn settings(&self) -> (AccessMode, Arc<Security>) {
+        let is_remembered = !self.is_current() && *self.remembered.lock() == Requirement::Login;
+        let security = Arc::clone(&self.security().borrow());
+        (if is_remembered { AccessMode::Login } else { security.mode }, security)
+    }
+
+    /// Returns the warning for a broker that other hosts can use without a login.
+    pub fn exposure(&self) -> Option<String> {
+        let mut addresses = [self.config.listen, self.config.http_listen].into_iter();
+        let address = addresses.find(|address| !address.ip().to_canonical().is_loopback())?;
+        (!self.config.allow_anonymous && self.requirement() != Requirement::Login).then(|| {
+            format!(
+                "{address} accepts every client without authentication. Run \"tidelog user create admin --role \
+                 admin\", \"tidelog login --user admin\" and \"tidelog cluster require-login\", or start the broker \
+                 with --allow-anonymous to accept this"
+            )
+        })
+    }
+
+    /// Counts a call without credentials, which a required login would refuse.
+    pub fn note_if_anonymous(&self, identity: &Identity, address: IpAddr) {
+        if *identity == Identity::Anonymous {
+            self.metrics.anonymous_calls.inc();
+            self.unauthorized.note(address, None);
+        }
+    }
+
+    /// Records an event in the audit log.
+    pub(crate) fn record(&self, event: &Event) {
+        if matches!(event.kind, Kind::Unauthenticated | Kind::Refused) {
+            let reason = if event.kind == Kind::Refused { "permission" } else { "credentials" };
+            self.metrics.refusals.get_or_create(&Label("lacking", reason.to_owned())).inc();
+        }
+        // A cluster without users gets no topic, but the change that creates the first user belongs into it.
+        let is_stored = self.security().borrow().version > 0 || event.permission == "alter security";
+        self.audit.record(event, is_stored);
+    }
+
+    /// Records a login, or why credentials were refused.
+    pub fn record_login(&self, kind: Kind, user: Option<&Name>, address: IpAddr, call: &'static str, detail: &str) {
+        let principal = user.map_or_else(|| Identity::Anonymous.to_string(), Name::to_string);
+        let (address, permission, detail) = (Some(address), String::new(), detail.to_owned());
+        self.record(&Event { kind, principal, address, call, permission, detail });
+    }
+
+    /// Identifies a caller by its token, or else by its certificate. With `is_rescue`, the last known users count even
+    /// if the metadata is not current.
+    ///
+    /// # Errors
+    /// The credentials are invalid, or missing although the cluster requires them.
+    pub fn authenticate(
+        &self,
+        token: Option<&str>,
+        origin: &Origin,
+        call: &'static str,
+        is_rescue: bool,
+    ) -> Result<Authenticated, v1::Error> {
+        let (user, reason, message) = match self.identify(token, origin, is_rescue) {
+            Ok(authenticated) => return Ok(authenticated),
+            Err(Rejection::NotReady(reason)) => return Err(not_ready(reason)),
+            Err(Rejection::Missing) => (None, Cow::from("no credentials"), NO_LOGIN),
+            Err(Rejection::Invalid(user, reason)) => (user, reason.into(), INVALID),
+            Err(Rejection::Unlinked(reason)) => (None, reason.into(), UNLINKED),
+        };
+        self.record_login(Kind::Unauthenticated, user.as_ref(), origin.address, call, &reason);
+        Err(v1::Error::new(ErrorCode::AuthenticationFailed, message))
+    }
+
+    fn identify(&self, token: Option<&str>, origin: &Origin, is_rescue: bool) -> Result<Authenticated, Rejection> {
+        let is_ready = self.is_current() || is_rescue;
+        let (mode, security) = self.settings();
+        let (identity, expires_ms) = match (token, &origin.certificate) {
+            (None, None) if mode != AccessMode::Login => return Ok((Identity::Anonymous, None)),
+            _ if !is_ready => return Err(Rejection::NotReady("it is starting")),
+            (None, None) => return Err(Rejection::Missing),
+            (Some(token), _) => self.read_token(token, &security)?,
+            (None, Some(certificate)) => {
+                let known = certificate.names.iter().find_map(|name| Some((name, security.user_of_certificate(name)?)));
+                let (name, user) = known.ok_or(Rejection::Invalid(None, "no user has a name of the certificate"))?;
+                let credential = Credential::Certificate { name: name.clone() };
+                (Identity::User { name: user.clone(), roles: Roles::Own, credential }, certificate.expires_ms)
+            }
+        };
+        if expires_ms <= now_ms() {
+            return Err(Rejection::Invalid(identity.user().cloned(), "the credentials have expired"));
+        }
+        if identity.is_revoked(&security) {
+            if let Some(subject) = identity.unlinked_subject(&security) {
+                let is_taken = identity.user().is_some_and(|name| security.users.contains_key(name));
+                let more = if is_taken { "a user has its name" } else { "the JWT names no role of this cluster" };
+                return Err(Rejection::Unlinked(format!(
+                    "the JWT subject {subject:?} is linked to no user, and {more}"
+                )));
+            }
+            return Err(Rejection::Invalid(
+                identity.user().cloned(),
+                "the user is unknown or disabled, or has logged out",
+            ));
+        }
+        Ok((identity, Some(expires_ms)))
+    }
+
+    fn read_token(&self, token: &str, security: &Security) -> Result<(Identity, i64), Rejection> {
+        if token.starts_with(tokens::SESSION_PREFIX) {
+            let session = self.secret.get().and_then(|secret| Session::read(token, secret));
+            let Session { holder, issued_ms, expires_ms } = session
+                .ok_or(Rejection::Invalid(None, "the session was not signed with this broker's cluster secret"))?;
+            let identity = match holder {
+                Holder::User(_, generation) if generation > security.version => {
+                    return Err(Rejection::NotReady("its metadata lags behind"));
+                }
+                Holder::User(name, generation) => Identity::User {
+                    name,
+                    roles: Roles::Own,
+                    credential: Credential::Session { generation, issued_ms },
+                },
+                Holder::Recovery => Identity::Recovery,
+                Holder::Console => Identity::Console,
+            };
+            return Ok((identity, expires_ms));
+        }
+        if token.starts_with(tokens::PREFIX) {
+            let found = tokens::read_api_token(token).and_then(|(id, hash)| {
+                Some((id, security.tokens.get(&id).filter(|stored| is_equal(&stored.hash, &hash))?))
+            });
+            let (id, stored) = found.ok_or(Rejection::Invalid(None, "the token is unknown"))?;
+            let roles = if stored.roles.is_empty() { Roles::Own } else { Roles::Only(stored.roles.clone()) };
+            let identity = Identity::User { name: stored.user.clone(), roles, credential: Credential::Token { id } };
+            return Ok((identity, stored.expires_ms));
+        }
+        let (claims, expires_ms) = self.jwt.verify(token, &self.config, now_ms()).map_err(|error| match error {
+            JwtError::Invalid(reason) => Rejection::Invalid(None, reason),
+            JwtError::Fetching => Rejection::NotReady("it is fetching the keys of the JWT issuer"),
+        })?;
+        Ok((Identity::of_jwt(claims, security), expires_ms))
+    }
+
+    /// Returns the verifier against which a login is checked, and the user's generation. A user that cannot log in gets
+    /// a decoy, so that the login takes the same steps.
+    pub(crate) fn verifier(&self, secret: &ClusterSecret, mechanism: Mechanism, name: &Name) -> (Verifier, u64) {
+        let decoy = Verifier::decoy(mechanism, &*secret.key(Purpose::DecoySalt), name);
+        let security = self.security().borrow();
+        let known =
+            security.enabled_user(name).and_then(|user| Some((user.verifier(mechanism)?.clone(), user.generation)));
+        known.unwrap_or((decoy, 0))
+    }
+
+    /// Checks a password that a client has sent as it is, and returns a session token.
+    pub async fn check_password(
+        &self,
+        user: &str,
+        password: Secret,
+        from: (IpAddr, &'static str),
+    ) -> Result<Secret, v1::Error> {
+        /// Limits the passwords that are hashed at the same time. Each takes a processor for tens of milliseconds.
+        static HASHING: Semaphore = Semaphore::const_new(2);
+        if !self.is_current() {
+            return Err(not_ready("it is starting"));
+        }
+        let (Ok(user), Some(secret)) = (Name::new(user), self.secret.get()) else {
+            return Err(v1::Error::new(ErrorCode::AuthenticationFailed, "invalid user or password"));
+        };
+        let (verifier, generation) = self.verifier(secret, Mechanism::Sha256, &user);
+        let check = async {
+            let turn = HASHING.acquire().await.ok()?;
+            let hashed = tidelog_raft::blocking(move || (verifier.matches(&password), drop(turn))).await;
+            hashed.ok()?.0.then_some(())
+        };
+        self.log_in(secret, (user, generation), from, check).await.map(|((), token)| token)
+    }
+
+    /// Runs the check of a password, unless the address has failed too often, and returns a session token.
+    ///
+    /// # Errors
+    /// The address must wait, or `check` returns `None`.
+    pub(crate) async fn log_in<T>(
+        &self,
+        secret: &ClusterSecret,
+        (user, generation): (Name, u64),
+        (address, call): (IpAddr, &'static str),
+        check: impl Future<Output = Option<T>>,
+    ) -> Result<(T, Secret), v1::Error> {
+        if let Err(wait) = self.failed_logins.attempt(address, &user) {
+            self.record_login(Kind::Unauthenticated, None, address, call, "too many failed logins");
+            let seconds = wait.as_millis().div_ceil(1000);
+            return Err(throttled(format!("too many failed logins from this address: try again in {seconds} s"), wait));
+        }
+        let Some(checked) = check.await else {
+            // An unknown name is not recorded: it may be a password that was typed into the wrong field.
+            let known = Some(&user).filter(|user| self.security().borrow().users.contains_key(user));
+            self.record_login(Kind::Unauthenticated, known, address, call, "invalid user or password");
+            return Err(v1::Error::new(ErrorCode::AuthenticationFailed, "invalid user or password"));
+        };
+        self.failed_logins.succeeded(address, &user);
+        self.record_login(Kind::Login, Some(&user), address, call, "");
+        let issued_ms = now_ms();
+        let expires_ms = after(issued_ms, self.config.session_lifetime);
+        Ok((checked, Session { holder: Holder::User(user, generation), issued_ms, expires_ms }.token(secret)))
+    }
+}
+
+/// Returns the error of a broker that cannot check credentials yet. Clients retry it at another broker.
+pub fn not_ready(reason: &str) -> v1::Error {
+    v1::Error::new(ErrorCode::LeaderNotAvailable, format!("the broker cannot check credentials yet: {reason}"))
+}
+
+/// Returns the error for a caller that must wait.
+pub fn throttled(message: String, wait: Duration) -> v1::Error {
+    let retry_after_ms = Some(u32::try_from(wait.as_millis() + 1).unwrap_or(u32::MAX));
+    v1::Error { retry_after_ms, ..v1::Error::new(ErrorCode::ThrottlingQuotaExceeded, message) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Settings;
+    use crate::metrics::Metrics;
+
+    fn gate(configs: &[(&str, &str)]) -> Gate {
+        let mut settings = Settings::default();
+        configs.iter().chain(&[("data_dir", "data")]).for_each(|(key, value)| settings.set_flag(key, value).unwrap());
+        Gate::new(Arc::new(BrokerConfig::new(&settings).unwrap()), (&Metrics::default()).into())
+    }
+
+    #[test]
+    fn an_open_broker_warns_if_other_hosts_can_reach_it() {
+        assert_eq!(gate(&[]).exposure(), None);
+        for key in ["listen", "http_listen"] {
+            let exposed = gate(&[(key, "0.0.0.0:7000")]);
+            assert!(exposed.exposure().unwrap().contains("tidelog cluster require-login"));
+            exposed.remember(Requirement::Login);
+            assert_eq!(exposed.exposure(), None);
+            assert_eq!(gate(&[(key, "0.0.0.0:7000"), ("allow_anonymous", "true")]).exposure(), None);
+        }
+    }
+
+    #[test]
+    fn a_restarted_broker_serves_no_client_by_its_outdated_metadata() {
+        let (gate, origin) = (gate(&[]), Origin::new([127, 0, 0, 1].into(), false, None));
+        gate.remember(Requirement::Login);
+        assert!(gate.authenticate(None, &origin, "Fetch", false).unwrap_err().retriable);
+        assert!(!gate.authenticate(None, &origin, "RecoverPartition", true).unwrap_err().retriable);
+        gate.set_current();
+        assert_eq!(gate.authenticate(None, &origin, "Fetch", false).unwrap().0, Identity::Anonymous);
+    }
+}

@@ -1,0 +1,63 @@
+//! What a broker knows about the other end of a connection.
+
+use std::net::IpAddr;
+use std::sync::OnceLock;
+
+use parking_lot::Mutex;
+use tidelog_proto::security::crypto::is_equal;
+
+/// The other end of a connection. All requests on the connection share it.
+#[derive(Debug)]
+pub struct Origin {
+    pub address: IpAddr,
+    pub is_encrypted: bool,
+    /// The verified certificate of the client, if it has sent one.
+    pub certificate: Option<ClientCertificate>,
+    /// The transcript of a broker's authentication, between its two calls.
+    pub transcript: Mutex<Option<[u8; 32]>>,
+    /// The `user-agent` of the broker that has authenticated. It is random for each connection. A proxy may send the
+    /// calls of several clients over one connection, and only those with this header come from the broker.
+    broker_agent: OnceLock<Vec<u8>>,
+}
+
+/// What identifies a client by its certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientCertificate {
+    /// The subject alternative names: `dns:NAME` and `uri:URI`.
+    pub names: Vec<String>,
+    pub expires_ms: i64,
+}
+
+impl Origin {
+    pub fn new(address: IpAddr, is_encrypted: bool, certificate: Option<ClientCertificate>) -> Self {
+        let address = address.to_canonical();
+        Self { address, is_encrypted, certificate, transcript: Mutex::new(None), broker_agent: OnceLock::new() }
+    }
+
+    /// Records that the sender of a request has proven that it knows the cluster secret.
+    pub fn trust(&self, agent: Option<&[u8]>) {
+        if let Some(agent) = agent {
+            // A connection belongs to at most one broker.
+            drop(self.broker_agent.set(agent.to_vec()));
+        }
+    }
+
+    /// Checks whether a request comes from a broker that has authenticated.
+    pub fn is_broker(&self, agent: Option<&[u8]>) -> bool {
+        self.broker_agent.get().zip(agent).is_some_and(|(trusted, agent)| is_equal(trusted, agent))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_that_shares_a_connection_with_a_broker_is_not_a_broker() {
+        let origin = Origin::new(IpAddr::from([127, 0, 0, 1]), false, None);
+        assert!(!origin.is_broker(Some(b"broker/1")));
+        origin.trust(Some(b"broker/1"));
+        assert!(origin.is_broker(Some(b"broker/1")));
+        assert!(!origin.is_broker(Some(b"tonic")) && !origin.is_broker(None));
+    }
+}

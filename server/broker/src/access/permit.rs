@@ -1,0 +1,335 @@
+//! Authorization: the only place that creates permits.
+
+use std::fmt::{self, Write as _};
+use std::marker::PhantomData;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::ids::TopicName;
+use tidelog_proto::security::{AccessMode, Effect, Name, Operation, Resource};
+use tidelog_raft::metadata::security::Security;
+use tokio::time::sleep;
+
+use super::audit::{Event, Kind};
+use super::gate::{Authenticated, Gate};
+use super::identity::{Credential, Identity};
+use super::permission::{AlterSecurity, DescribeSecurity, NamedTopic, Permission};
+use crate::clock::{after, now_ms};
+use crate::reply_error::CallError;
+
+/// The approximate maximum length of a request in the audit log, in bytes.
+const DETAIL_BYTES: usize = 1000;
+
+/// The longest sleep until credentials expire. The wall clock may be set meanwhile.
+const EXPIRY_CHECK: Duration = Duration::from_secs(600);
+
+/// The caller of a request. It decides by the current rules whenever a handler asks for a permit.
+#[derive(Clone)]
+pub struct Access {
+    gate: Arc<Gate>,
+    caller: Arc<Caller>,
+    /// The request, for the audit log.
+    detail: Option<Arc<str>>,
+}
+
+#[derive(Debug)]
+struct Caller {
+    identity: Identity,
+    expires_ms: Option<i64>,
+    /// `None` for a call from within the process.
+    address: Option<IpAddr>,
+    call: &'static str,
+}
+
+/// Proof that a caller may use one resource in one way.
+#[derive(Clone, Debug)]
+pub struct Permit<P: Permission> {
+    target: P::Target,
+    /// The version of the rules that granted the permit.
+    version: u64,
+    permission: PhantomData<P>,
+}
+
+/// A refused permit.
+#[derive(Debug)]
+pub struct Denied(Box<v1::Error>);
+
+impl<P: Permission> Permit<P> {
+    pub const fn target(&self) -> &P::Target {
+        &self.target
+    }
+}
+
+impl Access {
+    pub fn new(gate: &Arc<Gate>, authenticated: Authenticated, address: Option<IpAddr>, call: &'static str) -> Self {
+        let (identity, expires_ms) = authenticated;
+        Self { gate: Arc::clone(gate), caller: Arc::new(Caller { identity, expires_ms, address, call }), detail: None }
+    }
+
+    /// Returns the access of the broker itself, for its background tasks.
+    pub fn own(gate: &Arc<Gate>) -> Self {
+        Self::new(gate, (Identity::Broker, None), None, "")
+    }
+
+    /// Adds the beginning of a request to the events of the audit log. Messages with secrets print none of them.
+    pub fn about(self, request: &dyn fmt::Debug) -> Self {
+        let mut text = Beginning(String::new());
+        // The write fails at the length limit, which truncates the text as intended.
+        let _ = write!(text, "{request:?}");
+        Self { detail: Some(text.0.into()), ..self }
+    }
+
+    pub fn identity(&self) -> &Identity {
+        &self.caller.identity
+    }
+
+    pub fn expires_ms(&self) -> Option<i64> {
+        self.caller.expires_ms
+    }
+
+    /// Checks whether the caller has a permission, without recording anything. Lists use it to leave out entries.
+    #[must_use]
+    pub fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        let (mode, security) = self.gate.settings();
+        let identity = self.identity();
+        mode != AccessMode::Login
+            || !identity.is_revoked(&security) && identity.effect(&security, operation, resource) == Some(Effect::Allow)
+    }
+
+    pub fn sees_topic(&self, name: &str) -> bool {
+        self.may(Operation::Describe, Resource::Topic(name))
+    }
+
+    pub fn sees_group(&self, name: &str) -> bool {
+        self.may(Operation::Describe, Resource::Group(name))
+    }
+
+    /// Checks that the credentials are still valid. A handler may run long after the layer has checked them.
+    pub fn authenticated(&self) -> Result<(), Denied> {
+        let (mode, security) = self.gate.settings();
+        let is_refused = match self.identity() {
+            Identity::Anonymous => mode == AccessMode::Login,
+            identity => identity.is_revoked(&security) || self.expires_ms().is_some_and(|at| at <= now_ms()),
+        };
+        if is_refused { Err(Denied::session_ended()) } else { Ok(()) }
+    }
+
+    /// Authorizes an operation on a group, a queue, the cluster or its security settings.
+    pub fn permit<P: Permission>(&self, target: P::Target) -> Result<Permit<P>, Denied> {
+        let resource = P::resource(&target);
+        let version = self.check(P::OPERATION, resource, resource)?;
+        Ok(self.granted(target, version))
+    }
+
+    /// Authorizes an operation on a topic. `name` is the name of the selected topic, if it exists. A topic that is
+    /// selected by name is refused whether it exists or not, and one that is selected by ID does not reveal its name.
+    pub fn topic<P>(&self, selector: &TopicSelector, name: Option<&TopicName>) -> Result<Permit<P>, Denied>
+    where
+        P: Permission<Target = NamedTopic>,
+    {
+        let (name, version) = match (selector, name) {
+            (TopicSelector::Name(name), _) => {
+                let resource = Resource::Topic(name.as_str());
+                (name, self.check(P::OPERATION, resource, resource)?)
+            }
+            (TopicSelector::Id(_), Some(name)) => {
+                (name, self.check(P::OPERATION, Resource::Topic(name.as_str()), self.shown(name))?)
+            }
+            (TopicSelector::Id(id), None) => {
+                return Err(Denied::new(ErrorCode::UnknownTopicId, format!("no topic has the id {id}")));
+            }
+        };
+        Ok(self.granted(NamedTopic { selector: selector.clone(), name: name.clone() }, version))
+    }
+
+    /// Authorizes a change of `owner`'s password or tokens. A user needs no rule for its own if it has logged in with
+    /// its password no longer than `within` ago. A token therefore cannot create a more powerful one.
+    pub fn credentials_of(&self, owner: Option<&Name>, within: Duration) -> Result<Permit<AlterSecurity>, Denied> {
+        let is_own = match self.identity() {
+            Identity::User { name, credential: Credential::Session { issued_ms, .. }, .. } => {
+                Some(name) == owner && now_ms() <= after(*issued_ms, within)
+            }
+            _ => false,
+        };
+        if is_own { self.authenticated().map(|()| self.granted((), 0)) } else { self.permit(()) }
+    }
+
+    /// Returns a permit if the caller has read the cluster secret to reset a password.
+    pub fn recovery(&self) -> Option<Permit<AlterSecurity>> {
+        (*self.identity() == Identity::Recovery && self.authenticated().is_ok()).then(|| self.granted((), 0))
+    }
+
+    /// Checks cheaply that a permit is still valid: the rules have not changed, and the credentials have not expired.
+    pub(crate) fn holds<P: Permission>(&self, permit: &Permit<P>) -> bool {
+        self.gate.security().borrow().version == permit.version && self.expires_ms().is_none_or(|at| now_ms() < at)
+    }
+
+    /// Evaluates the rules again for a permit, unless it still holds.
+    pub fn renew<P: Permission>(&self, permit: &mut Permit<P>) -> Result<(), Denied> {
+        if !self.holds(permit) {
+            let resource = P::resource(&permit.target);
+            permit.version = self.check(P::OPERATION, resource, resource)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a permit is revoked, and returns the error for the stream that holds it.
+    pub(crate) fn revoked<P: Permission>(&self, permit: &Permit<P>) -> impl Future<Output = Denied> + Send + use<P> {
+        let mut permit = permit.clone();
+        self.until(move |access| access.renew(&mut permit))
+    }
+
+    /// Waits until `check` fails. Calls it at once, whenever the rules change, and when the credentials expire.
+    pub fn until<F>(&self, mut check: F) -> impl Future<Output = Denied> + Send + use<F>
+    where
+        F: FnMut(&Self) -> Result<(), Denied> + Send,
+    {
+        let (access, mut changes) = (self.clone(), self.gate.security().clone());
+        async move {
+            loop {
+                changes.mark_unchanged();
+                if let Err(denied) = check(&access) {
+                    return denied;
+                }
+                let left = access
+                    .expires_ms()
+                    .map(|at| Duration::from_millis(at.saturating_sub(now_ms()).max(1).unsigned_abs()));
+                // Boxed, because every open partition has such a future, and most need no timer.
+                let expired = async { Box::pin(sleep(left.unwrap_or_default().min(EXPIRY_CHECK))).await };
+                tokio::select! {
+                    Ok(()) = changes.changed() => {}
+                    () = expired, if left.is_some() => {}
+                    else => std::future::pending().await,
+                }
+            }
+        }
+    }
+
+    /// Returns the version of the rules that allow an operation. `shown` stands for the resource in the error.
+    fn check(&self, operation: Operation, resource: Resource<'_>, shown: Resource<'_>) -> Result<u64, Denied> {
+        // The settings are read first: if they change in between, the permit carries the older version.
+        let (mode, security) = self.gate.settings();
+        self.authenticated()?;
+        let identity = self.identity();
+        // Otherwise, any client of a cluster that is still open could give itself access for later.
+        let is_guarded = (operation, resource) == (Operation::Alter, Resource::Security) && security.has_admin();
+        let mode = if is_guarded { AccessMode::Login } else { mode };
+        if mode == AccessMode::Open {
+            return Ok(security.version);
+        }
+        match (identity.effect(&security, operation, resource), mode) {
+            (Some(Effect::Allow), _) => {}
+            (effect, AccessMode::Login) => {
+                self.record(Kind::Refused, operation, resource);
+                return Err(Denied::lacking(identity, operation, shown, effect.is_none()));
+            }
+            // The layer has recorded an anonymous call already.
+            _ => {
+                if let Some((user, address)) = identity.user().zip(self.caller.address) {
+                    self.gate.unauthorized.note(address, Some((user.clone(), format!("{operation} {resource}"))));
+                    self.record(Kind::WouldRefuse, operation, resource);
+                }
+            }
+        }
+        Ok(security.version)
+    }
+
+    /// Returns the topic as an error may name it.
+    fn shown<'a>(&self, name: &'a TopicName) -> Resource<'a> {
+        let resource = Resource::Topic(name.as_str());
+        if self.may(Operation::Describe, resource) { resource } else { Resource::Topic("NAME") }
+    }
+
+    fn granted<P: Permission>(&self, target: P::Target, version: u64) -> Permit<P> {
+        let audited = P::AUDITED.filter(|kind| *kind != Kind::Read || self.gate.config.audit_reads);
+        if let Some(kind) = audited.filter(|_| *self.identity() != Identity::Broker) {
+            self.record(kind, P::OPERATION, P::resource(&target));
+        }
+        Permit { target, version, permission: PhantomData }
+    }
+
+    fn record(&self, kind: Kind, operation: Operation, resource: Resource<'_>) {
+        let Caller { identity, address, call, .. } = &*self.caller;
+        let detail = self.detail.as_deref().filter(|_| kind == Kind::Change).unwrap_or_default().to_owned();
+        let (principal, permission) = (identity.to_string(), format!("{operation} {resource}"));
+        self.gate.record(&Event { kind, principal, address: *address, call, permission, detail });
+    }
+}
+
+impl fmt::Debug for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.caller.fmt(f)
+    }
+}
+
+impl Denied {
+    fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self(Box::new(v1::Error::new(code, message)))
+    }
+
+    pub fn session_ended() -> Self {
+        Self::new(ErrorCode::SessionEnded, "the credentials of this call are no longer valid; make the call again")
+    }
+
+    /// Names the missing permission. Unless a rule denies it on purpose, also names the command that grants it.
+    fn lacking(identity: &Identity, operation: Operation, resource: Resource<'_>, has_no_rule: bool) -> Self {
+        let mut message = format!("{identity} is not authorized to {operation} {resource}");
+        if let Some(user) = identity.user().filter(|_| has_no_rule) {
+            // A group's name is the caller's text, and an admin will paste the command into a shell.
+            let text = resource.to_string();
+            let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":._-".contains(&byte));
+            let quoted = if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) };
+            let _ = write!(message, "; an admin can allow it: tidelog acl allow {user} {operation} {quoted}");
+            if operation == Operation::Describe && matches!(resource, Resource::Topic(_)) {
+                message += " (read and write include describe)";
+            }
+        }
+        if *identity == Identity::Anonymous {
+            message += "; the cluster has an admin, so run: tidelog login";
+        }
+        let code = match resource {
+            Resource::Topic(_) => ErrorCode::TopicAuthorizationFailed,
+            Resource::Group(_) => ErrorCode::GroupAuthorizationFailed,
+            Resource::Cluster | Resource::Security => ErrorCode::ClusterAuthorizationFailed,
+        };
+        Self::new(code, message)
+    }
+}
+
+impl From<Denied> for Box<v1::Error> {
+    fn from(denied: Denied) -> Self {
+        denied.0
+    }
+}
+
+impl Gate {
+    /// Returns the users, roles and rules.
+    pub fn described(&self, _: &Permit<DescribeSecurity>) -> Arc<Security> {
+        self.settings().1
+    }
+}
+
+impl From<Denied> for v1::Error {
+    fn from(denied: Denied) -> Self {
+        *denied.0
+    }
+}
+
+impl From<Denied> for CallError {
+    fn from(denied: Denied) -> Self {
+        Self::Refused(denied.0)
+    }
+}
+
+/// A buffer that keeps only the beginning of a text: writes fail once it holds about `DETAIL_BYTES`.
+struct Beginning(String);
+
+impl fmt::Write for Beginning {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        self.0.extend(text.chars().take(DETAIL_BYTES));
+        if self.0.len() < DETAIL_BYTES { Ok(()) } else { Err(fmt::Error) }
+    }
+}

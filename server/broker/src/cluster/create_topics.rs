@@ -1,0 +1,180 @@
+//! `Admin.CreateTopics`.
+//!
+//! The response waits up to 10 s until the new partitions have leaders, so that clients without retries can produce at
+//! once.
+
+use tidelog_proto::api::{self, TopicSelector, v1};
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::ids::{TopicId, TopicName};
+use tidelog_proto::text::Counted;
+use tidelog_raft::metadata::{
+    Assignment, BrokerLoad, ClusterVersion, CreateTopic, MetadataCommand, MetadataLimit, canonical_config, place,
+};
+
+use crate::access::permit::Permit;
+use crate::access::{Access, permission};
+use crate::cluster::checks::{check_count, check_distinct};
+use crate::cluster::{change, describe};
+use crate::replicas::Node;
+use crate::reply_error::CallError;
+
+/// Creates the requested topics. A failure for one topic does not affect the others.
+pub async fn create_topics(
+    node: &Node,
+    access: &Access,
+    request: v1::CreateTopicsRequest,
+) -> Result<v1::CreateTopicsResponse, CallError> {
+    create_assigned_topics(node, access, request, &[]).await
+}
+
+/// Creates the requested topics. `assigned` has the brokers of each topic's partitions; where it has none, this broker
+/// chooses them.
+pub async fn create_assigned_topics(
+    node: &Node,
+    access: &Access,
+    request: v1::CreateTopicsRequest,
+    assigned: &[Vec<Assignment>],
+) -> Result<v1::CreateTopicsResponse, CallError> {
+    check_count("topics", request.topics.len())?;
+    check_distinct("topics", request.topics.iter().map(|topic| Some(&topic.name)))?;
+    let mut results = Vec::with_capacity(request.topics.len());
+    for (number, topic) in request.topics.iter().enumerate() {
+        let assigned = assigned.get(number).map_or(&[][..], Vec::as_slice);
+        let result = match create(node, access, topic, assigned, request.validate_only).await {
+            Ok(created) => v1::create_topics_result::Result::Created(created),
+            Err(error) => v1::create_topics_result::Result::Error(Box::new(error)),
+        };
+        results.push(v1::CreateTopicsResult { result: Some(result) });
+    }
+    if !request.validate_only {
+        // Wait for leaders, because the client's next request most likely uses the topics. Also wait for topics that
+        // already existed, as this call may be a retry after a lost response.
+        let names = request.topics.iter().filter_map(|topic| TopicName::new(&topic.name).ok());
+        node.wait_until_led(&names.map(TopicSelector::Name).collect::<Vec<_>>()).await;
+    }
+    Ok(v1::CreateTopicsResponse { results })
+}
+
+/// Creates a topic, or only validates the request.
+pub(crate) async fn create(
+    node: &Node,
+    access: &Access,
+    topic: &v1::NewTopic,
+    assigned: &[Assignment],
+    validate_only: bool,
+) -> Result<v1::CreatedTopic, v1::Error> {
+    let name =
+        TopicName::new(&topic.name).map_err(|error| v1::Error::new(ErrorCode::InvalidTopic, error.to_string()))?;
+    let permit = access.topic(&TopicSelector::Name(name), None)?;
+    let defaults = &node.config;
+    let (broker_count, cluster_version) = {
+        let state = node.metadata.state().borrow().clone();
+        (u32::try_from(state.brokers().len()).unwrap_or(u32::MAX), state.cluster_version())
+    };
+    // The cluster may still be forming. If it has fewer brokers than the default replication factor, the topic starts
+    // with fewer replicas and gets the rest as brokers join.
+    let is_early = topic.replication_factor.is_none() && defaults.default_replication_factor > broker_count;
+    let is_noted = is_early && cluster_version >= Some(ClusterVersion::SECOND);
+    let plan = TopicPlan {
+        permit: &permit,
+        internal: false,
+        partition_count: topic.partition_count.unwrap_or(defaults.num_partitions),
+        replication_factor: topic
+            .replication_factor
+            .unwrap_or_else(|| defaults.default_replication_factor.min(broker_count)),
+        replicas_wanted: is_noted.then_some(defaults.default_replication_factor),
+        assigned,
+        configs: &topic.configs,
+        validate_only,
+    };
+    let created = create_planned(node, plan).await?;
+    if is_early
+        && !is_noted
+        && let Ok(topic_id) = api::topic_id("topic_id", &created.topic_id)
+    {
+        node.growing_topics.lock().add(topic_id, defaults.default_replication_factor);
+    }
+    Ok(created)
+}
+
+/// A topic to create, with all defaults applied.
+pub struct TopicPlan<'a> {
+    /// Names the topic.
+    pub permit: &'a Permit<permission::CreateTopic>,
+    pub internal: bool,
+    pub partition_count: u32,
+    pub replication_factor: u32,
+    /// Replicas per partition once enough brokers have joined; `None`: the same as `replication_factor`.
+    pub replicas_wanted: Option<u32>,
+    /// The brokers of each partition; empty: this broker chooses them.
+    pub assigned: &'a [Assignment],
+    pub configs: &'a [v1::NewConfig],
+    pub validate_only: bool,
+}
+
+/// Chooses brokers for the partitions, and creates the topic.
+pub async fn create_planned(node: &Node, plan: TopicPlan<'_>) -> Result<v1::CreatedTopic, v1::Error> {
+    let TopicPlan {
+        permit,
+        internal,
+        partition_count,
+        replication_factor,
+        replicas_wanted,
+        configs,
+        validate_only,
+        ..
+    } = plan;
+    let state = node.metadata.state().borrow().clone();
+    if partition_count == 0 {
+        return Err(v1::Error::new(ErrorCode::InvalidPartitions, "a topic needs at least 1 partition, not 0"));
+    }
+    // Check the limit first, so that a huge partition count cannot cause a huge allocation.
+    let count = usize::try_from(partition_count).unwrap_or(usize::MAX);
+    MetadataLimit::PartitionsPerTopic.check(count).map_err(|passed| v1::Error::from(&passed))?;
+    let assignments = assignments(node, state.broker_loads(), plan.assigned, partition_count, replication_factor)?;
+    let configs = configs.iter().map(|config| canonical_config(config.key.clone(), Some(config.value.clone())));
+    let topic_id = random_topic_id(node);
+    let configs = configs.collect();
+    let command =
+        CreateTopic { topic_id, name: permit.target().name.clone(), internal, assignments, configs, replicas_wanted };
+    change::apply(node, permit, &MetadataCommand::CreateTopic(command), validate_only).await?;
+    let topic_id = if validate_only { bytes::Bytes::new() } else { describe::id_bytes(topic_id) };
+    Ok(v1::CreatedTopic { topic_id, partition_count, replication_factor, replicas_wanted })
+}
+
+/// Returns the brokers of `count` new partitions: those that the client has assigned, or else chosen by `loads`.
+/// Brokers that are down are chosen only if the others are too few.
+pub fn assignments(
+    node: &Node,
+    mut loads: Vec<BrokerLoad>,
+    assigned: &[Assignment],
+    count: u32,
+    replication_factor: u32,
+) -> Result<Vec<Assignment>, v1::Error> {
+    if assigned.is_empty() {
+        let mut spare = loads.len().saturating_sub(replication_factor as usize);
+        loads.retain(|load| {
+            let is_left_out = spare > 0 && node.peers().is_down(load.broker_id);
+            spare -= usize::from(is_left_out);
+            !is_left_out
+        });
+        return place(&loads, count, replication_factor).map_err(|error| v1::Error::from(&error));
+    }
+    let message = || {
+        let each = Counted(replication_factor.into(), "broker", "brokers");
+        format!("the request must assign {each} to each new partition ({count}), in order and without gaps")
+    };
+    let is_complete = u32::try_from(assigned.len()) == Ok(count)
+        && assigned.iter().all(|partition| u32::try_from(partition.brokers.len()) == Ok(replication_factor));
+    is_complete.then(|| assigned.to_vec()).ok_or_else(|| v1::Error::new(ErrorCode::InvalidReplicaAssignment, message()))
+}
+
+/// Generates a random UUID, version 4.
+fn random_topic_id(node: &Node) -> TopicId {
+    let environment = node.host.environment();
+    let number = u128::from(environment.random_u64()) << 64 | u128::from(environment.random_u64());
+    let mut bytes = number.to_be_bytes();
+    bytes[6] = 0x40 | bytes[6] & 0x0f;
+    bytes[8] = 0x80 | bytes[8] & 0x3f;
+    TopicId::new(bytes)
+}

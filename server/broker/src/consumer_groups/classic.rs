@@ -1,0 +1,148 @@
+//! Groups of Kafka clients, with the classic protocol: members join, one of them computes the assignment, and the
+//! coordinator hands it out.
+//!
+//! Only the result of a rebalance is replicated, before any member receives it. Waiting requests and timers are in the
+//! leader's memory. A group has either such members or members of gRPC; its committed offsets belong to both.
+//!
+//! - `group`: the rules of one group, without I/O
+//! - `messages`: its requests and answers
+
+mod group;
+mod messages;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tidelog_proto::group::GroupId;
+use tidelog_raft::CoordinateError;
+use tidelog_raft::coordinator::{CoordinatorState, GroupChange, GroupError};
+use tokio::time::{Instant, sleep};
+
+pub(crate) use self::group::ClassicGroup;
+use self::group::Write;
+pub use self::messages::{Claim, Join, Joined, Phase, Refusal};
+use super::{Groups, TICK};
+use crate::clock::now_ms;
+
+/// The interval of the timers while a group rebalances.
+const REBALANCE_TICK: Duration = Duration::from_millis(50);
+
+/// The memory of one coordinator for all its groups.
+const BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// The groups of one coordinator that have members, or expect some.
+#[derive(Debug)]
+pub struct ClassicGroups {
+    groups: BTreeMap<GroupId, ClassicGroup>,
+    /// The size of all groups at the last tick, and of the joins since then.
+    bytes: usize,
+}
+
+impl ClassicGroups {
+    /// Continues with the stored generations. Every member gets a full session timeout.
+    pub(super) fn restored(state: &CoordinatorState, now: Instant) -> Self {
+        let stored = state.groups().filter_map(|(group_id, group)| Some((group_id, group.generation()?)));
+        let groups = stored.map(|(group_id, generation)| (group_id.clone(), ClassicGroup::restored(generation, now)));
+        Self { groups: groups.collect(), bytes: 0 }
+    }
+
+    pub fn get(&self, group_id: &GroupId) -> Option<&ClassicGroup> {
+        self.groups.get(group_id).filter(|group| group.phase() != Phase::Empty)
+    }
+
+    pub fn ids(&self) -> impl Iterator<Item = &GroupId> {
+        self.groups.keys()
+    }
+
+    pub fn existing(&mut self, group_id: &GroupId) -> Result<&mut ClassicGroup, Refusal> {
+        self.groups.get_mut(group_id).ok_or(Refusal::UnknownMember)
+    }
+
+    /// Returns the group for a join, which may be new.
+    pub fn joinable(&mut self, group_id: &GroupId, join: &Join) -> Result<&mut ClassicGroup, Refusal> {
+        if self.bytes + join.bytes() > BYTES_MAX {
+            return Err(Refusal::Full);
+        }
+        self.bytes += join.bytes();
+        Ok(self.groups.entry(group_id.clone()).or_default())
+    }
+}
+
+impl Groups {
+    /// Calls `work` with the classic groups. `wakes` must be set if that may begin a rebalance or need a write.
+    pub fn with_classic<T>(
+        &self,
+        wakes: bool,
+        work: impl FnOnce(&mut ClassicGroups) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        let done = self.classic.lock().as_mut().map_or(Err(Refusal::NotCoordinator), work);
+        if wakes {
+            self.wake_classic.notify_one();
+        }
+        done
+    }
+
+    /// Waits briefly until a group whose last member has left is empty in the replicated state too.
+    pub async fn settled(&self, group_id: &GroupId) {
+        let is_empty = || self.with_classic(false, |classic| Ok(classic.get(group_id).is_none())) == Ok(true);
+        let deadline = Instant::now() + TICK;
+        while is_empty()
+            && self.stored(group_id).is_some_and(|it| it.generation().is_some())
+            && Instant::now() < deadline
+        {
+            sleep(Duration::from_millis(2)).await;
+        }
+    }
+
+    /// Runs the timers of the classic groups, and stores their generations.
+    pub(super) async fn run_classic(&self) {
+        let mut writes = FuturesUnordered::new();
+        loop {
+            let (now, mut tick) = (Instant::now(), None);
+            if let Some(ClassicGroups { groups, bytes }) = self.classic.lock().as_mut() {
+                for (group_id, group) in groups.iter_mut() {
+                    group.advance(now);
+                    writes.extend(group.take_write().map(|write| self.write_generation(group_id.clone(), write)));
+                }
+                groups.retain(|_, group| !group.is_over());
+                *bytes = groups.values().map(ClassicGroup::bytes).sum();
+                let interval =
+                    |group: &ClassicGroup| if group.phase() == Phase::Preparing { REBALANCE_TICK } else { TICK };
+                tick = groups.values().map(interval).min();
+            }
+            tokio::select! {
+                () = self.wake_classic.notified() => {}
+                Some(()) = writes.next() => {}
+                () = sleep(tick.unwrap_or_default()), if tick.is_some() => {}
+            }
+        }
+    }
+
+    async fn write_generation(&self, group_id: GroupId, write: Write) {
+        let (number, members) = write.generation.as_ref().map_or((0, 0), |it| (it.number, it.members.len()));
+        let change = GroupChange::SetGeneration { generation: write.generation.clone(), time_ms: now_ms() };
+        let outcome = match self.change(&group_id, change).await {
+            Ok(_) | Err(CoordinateError::Refused(GroupError::UnknownGroup { .. })) => {
+                tracing::debug!(group = %group_id, generation = number, members, "Kafka group rebalanced");
+                self.rebalances.inc();
+                Ok(())
+            }
+            Err(CoordinateError::Refused(GroupError::HasMembers { .. })) => Err(Refusal::InconsistentProtocol),
+            Err(CoordinateError::Log(_)) => {
+                sleep(super::RETRY).await;
+                Err(Refusal::NotCoordinator)
+            }
+            Err(error) => {
+                tracing::warn!(group = %group_id, %error, "the assignment of a Kafka group cannot be stored");
+                Err(Refusal::TooLarge)
+            }
+        };
+        if let Some(group) = self.classic.lock().as_mut().and_then(|classic| classic.groups.get_mut(&group_id)) {
+            group.written(&write, outcome, Instant::now());
+        }
+    }
+}

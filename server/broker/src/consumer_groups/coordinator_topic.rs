@@ -1,0 +1,144 @@
+//! The topic `__coordinator`, which stores consumer groups. It is created on first use, and gets more replicas as
+//! brokers join.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tidelog_log::LogIdentity;
+use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
+use tidelog_proto::ids::{BrokerId, LeaderEpoch, TopicName};
+use tidelog_raft::metadata::{Assignment, MetadataCommand, MetadataState, Topic};
+use tidelog_raft::{Leadership, ProduceError, ReplicatedLog as _};
+
+use crate::access::Access;
+use crate::access::permission::{DescribeGroup, Permission};
+use crate::access::permit::Permit;
+use crate::cluster::create_topics::{TopicPlan, create_planned};
+use crate::consumer_groups::{Coordination, Groups};
+use crate::replicas::Node;
+use crate::reply_error;
+
+/// The number of partitions, which must never change: it determines the partition of each group.
+const PARTITIONS: u32 = 8;
+
+/// Replicas per partition, capped by the number of brokers.
+const REPLICAS: u32 = 3;
+
+/// The segment size of `__coordinator`. Each new segment starts with a snapshot of the groups, so a restarting broker
+/// replays at most one segment.
+const SEGMENT_BYTES: u32 = 16 * 1024 * 1024;
+
+/// Creates the topic if it does not exist.
+pub(crate) async fn create(node: &Node) -> Result<(), v1::Error> {
+    let Ok(name) = TopicName::new(COORDINATOR_TOPIC) else { return Ok(()) };
+    let brokers = u32::try_from(node.metadata.state().borrow().brokers().len()).unwrap_or(u32::MAX);
+    let configs = vec![v1::NewConfig { key: "segment_bytes".to_owned(), value: SEGMENT_BYTES.to_string() }];
+    let plan = TopicPlan {
+        permit: &Access::own(&node.plane.gate).topic(&TopicSelector::Name(name), None)?,
+        internal: true,
+        partition_count: PARTITIONS,
+        replication_factor: REPLICAS.min(brokers),
+        // Not needed for this topic: the function `grow` adds replicas as brokers join, whatever the cluster version.
+        replicas_wanted: None,
+        configs: &configs,
+        assigned: &[],
+        validate_only: false,
+    };
+    create_planned(node, plan).await.map(drop)
+}
+
+/// Adds replicas if brokers have joined since the topic was created. Only the metadata leader does so.
+pub(crate) async fn grow(node: &Node) {
+    if !node.metadata.leadership().borrow().is_serving {
+        return;
+    }
+    let state = node.metadata.state().borrow().clone();
+    let brokers: BTreeSet<BrokerId> = state.brokers().map(|(broker_id, _)| broker_id).collect();
+    let wanted = brokers.len().min(REPLICAS as usize);
+    let Some(topic) = topic(&state) else { return };
+    for (identity, partition) in topic.partitions().filter(|(_, partition)| !partition.is_moving) {
+        let mut holding: Vec<BrokerId> = partition.replicas.iter().map(|replica| replica.broker()).collect();
+        if holding.len() >= wanted {
+            continue;
+        }
+        // Rotate the candidate brokers by the partition number, so that the new replicas are spread evenly.
+        let others: Vec<BrokerId> = brokers.iter().copied().filter(|broker_id| !holding.contains(broker_id)).collect();
+        let turn = identity.partition.get() as usize % others.len().max(1);
+        holding.extend(others.iter().cycle().skip(turn).take(wanted - holding.len()));
+        let (topic_id, partition) = (identity.topic_id, identity.partition);
+        let assignment = Assignment { brokers: holding };
+        node.propose_or_log(&MetadataCommand::AssignReplicas { topic_id, partition, assignment }).await;
+    }
+}
+
+fn topic(state: &MetadataState) -> Option<&Arc<Topic>> {
+    state.topic_by_name(&TopicName::new(COORDINATOR_TOPIC).ok()?)
+}
+
+impl Node {
+    /// Returns the coordinator of a group.
+    ///
+    /// # Errors
+    /// Another broker coordinates the group, or none does now.
+    pub fn groups_of(&self, permit: &Permit<impl Permission<Target = GroupId>>) -> Result<Arc<Groups>, v1::Error> {
+        let group_id = permit.target();
+        let state = self.metadata.state().borrow().clone();
+        let missing = || v1::Error::new(ErrorCode::CoordinatorNotAvailable, "there are no consumer groups yet");
+        let topic = topic(&state).ok_or_else(missing)?;
+        let identity = LogIdentity { topic_id: topic.id, partition: group_id.coordinator(topic.partition_count()) };
+        let open = self.partitions().get(&identity).cloned();
+        let leadership =
+            open.as_ref().map(|open| *open.group.leadership().borrow()).or_else(|| self.peers().leader(identity));
+        let coordination = open.as_ref().and_then(|open| open.attached::<Coordination>());
+        match (coordination, leadership) {
+            (Some(coordination), Some(leadership)) if leadership.is_serving => Ok(Arc::clone(&coordination.groups)),
+            (_, Some(leadership)) => Err(self.coordination_error(&ProduceError::NotLeader(leadership))),
+            (_, None) => {
+                Err(v1::Error::new(ErrorCode::LeaderNotAvailable, "the group's coordinator has no leader now"))
+            }
+        }
+    }
+
+    /// Asks the coordinator, here or on another broker, whether a consumer group exists.
+    ///
+    /// # Errors
+    /// The coordinator is not available now.
+    pub(crate) async fn has_group(&self, group_id: &GroupId) -> Result<bool, v1::Error> {
+        if topic(&self.metadata.state().borrow()).is_none() {
+            return Ok(false);
+        }
+        let unavailable =
+            || v1::Error::new(ErrorCode::CoordinatorNotAvailable, "the group coordinator is not available");
+        let leader = match self.groups_of(&Access::own(&self.plane.gate).permit::<DescribeGroup>(group_id.clone())?) {
+            Ok(groups) => return Ok(groups.coordinator.look(|state| state.group(group_id).is_some())),
+            Err(error) => BrokerId::new(error.leader.ok_or_else(unavailable)?.broker_id),
+        };
+        let others = self.plane.other_brokers().map_err(|_| unavailable())?;
+        others.has_group(self.peers(), leader, group_id).await.map_err(|_| unavailable())
+    }
+
+    /// Rejects a new consumer group if a queue already has the same name.
+    pub fn check_not_queue(&self, groups: &Groups, group_id: &GroupId) -> Result<(), v1::Error> {
+        let is_queue = self.metadata.state().borrow().queue(group_id).is_some();
+        if is_queue && groups.coordinator.look(|state| state.group(group_id).is_none()) {
+            let message = format!("{group_id} is the name of a queue; choose another name for the consumer group");
+            return Err(v1::Error::new(ErrorCode::InvalidGroupId, message));
+        }
+        Ok(())
+    }
+
+    /// Returns the coordinator of each `__coordinator` partition that this broker leads.
+    pub fn all_groups(&self) -> Vec<Arc<Groups>> {
+        let open = self.partitions();
+        let led = open.values().filter(|open| open.group.leadership().borrow().is_serving);
+        led.filter_map(|open| Some(Arc::clone(&open.attached::<Coordination>()?.groups))).collect()
+    }
+
+    /// Converts a coordinator's error to an API error, which names the leader if it is known.
+    pub(crate) fn coordination_error(&self, error: &ProduceError) -> v1::Error {
+        let unled = Leadership { leader: None, epoch: LeaderEpoch::new(0), is_serving: false };
+        reply_error::produce_error(&self.plane.table.load(), unled, None, error)
+    }
+}

@@ -1,0 +1,157 @@
+//! The state shared by all calls that produce and fetch records.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwapOption;
+use tidelog_raft::metadata::ClusterVersion;
+use tokio::sync::{Semaphore, watch};
+
+use crate::access::gate::Gate;
+use crate::blocking_pool::BlockingPool;
+use crate::config::BrokerConfig;
+use crate::connections::Listeners;
+use crate::connections::in_flight::InFlightBudget;
+use crate::extensions::Extensions;
+use crate::metrics::Metrics;
+use crate::open_files;
+use crate::partitions::table::PartitionTable;
+use crate::remote::OtherBrokers;
+use crate::trace::SpanQueue;
+
+/// The state of a disk whose free space has fallen below the configured reserve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskShortage {
+    /// Free space as of the last check.
+    pub free_bytes: u64,
+    /// The config `disk_reserve_bytes`.
+    pub reserve_bytes: u64,
+}
+
+impl fmt::Display for DiskShortage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { free_bytes, reserve_bytes } = self;
+        write!(
+            f,
+            "{free_bytes} bytes of the disk are free, less than disk_reserve_bytes = {reserve_bytes}: records are \
+             accepted again once there is more"
+        )
+    }
+}
+
+/// The state that all produce and fetch calls of a broker share: its partitions, metrics and resource limits.
+#[derive(Debug)]
+pub struct DataPlane {
+    /// The partitions.
+    pub table: PartitionTable,
+    /// The metrics.
+    pub metrics: Metrics,
+    pub config: Arc<BrokerConfig>,
+    pub gate: Arc<Gate>,
+    pub blocking: BlockingPool,
+    broker_bytes: Arc<Semaphore>,
+    /// While set, the broker rejects records. Set by the task that watches free disk space.
+    disk_shortage: ArcSwapOption<DiskShortage>,
+    /// The queue of trace spans. Set before the broker serves, if a collector is configured.
+    pub spans: OnceLock<SpanQueue>,
+    /// Set before the broker serves.
+    pub other_brokers: OnceLock<Box<dyn OtherBrokers>>,
+    /// The protocols that the main port serves beside gRPC.
+    pub listeners: Listeners,
+    /// The state of features.
+    pub extensions: Extensions,
+    /// Whether the cluster version is at least 2.
+    has_second_version: AtomicBool,
+    /// The number of open replicas, whose file descriptors connections must not take.
+    replica_count: AtomicU64,
+    /// Becomes `true` once all streams must end.
+    ending: watch::Sender<bool>,
+}
+
+impl DataPlane {
+    /// Creates a data plane that has no partitions yet.
+    #[must_use]
+    pub fn new(config: Arc<BrokerConfig>) -> Self {
+        let metrics = Metrics::default();
+        Self {
+            table: PartitionTable::default(),
+            gate: Arc::new(Gate::new(Arc::clone(&config), (&metrics).into())),
+            metrics,
+            blocking: BlockingPool::new(config.blocking_tasks_max),
+            broker_bytes: Arc::new(Semaphore::new(config.in_flight_bytes_max as usize)),
+            config,
+            disk_shortage: ArcSwapOption::empty(),
+            spans: OnceLock::new(),
+            other_brokers: OnceLock::new(),
+            listeners: Listeners::default(),
+            extensions: Extensions::default(),
+            has_second_version: AtomicBool::new(false),
+            replica_count: AtomicU64::new(0),
+            ending: watch::Sender::new(false),
+        }
+    }
+
+    /// With `Some`, makes the broker reject every batch with `DISK_FULL`. With `None`, it accepts batches again.
+    pub fn set_disk_shortage(&self, shortage: Option<DiskShortage>) {
+        self.disk_shortage.store(shortage.map(Arc::new));
+    }
+
+    /// Ends all streams. Each stream first completes the requests that it has already read.
+    pub fn end_streams(&self) {
+        self.ending.send_replace(true);
+    }
+
+    /// Encodes all metrics in the text format of Prometheus.
+    #[must_use]
+    pub fn metrics_text(&self) -> String {
+        let bytes_max = self.config.in_flight_bytes_max as usize;
+        self.metrics.set_bytes_in_flight(bytes_max.saturating_sub(self.broker_bytes.available_permits()));
+        self.metrics.to_text()
+    }
+
+    /// Returns `Some` while the broker rejects batches because its disk is nearly full.
+    pub fn disk_shortage(&self) -> Option<DiskShortage> {
+        self.disk_shortage.load().as_deref().copied()
+    }
+
+    pub(crate) fn set_cluster_version(&self, version: Option<ClusterVersion>) {
+        self.has_second_version.store(version >= Some(ClusterVersion::SECOND), Ordering::Relaxed);
+    }
+
+    /// Checks whether all brokers can read snappy and zstd, and the groups of Kafka clients.
+    pub fn has_second_version(&self) -> bool {
+        self.has_second_version.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_replica_count(&self, count: usize) {
+        self.replica_count.store(count as u64, Ordering::Relaxed);
+    }
+
+    /// Checks whether one more connection leaves enough file descriptors for the replicas.
+    pub fn has_descriptor_for_connection(&self) -> bool {
+        let open = u64::try_from(self.metrics.connections.get()).unwrap_or(0);
+        let replica_count = self.replica_count.load(Ordering::Relaxed);
+        open_files::limit().is_none_or(|limit| open < open_files::connections_max(limit, replica_count))
+    }
+
+    /// Returns the means to call other brokers.
+    pub(crate) fn other_brokers(&self) -> Result<&dyn OtherBrokers, &'static str> {
+        self.other_brokers.get().map(Box::as_ref).ok_or("this broker cannot call others")
+    }
+
+    pub fn ending(&self) -> watch::Receiver<bool> {
+        self.ending.subscribe()
+    }
+
+    /// Creates the budget that limits a new connection's unacknowledged produce bytes.
+    pub fn in_flight_budget(&self) -> InFlightBudget {
+        InFlightBudget::new(self.config.connection_in_flight_bytes_max, Arc::clone(&self.broker_bytes))
+    }
+}
+
+/// Resolves once all streams must end. Cancel safe.
+pub async fn ended(ending: &mut watch::Receiver<bool>) {
+    // A dropped sender also means that all streams must end.
+    drop(ending.wait_for(|is_ending| *is_ending).await);
+}

@@ -1,0 +1,396 @@
+//! One `Fetch` stream: executes the decisions of [`FetchState`].
+//!
+//! Data in the page cache (checked with `mincore`) is read directly on the async runtime, because a switch to another
+//! thread would cost more than the read. Other data is read on a blocking thread, because a page fault would stall
+//! every stream on the same runtime worker.
+//!
+//! The session makes progress only while gRPC polls it for responses. It is therefore limited both by HTTP/2 flow
+//! control and by the client's byte credit. The session sleeps until a high watermark rises, so an idle stream costs
+//! nothing.
+
+use std::collections::{HashMap, VecDeque};
+use std::future::ready;
+use std::sync::Arc;
+
+use futures_util::future::{AbortHandle, BoxFuture, abortable};
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{FutureExt, StreamExt};
+use tidelog_log::ReadPlace;
+use tidelog_proto::api::v1;
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::filter::Filter;
+use tidelog_proto::ids::Offset;
+use tidelog_raft::ProduceError;
+use tokio::sync::watch;
+
+use super::command::command;
+use super::locate;
+use super::read::read_batches;
+use super::state::{Decisions, FetchState, Found, Locate, Located, Read, Token, Watch};
+use super::stream_error::{COMMANDS_MAX, StreamError};
+use crate::access::Access;
+use crate::access::permission::ReadTopic;
+use crate::access::permit::Permit;
+use crate::data_plane::{DataPlane, ended};
+use crate::metrics::OpenStream;
+use crate::partitions::hosted::HostedPartition;
+use crate::reply_error::{self, CallError, CallStream};
+
+/// A response is sent once it has this size, or once nothing else can be read without waiting.
+const RESPONSE_BYTES: usize = 256 * 1024;
+
+/// Maximum number of items in a response. It matters when the items are too small to add up to `RESPONSE_BYTES`.
+const ITEMS_MAX: usize = 1024;
+
+/// The state of one stream.
+pub struct FetchSession {
+    plane: Arc<DataPlane>,
+    access: Access,
+    requests: CallStream<v1::FetchRequest>,
+    state: FetchState,
+    open: HashMap<u32, OpenPartition>,
+    /// The operations in progress. The whole stream has at most one read. Each partition has at most one of each of
+    /// these: looking up a position, waiting for the high watermark to rise, waiting for removal or a leader change.
+    events: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
+    outgoing: Outgoing,
+    ending: watch::Receiver<bool>,
+    _counted: OpenStream,
+}
+
+/// An open partition, with handles to cancel the futures that watch it for changes.
+struct OpenPartition {
+    partition: Arc<HostedPartition>,
+    permit: Permit<ReadTopic>,
+    /// Selects which batches are sent; `None` sends all of them.
+    filter: Option<Arc<Filter>>,
+    /// Where the last read ended; `None` before the first read and during a read.
+    place: Option<ReadPlace>,
+    removal: AbortHandle,
+    /// Cancels waiting for the high watermark to rise; `None` if the session is not waiting.
+    rise: Option<AbortHandle>,
+}
+
+/// A completed operation.
+enum Event {
+    Located { fetch_id: u32, token: Token, outcome: Result<LocatedPartition, Box<v1::Error>> },
+    Committed { fetch_id: u32, token: Token, high_watermark: Offset },
+    Read { fetch_id: u32, token: Token, found: Result<Found, Box<v1::Error>>, place: Option<ReadPlace> },
+    Ended { fetch_id: u32, error: Box<v1::Error> },
+}
+
+/// A partition and the resolved position.
+struct LocatedPartition {
+    partition: Arc<HostedPartition>,
+    permit: Permit<ReadTopic>,
+    located: Located,
+    from_follower: bool,
+    filter: Option<Arc<Filter>>,
+}
+
+/// The items that wait to be sent in the next responses.
+#[derive(Debug, Default)]
+struct Outgoing {
+    items: VecDeque<v1::FetchItem>,
+    batch_bytes: usize,
+}
+
+impl FetchSession {
+    pub fn new(plane: Arc<DataPlane>, access: Access, requests: CallStream<v1::FetchRequest>) -> Self {
+        let counted = plane.metrics.stream("Fetch");
+        let (state, ending) = (FetchState::new(plane.config.fetch_partitions_max), plane.ending());
+        Self {
+            plane,
+            access,
+            requests,
+            state,
+            open: HashMap::new(),
+            events: FuturesUnordered::new(),
+            outgoing: Outgoing::default(),
+            ending,
+            _counted: counted,
+        }
+    }
+
+    /// Runs the session, and returns its responses.
+    pub fn responses(self) -> CallStream<v1::FetchResponse> {
+        Box::pin({
+            stream::unfold(Some(self), |session| async move {
+                let mut session = session?;
+                let response = session.next_response().await?;
+                // An error ends the call.
+                let session = response.is_ok().then_some(session);
+                Some((response, session))
+            })
+        })
+    }
+
+    async fn next_response(&mut self) -> Option<Result<v1::FetchResponse, CallError>> {
+        // Check for requests and events before every response. Reads from memory never wait, so they would otherwise
+        // starve the client's commands.
+        let mut may_wait = false;
+        loop {
+            let handled = tokio::select! {
+                biased;
+                request = self.requests.next(), if !self.state.has_deferred() => match request {
+                    Some(Ok(request)) => self.take(request),
+                    Some(Err(status)) => return Some(Err(status)),
+                    // The client has closed its side.
+                    None => return None,
+                },
+                () = ended(&mut self.ending) => return Some(Err(reply_error::shutting_down())),
+                Some(event) = self.events.next(), if !self.events.is_empty() => self.on(event),
+                () = ready(()), if !may_wait => {
+                    may_wait = true;
+                    Ok(())
+                }
+            };
+            if let Err(error) = handled.and_then(|()| self.settle()) {
+                return Some(Err(error.to_error()));
+            }
+            if let Some(response) = self.outgoing.take() {
+                return Some(Ok(response));
+            }
+        }
+    }
+
+    /// Handles completed operations and starts further reads. Stops when a response is full, or when all remaining work
+    /// would have to wait.
+    fn settle(&mut self) -> Result<(), StreamError> {
+        while !self.outgoing.is_full() {
+            if let Some(Some(event)) = self.events.next().now_or_never() {
+                self.on(event)?;
+            } else if let Some(read) = self.state.next_read() {
+                self.read(read)?;
+            } else {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles one request: adds the byte credit that it grants, and executes its commands.
+    fn take(&mut self, request: v1::FetchRequest) -> Result<(), StreamError> {
+        self.state.grant(request.credit_bytes)?;
+        if request.commands.len() > COMMANDS_MAX {
+            return Err(StreamError::Commands { count: request.commands.len() });
+        }
+        for (place, wire) in request.commands.into_iter().enumerate() {
+            let (fetch_id, command) = command(place, wire)?;
+            let mut out = Decisions::default();
+            self.state.command(fetch_id, command, &mut out)?;
+            self.carry_out(out);
+        }
+        Ok(())
+    }
+
+    fn on(&mut self, event: Option<Event>) -> Result<(), StreamError> {
+        let mut out = Decisions::default();
+        match event {
+            // A future that watched a partition was cancelled, so there is nothing to handle.
+            None => {}
+            Some(Event::Located { fetch_id, token, .. }) if !self.state.is_locating(fetch_id, token) => {}
+            Some(Event::Located { fetch_id, token, outcome }) => {
+                let located = outcome.map(|LocatedPartition { partition, permit, located, from_follower, filter }| {
+                    self.opened(fetch_id, (partition, permit), from_follower, filter);
+                    located
+                });
+                self.state.located(fetch_id, token, located, &mut out)?;
+            }
+            Some(Event::Committed { fetch_id, token, high_watermark }) => {
+                self.state.committed(fetch_id, token, high_watermark, &mut out);
+            }
+            Some(Event::Read { fetch_id, token, found, place }) => {
+                if let Some(open) = self.open.get_mut(&fetch_id) {
+                    open.place = place;
+                }
+                self.state.read(fetch_id, token, found, &mut out);
+            }
+            Some(Event::Ended { fetch_id, error }) => self.state.fail(fetch_id, *error, &mut out)?,
+        }
+        self.carry_out(out);
+        Ok(())
+    }
+
+    fn carry_out(&mut self, out: Decisions) {
+        for fetch_id in out.closed {
+            self.forget(fetch_id);
+        }
+        for item in out.items {
+            self.outgoing.push(item);
+        }
+        for locate in out.locate {
+            self.locate(locate);
+        }
+        for watch in out.watch {
+            self.watch(watch);
+        }
+    }
+
+    fn locate(&mut self, locate: Locate) {
+        let Locate { fetch_id, token, target } = locate;
+        let (plane, access) = (Arc::clone(&self.plane), self.access.clone());
+        let open = self.open.get(&fetch_id).map(|open| (Arc::clone(&open.partition), open.permit.clone()));
+        let lookup = async move {
+            let found = match (target.partition, open) {
+                (Some((topic, partition)), _) => locate::find(&plane, &access, &topic, partition),
+                (None, Some(open)) => Ok(open),
+                (None, None) => Err(locate::ending()),
+            };
+            let outcome = match found {
+                Ok((partition, permit)) => {
+                    let located = locate::locate(&plane, &partition, target.position).await;
+                    let (from_follower, filter) = (target.from_follower, target.filter);
+                    located.map(|located| LocatedPartition { partition, permit, located, from_follower, filter })
+                }
+                Err(error) => Err(error),
+            };
+            Some(Event::Located { fetch_id, token, outcome })
+        };
+        self.events.push(lookup.boxed());
+    }
+
+    /// Registers an open partition, and watches for its removal, a change of leadership, and the end of the permit.
+    fn opened(
+        &mut self,
+        fetch_id: u32,
+        (partition, permit): (Arc<HostedPartition>, Permit<ReadTopic>),
+        from_follower: bool,
+        filter: Option<Arc<Filter>>,
+    ) {
+        if self.open.get(&fetch_id).is_some_and(|open| Arc::ptr_eq(&open.partition, &partition)) {
+            return;
+        }
+        self.forget(fetch_id);
+        let (removed, elsewhere) = (partition.removal(), partition.log().read_elsewhere(from_follower));
+        let (plane, number) = (Arc::clone(&self.plane), partition.log().identity().partition);
+        let revoked = self.access.revoked(&permit);
+        let (ended, removal) = abortable(async move {
+            let error = tokio::select! {
+                () = removed => {
+                    let message = format!("this broker no longer has a replica of partition {number} of the topic");
+                    v1::Error::new(ErrorCode::UnknownTopicOrPartition, message)
+                }
+                denied = revoked => denied.into(),
+                leadership = elsewhere => {
+                    let error = ProduceError::NotLeader(leadership);
+                    reply_error::produce_error(&plane.table.load(), leadership, None, &error)
+                }
+            };
+            Event::Ended { fetch_id, error: Box::new(error) }
+        });
+        self.events.push(ended.map(Result::ok).boxed());
+        self.open.insert(fetch_id, OpenPartition { partition, permit, filter, place: None, removal, rise: None });
+    }
+
+    fn watch(&mut self, watch: Watch) {
+        let Watch { fetch_id, token, above } = watch;
+        let Some(open) = self.open.get_mut(&fetch_id) else { return };
+        let mut high_watermark = open.partition.log().high_watermark();
+        let (risen, handle) = abortable(async move {
+            let risen = high_watermark.wait_for(|now| *now > above).await.map(|now| *now);
+            match risen {
+                Ok(high_watermark) => Event::Committed { fetch_id, token, high_watermark },
+                Err(_) => {
+                    let message = "the replica of the partition has stopped";
+                    Event::Ended { fetch_id, error: Box::new(v1::Error::new(ErrorCode::StorageError, message)) }
+                }
+            }
+        });
+        self.events.push(risen.map(Result::ok).boxed());
+        if let Some(before) = open.rise.replace(handle) {
+            before.abort();
+        }
+    }
+
+    /// Starts a read. Cached data is read immediately; data on disk is read on the blocking pool.
+    fn read(&mut self, read: Read) -> Result<(), StreamError> {
+        let Read { fetch_id, token, .. } = read;
+        let Some(open) = self.open.get_mut(&fetch_id) else {
+            return self.on(Some(Event::Read { fetch_id, token, found: Err(locate::ending()), place: None }));
+        };
+        let (plane, partition, filter) = (Arc::clone(&self.plane), Arc::clone(&open.partition), open.filter.clone());
+        let place = open.place.take().filter(|place| place.offset() == read.from);
+        let mut place = place.unwrap_or_else(|| ReadPlace::at(read.from));
+        // Filtered reads always run on the blocking pool, because filtering decompresses batches.
+        if filter.is_none() && partition.log().reader().has_in_memory(&place, read.max_bytes) {
+            let found = read_batches(&plane, &partition, (read.limit, read.max_bytes), &mut place, None);
+            return self.on(Some(Event::Read { fetch_id, token, found, place: Some(place) }));
+        }
+        let reading = async move {
+            let pool = plane.blocking.clone();
+            let read = move || {
+                let found =
+                    read_batches(&plane, &partition, (read.limit, read.max_bytes), &mut place, filter.as_deref());
+                (found, Some(place))
+            };
+            let (found, place) = pool.run(read).await.unwrap_or_else(|| (Err(locate::ending()), None));
+            Some(Event::Read { fetch_id, token, found, place })
+        };
+        self.events.push(reading.boxed());
+        Ok(())
+    }
+
+    fn forget(&mut self, fetch_id: u32) {
+        if let Some(open) = self.open.remove(&fetch_id) {
+            open.removal.abort();
+            if let Some(rise) = open.rise {
+                rise.abort();
+            }
+        }
+    }
+}
+
+impl Outgoing {
+    fn push(&mut self, item: v1::FetchItem) {
+        self.batch_bytes += batch_bytes(&item);
+        self.items.push_back(item);
+    }
+
+    fn is_full(&self) -> bool {
+        self.batch_bytes >= RESPONSE_BYTES || self.items.len() >= ITEMS_MAX
+    }
+
+    /// Takes the next response. A large batch is sent alone, so that the message stays within its size limit.
+    fn take(&mut self) -> Option<v1::FetchResponse> {
+        let mut items = vec![self.items.pop_front()?];
+        let mut bytes = batch_bytes(&items[0]);
+        while let Some(next) = self.items.front() {
+            let next_bytes = batch_bytes(next);
+            let is_over = bytes + next_bytes > 2 * RESPONSE_BYTES;
+            if is_over || items.len() >= ITEMS_MAX {
+                break;
+            }
+            bytes += next_bytes;
+            items.extend(self.items.pop_front());
+        }
+        self.batch_bytes -= bytes;
+        Some(v1::FetchResponse { items })
+    }
+}
+
+fn batch_bytes(item: &v1::FetchItem) -> usize {
+    match &item.item {
+        Some(v1::fetch_item::Item::Batches(batches)) => batches.record_batches.iter().map(bytes::Bytes::len).sum(),
+        _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use v1::fetch_item::Item;
+
+    use super::*;
+
+    #[test]
+    fn large_batch_is_sent_alone_even_after_items_without_batches() {
+        let batches =
+            v1::FetchBatches { record_batches: vec![vec![0; 3 * RESPONSE_BYTES].into()], ..Default::default() };
+        let items = [Item::Opened(v1::FetchOpened::default()), Item::Batches(batches), Item::Closed(Box::default())];
+        let mut outgoing = Outgoing::default();
+        items
+            .into_iter()
+            .for_each(|item| outgoing.push(v1::FetchItem { item: Some(item), ..v1::FetchItem::default() }));
+        let lens: Vec<usize> = std::iter::from_fn(|| outgoing.take()).map(|response| response.items.len()).collect();
+        assert_eq!(lens, [1, 1, 1]);
+    }
+}

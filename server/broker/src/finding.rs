@@ -1,0 +1,62 @@
+//! The content of an alert: its rule, and the values that made it fire.
+
+/// A condition that the broker checks periodically. Each rule raises its own kind of alert.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum AlertRule {
+    Certificate,
+    ClockSkew,
+    DiskSpace,
+    GroupLag,
+    OpenAccess,
+    OpenFiles,
+    QueueDeadLetters,
+    QueueDeadLettersStuck,
+    QueueFull,
+    QueueMissed,
+    QueueRetention,
+    QueueStalled,
+    QueueSuspended,
+    SlowSync,
+    UnderReplicated,
+    WithoutLeader,
+}
+
+impl AlertRule {
+    /// Returns whether the rule's alert fires as soon as one check finds a violation. That is the case for problems
+    /// that do not disappear by themselves.
+    pub const fn fires_at_once(self) -> bool {
+        matches!(self, Self::Certificate | Self::ClockSkew | Self::OpenFiles | Self::QueueMissed | Self::QueueSuspended)
+    }
+
+    /// Returns the rule's name as used in metrics, logs and the API.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Certificate => "certificate",
+            Self::ClockSkew => "clock-skew",
+            Self::DiskSpace => "disk-space",
+            Self::GroupLag => "group-lag",
+            Self::OpenAccess => "open-access",
+            Self::OpenFiles => "open-files",
+            Self::QueueDeadLetters => "queue-dead-letters",
+            Self::QueueDeadLettersStuck => "queue-dead-letters-stuck",
+            Self::QueueFull => "queue-full",
+            Self::QueueMissed => "queue-missed",
+            Self::QueueRetention => "queue-retention",
+            Self::QueueStalled => "queue-stalled",
+            Self::QueueSuspended => "queue-suspended",
+            Self::SlowSync => "slow-sync",
+            Self::UnderReplicated => "under-replicated",
+            Self::WithoutLeader => "without-leader",
+        }
+    }
+}
+
+/// A violation of a rule, as found by one check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    pub rule: AlertRule,
+    /// The consumer group or queue that violates the rule; `None` if the broker itself does.
+    pub group: Option<String>,
+    /// Describes the violation, with the measured value and the limit.
+    pub message: String,
+}

@@ -1,0 +1,46 @@
+//! The core of a broker. It knows no network protocol: it takes an [`access::Access`] and messages of the API, and fails
+//! with a [`reply_error::CallError`].
+//!
+//! Layers, each of which imports only from those below:
+//!
+//! ```text
+//! lifecycle, gauges, metadata_calls      start and stop; what concerns all features
+//! consumer_groups, queues                features, which own their state
+//! cluster, replicas                      the metadata, and the replicas that it assigns to this broker
+//! produce, fetch                         sessions that write and read records
+//! data_plane, connections, remote        what sessions share; listeners; calls to other brokers
+//! access, partitions                     what callers may do; the table of partitions
+//! config, metrics, trace, reply_error
+//! ```
+//!
+//! This crate is internal. Programs use `tidelog-server`, whose paths are stable.
+
+#![forbid(unsafe_code)]
+#![allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "an internal crate")]
+
+pub mod access;
+mod blocking_pool;
+pub mod clock;
+pub mod cluster;
+pub mod config;
+pub mod connections;
+pub mod consumer_groups;
+pub mod data_plane;
+mod extensions;
+pub mod fetch;
+pub mod finding;
+pub mod gauges;
+pub mod lifecycle;
+pub mod limits;
+pub mod metadata_calls;
+pub mod metrics;
+pub mod open_files;
+pub mod partitions;
+pub mod produce;
+pub mod queues;
+pub mod remote;
+pub mod replicas;
+pub mod reply_error;
+#[cfg(test)]
+mod testing;
+pub mod trace;

@@ -1,0 +1,201 @@
+//! Starts a node on its data directory with all background tasks, and stops it.
+
+mod find_cluster;
+pub mod start_error;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tidelog_log::environment::Environment;
+use tidelog_proto::api::v1;
+use tidelog_proto::security::scram::Verifier;
+use tidelog_raft::metadata::security::SecurityCommand;
+use tidelog_raft::metadata::{Address, ClusterVersion, MetadataCommand, MetadataError};
+use tidelog_raft::peers::Connector;
+use tidelog_raft::{Host, ProposeError, blocking};
+use tokio::time::Instant;
+
+use crate::consumer_groups::{ConsumerGroups, lag};
+use crate::data_plane::DataPlane;
+use crate::lifecycle::find_cluster::{JOIN_RETRY, find_cluster, look_for_others};
+use crate::lifecycle::start_error::StartError;
+use crate::queues::retention::QueueHolds;
+use crate::replicas::{Node, maintenance, metadata_voters, preferred_leaders, reconcile, routing, scrub};
+use crate::{gauges as cluster, queues};
+
+/// How often a broker logs that it is still waiting for its cluster.
+const JOIN_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+impl Node {
+    /// Opens the data directory and the metadata group. The caller must then start the gRPC port: other brokers have to
+    /// reach this one at `address`, or [`Node::join`] may wait forever. `described` lists the broker's configs in the
+    /// form that the admin API returns.
+    ///
+    /// # Errors
+    /// The data directory cannot be used.
+    pub fn open(
+        environment: Arc<dyn Environment>,
+        connector: Connector,
+        plane: Arc<DataPlane>,
+        address: Address,
+        described: Vec<v1::Config>,
+    ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
+        Box::pin(async move {
+            let (config, broker_id) = (Arc::clone(&plane.config), plane.config.node_id);
+            environment.mapping_cache().set_limits(config.segment_mappings_max, config.segment_mapped_bytes_max);
+            let host_config = find_cluster(&environment, connector, &config, &address).await?;
+            let open = move || Host::open(environment, &config.data_dir, broker_id, host_config);
+            let host = blocking(open).await.map_err(|_| StartError::Stopped)?.map_err(StartError::Host)?;
+            match host.environment().restrict_to_owner(host.path()) {
+                Ok(false) => {}
+                Ok(true) => tracing::info!("permissions of the data directory restricted to its owner"),
+                Err(error) => {
+                    tracing::warn!(%error, "other users can access the data directory; failed to restrict it");
+                }
+            }
+            let metadata = host.open_metadata().await.map_err(|error| match error.is_lost() {
+                true => StartError::MetadataLost { broker_id, error },
+                false => StartError::Host(error),
+            })?;
+            let node = Arc::new(Self::new(plane, address, described, host, metadata, &[&ConsumerGroups, &QueueHolds]));
+            cluster::register(&node.plane.metrics, &node);
+            Ok(node)
+        })
+    }
+
+    /// Registers the broker with its cluster, without a timeout, and opens its partitions.
+    ///
+    /// # Errors
+    /// The cluster rejects the broker.
+    pub async fn join(self: &Arc<Self>) -> Result<(), StartError> {
+        self.join_or_found(None).await
+    }
+
+    /// Like [`Node::join`]. With `first_admin`, the broker creates a cluster that requires logins.
+    pub fn join_or_found(
+        self: &Arc<Self>,
+        first_admin: Option<Vec<Verifier>>,
+    ) -> BoxFuture<'_, Result<(), StartError>> {
+        Box::pin(async move {
+            // Start these tasks before registering. The registration may not commit until this broker has voted in the
+            // metadata group and added other brokers to that group.
+            self.tasks.lock().push(tokio::spawn(reconcile::keep_metadata_open(Arc::clone(self))));
+            self.spawn(Box::pin(metadata_voters::follow(Arc::clone(self))));
+            self.spawn(Box::pin(look_for_others(Arc::clone(self))));
+            if let Some(verifiers) = first_admin {
+                self.found(verifiers).await?;
+            }
+            self.register().await?;
+            self.plane.gate.set_current();
+            self.registered.send_replace(true);
+            // This task ends by itself instead of being cancelled, because a replica must not be dropped halfway through
+            // opening or closing.
+            self.tasks.lock().push(tokio::spawn(reconcile::run(Arc::clone(self))));
+            // The queue supervisor is not cancelled at shutdown either: it must first wait for the queue tasks that it has
+            // started.
+            self.tasks.lock().push(tokio::spawn(queues::supervisor::run(Arc::clone(self))));
+            self.spawn(Box::pin(routing::run(Arc::clone(self))));
+            self.spawn(Box::pin(maintenance::run(Arc::clone(self))));
+            self.spawn(Box::pin(maintenance::watch_disk(Arc::clone(self))));
+            self.spawn(Box::pin(scrub::run(Arc::clone(self))));
+            self.spawn(Box::pin(preferred_leaders::run(Arc::clone(self))));
+            self.spawn(Box::pin(lag::run(Arc::clone(self))));
+            // Answer requests after a bounded time, for the partitions that are open by then. But return, which makes the
+            // broker ready, only when all replicas are open, however long that takes.
+            let version = self.metadata.state().borrow().metadata_version();
+            self.wait_until_settled(None).await;
+            self.joined.send_replace(true);
+            if *self.reconciled.borrow() < version {
+                self.wait_until_reconciled().await;
+                self.wait_until_settled(None).await;
+            }
+            Ok(())
+        })
+    }
+
+    /// Runs a background task until the node stops. The task is then dropped at its current `await`.
+    pub fn spawn(&self, task: BoxFuture<'static, ()>) {
+        let mut stopping = self.stopping.subscribe();
+        let task = async move {
+            tokio::select! {
+                () = task => {}
+                _ = stopping.wait_for(|stopping| *stopping) => {}
+            }
+        };
+        self.tasks.lock().push(tokio::spawn(task));
+    }
+
+    /// Creates the cluster and its first admin. Both steps may be repeated after a crash.
+    async fn found(&self, verifiers: Vec<Verifier>) -> Result<(), StartError> {
+        let (cluster_id, cluster_version) = (self.host.me().identity.cluster_id, ClusterVersion::NEWEST);
+        let initialize = MetadataCommand::Security(SecurityCommand::Initialize { verifiers });
+        for command in [MetadataCommand::FormatCluster { cluster_id, cluster_version }, initialize] {
+            while let Err(error) = self.metadata.propose(&command).await {
+                if !error.is_retriable() {
+                    return Err(StartError::Register(error));
+                }
+                tokio::time::sleep(JOIN_RETRY).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Registers the broker, retrying until the cluster accepts or rejects it.
+    async fn register(&self) -> Result<(), StartError> {
+        let me = self.host.me();
+        let registration = me.registration(self.address.clone(), self.config.rack.clone());
+        let mut logged_at = Instant::now();
+        loop {
+            let mut outcome = self.metadata.propose(&registration).await;
+            if me.identity.is_founder && matches!(outcome, Err(ProposeError::Refused(MetadataError::NotFormatted))) {
+                // No cluster exists yet: this broker creates it.
+                let (cluster_id, cluster_version) = (me.identity.cluster_id, ClusterVersion::NEWEST);
+                outcome = self.metadata.propose(&MetadataCommand::FormatCluster { cluster_id, cluster_version }).await;
+                if outcome.is_ok() {
+                    continue;
+                }
+            }
+            match outcome {
+                Ok(_) => return Ok(()),
+                Err(error) if error.is_retriable() => {
+                    if logged_at.elapsed() >= JOIN_LOG_INTERVAL {
+                        logged_at = Instant::now();
+                        tracing::warn!(reason = %error, "waiting for the cluster to register this broker");
+                    }
+                    tokio::time::sleep(JOIN_RETRY).await;
+                }
+                Err(error) => {
+                    if let Err(error) = self.host.note_refused() {
+                        tracing::error!(%error, "failed to record the rejected registration");
+                    }
+                    return Err(StartError::Register(error));
+                }
+            }
+        }
+    }
+
+    /// Closes every partition, then the metadata group, then the data directory. All streams must have ended; requests
+    /// still pending get no reply.
+    ///
+    /// # Errors
+    /// Something failed to close. Acknowledged records are on disk nevertheless.
+    pub fn stop(self: Arc<Self>) -> BoxFuture<'static, Result<(), StartError>> {
+        Box::pin(async move {
+            self.stopping.send_replace(true);
+            let tasks = std::mem::take(&mut *self.tasks.lock());
+            for task in tasks {
+                task.await.map_err(|_| StartError::Stopped)?;
+            }
+            let open = std::mem::take(&mut *self.partitions());
+            let closing = open.into_values().map(|partition| async move { partition.group.close().await });
+            let closed = reconcile::all_ended(closing).await;
+            let metadata_closed = self.metadata.close().await;
+            let Some(node) = Arc::into_inner(self) else { return Err(StartError::InUse) };
+            let host = node.host;
+            let stopped = blocking(move || host.shutdown()).await.map_err(|_| StartError::Stopped)?;
+            closed.and(metadata_closed).map_err(StartError::Close)?;
+            stopped.map_err(StartError::Host)
+        })
+    }
+}

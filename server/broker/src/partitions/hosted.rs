@@ -1,0 +1,87 @@
+//! A partition with a replica on this broker.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use tidelog_log::{ReadBatches, ReadError, ReadPlace};
+use tidelog_proto::batch::DecodeLimits;
+use tidelog_proto::ids::Offset;
+use tidelog_raft::ReplicatedLog;
+use tidelog_raft::metadata::TopicSettings;
+use tokio::sync::watch;
+
+use crate::metrics::TopicTraffic;
+
+/// A replica on this broker, with the topic configs that apply to it.
+#[derive(Debug)]
+pub struct HostedPartition {
+    log: Arc<dyn ReplicatedLog>,
+    /// The topic's current configs.
+    settings: ArcSwap<TopicSettings>,
+    /// Becomes `true` once the partition is removed from the broker's `PartitionTable`, which ends all sessions on the
+    /// partition.
+    removed: watch::Sender<bool>,
+    traffic: TopicTraffic,
+}
+
+impl HostedPartition {
+    /// Wraps a replica, and counts its reads and writes in `traffic`.
+    #[must_use]
+    pub fn new(log: Arc<dyn ReplicatedLog>, settings: Arc<TopicSettings>, traffic: TopicTraffic) -> Self {
+        Self { log, settings: ArcSwap::new(settings), removed: watch::Sender::new(false), traffic }
+    }
+
+    pub(crate) fn traffic(&self) -> &TopicTraffic {
+        &self.traffic
+    }
+
+    /// Returns the replica.
+    #[must_use]
+    pub fn log(&self) -> &Arc<dyn ReplicatedLog> {
+        &self.log
+    }
+
+    /// Reads batches for a consumer of any kind, from `place` up to `limit` (exclusive), and never beyond the high
+    /// watermark. May wait for the disk.
+    pub(crate) fn read(&self, place: &mut ReadPlace, limit: Offset, max_bytes: u64) -> Result<ReadBatches, ReadError> {
+        let readable_end = limit.min(*self.log.high_watermark().borrow());
+        self.log.reader().read_on(place, readable_end, max_bytes)
+    }
+
+    /// Returns the topic's current configs.
+    #[must_use]
+    pub fn settings(&self) -> Arc<TopicSettings> {
+        self.settings.load_full()
+    }
+
+    /// Replaces the configs. Batches that were accepted before are not checked again.
+    pub fn set_settings(&self, settings: Arc<TopicSettings>) {
+        self.settings.store(settings);
+    }
+
+    /// Returns the limits that apply when a batch is decompressed.
+    pub(crate) fn decode_limits(&self) -> DecodeLimits {
+        let decompressed_bytes_max = self.settings.load().decompressed_batch_bytes_max;
+        DecodeLimits { decompressed_bytes_max, ..DecodeLimits::DEFAULT }
+    }
+
+    /// Returns whether the partition was removed from the broker's `PartitionTable`.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        *self.removed.borrow()
+    }
+
+    /// Ends all sessions on the partition.
+    pub(crate) fn remove(&self) {
+        self.removed.send_replace(true);
+    }
+
+    /// Resolves once the partition is removed from the broker's `PartitionTable`.
+    pub(crate) fn removal(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut removed = self.removed.subscribe();
+        async move {
+            // A dropped sender also means that the partition has left the table.
+            drop(removed.wait_for(|removed| *removed).await);
+        }
+    }
+}

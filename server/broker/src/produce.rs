@@ -1,0 +1,16 @@
+//! `Broker.Produce` and `Broker.ProduceRecords`: accept records and acknowledge them.
+//!
+//! - `session`: one `Produce` stream; reads requests, appends their batches, and sends acknowledgements
+//! - `partition_queue`: the batches of one partition within a stream, in order
+//! - `ack_order`, `failed_producers`: the rules for their order, without I/O
+//! - `admission`: validates and appends a batch
+//! - `plain_records`: `ProduceRecords`, for clients that do not encode batches
+
+mod ack_order;
+pub mod admission;
+mod failed_producers;
+mod partition_queue;
+pub mod plain_records;
+pub mod session;
+
+pub(crate) use session::log_append_time_ms;

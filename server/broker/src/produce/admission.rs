@@ -1,0 +1,159 @@
+//! Validates produced batches and appends them to their partition.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidelog_proto::api::v1;
+use tidelog_proto::batch::{
+    self, Compression, ProduceLimits, ProducerStamp, RecordBatch, TimestampType, validate_produced,
+};
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_raft::{BatchObserver, Pending, ProduceError};
+
+use crate::blocking_pool::BlockingPool;
+use crate::clock::now_ms;
+use crate::data_plane::{DataPlane, DiskShortage};
+use crate::limits::BATCH_BYTES_CEILING;
+use crate::partitions::hosted::HostedPartition;
+use crate::reply_error;
+
+/// Batches above this size are validated on the blocking pool. For smaller ones, waking another thread costs more than
+/// the validation.
+const CHECKED_INLINE_BYTES_MAX: usize = 512 * 1024;
+
+/// The program that encoded a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encoder {
+    /// Tidelog's own client. The broker trusts the timestamps in its batch headers, and does not compare them with the
+    /// timestamps of the compressed records.
+    Own,
+    /// Any other program that uses gRPC.
+    Other,
+    /// A Kafka client. Like Kafka, the broker validates its compressed records, because such encoders have had defects.
+    Kafka,
+}
+
+/// Why a batch was rejected.
+#[derive(Debug)]
+pub enum Refusal {
+    /// The batch is malformed or violates a config of its topic.
+    Batch(batch::ProduceError),
+    /// Brokers of the first release cannot decompress the batch.
+    OldCluster(Compression),
+    /// The log rejected the batch.
+    Log(ProduceError),
+    /// Free disk space is below the reserve.
+    DiskFull(DiskShortage),
+    /// The batch was not committed before its deadline. It may be stored nevertheless.
+    OutOfTime,
+    /// The broker stopped before it validated the batch.
+    NotChecked,
+}
+
+impl Refusal {
+    /// Converts the refusal to an API error.
+    pub(crate) fn to_error(
+        &self,
+        plane: &DataPlane,
+        partition: &HostedPartition,
+        stamp: Option<ProducerStamp>,
+    ) -> v1::Error {
+        match self {
+            Self::Batch(error) => reply_error::refused_batch(error),
+            Self::OldCluster(codec) => {
+                let message = format!("{codec} needs cluster version 2; to raise it, run: tidelog cluster upgrade");
+                v1::Error::new(ErrorCode::UnsupportedCompressionType, message)
+            }
+            Self::Log(error) => {
+                let leadership = *partition.log().leadership().borrow();
+                reply_error::produce_error(&plane.table.load(), leadership, stamp.map(|stamp| stamp.epoch), error)
+            }
+            Self::DiskFull(shortage) => reply_error::disk_full(shortage.to_string()),
+            Self::OutOfTime => {
+                let message = "the batch was not committed in time; it may or may not be appended";
+                v1::Error::new(ErrorCode::RequestTimedOut, message)
+            }
+            Self::NotChecked => v1::Error::new(ErrorCode::StorageError, "the broker is shutting down"),
+        }
+    }
+}
+
+/// Parses bytes as a single batch.
+pub(crate) fn parse(bytes: Bytes) -> Result<RecordBatch, Refusal> {
+    RecordBatch::parse(bytes).map_err(|error| Refusal::Batch(batch::ProduceError::Batch(error)))
+}
+
+/// Validates a batch and appends it after all earlier ones. `watcher` observes its progress.
+pub(crate) async fn append(
+    plane: &DataPlane,
+    partition: &Arc<HostedPartition>,
+    batch: RecordBatch,
+    encoder: Encoder,
+    watcher: Option<BatchObserver>,
+) -> Result<Pending, Refusal> {
+    // Check leadership first: that is cheap, and avoids validating a batch that this broker cannot append.
+    let leadership = *partition.log().leadership().borrow();
+    if !leadership.is_serving {
+        return Err(Refusal::Log(ProduceError::NotLeader(leadership)));
+    }
+    if let Some(shortage) = plane.disk_shortage() {
+        return Err(Refusal::DiskFull(shortage));
+    }
+    let (settings, now_ms) = (partition.settings(), now_ms());
+    let mut limits = settings.produce_limits(now_ms);
+    limits.batch_bytes_max = limits.batch_bytes_max.min(BATCH_BYTES_CEILING);
+    limits.compare_compressed_times = encoder == Encoder::Other;
+    let codec = batch.header().compression();
+    let is_foreign = matches!(codec, Compression::Snappy | Compression::Zstd);
+    if is_foreign && !plane.has_second_version() {
+        return Err(Refusal::OldCluster(codec));
+    }
+    limits.walk_compressed |= is_foreign || encoder == Encoder::Kafka;
+    let mut batch = check(&plane.blocking, batch, limits).await?;
+    if settings.timestamp_type == TimestampType::LogAppendTime {
+        // Set the batch's timestamp type to log append time. `now_ms` is provisional: when the log assigns the offset,
+        // it replaces `now_ms` with the timestamp of the log entry.
+        let stamped = batch.with_log_append_time(now_ms);
+        batch = stamped.map_err(|error| Refusal::Batch(batch::ProduceError::Batch(error)))?;
+    }
+    partition.log().append_watched(batch, watcher).await.map_err(Refusal::Log)
+}
+
+async fn check(pool: &BlockingPool, batch: RecordBatch, limits: ProduceLimits) -> Result<RecordBatch, Refusal> {
+    let is_compressed = batch.header().compression() != Compression::None;
+    let is_long = batch.bytes().len() > CHECKED_INLINE_BYTES_MAX;
+    let checked = if is_long || (is_compressed && (limits.walk_compressed || limits.compare_compressed_times)) {
+        pool.run(move || validate_produced(batch, &limits)).await.ok_or(Refusal::NotChecked)?
+    } else {
+        validate_produced(batch, &limits)
+    };
+    checked.map_err(Refusal::Batch)
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_proto::error_code::Stored;
+    use tidelog_proto::ids::{LeaderEpoch, ProducerEpoch, Sequence};
+    use tidelog_raft::{Leadership, SequenceError};
+
+    use super::*;
+
+    #[test]
+    fn error_codes_state_whether_the_batch_is_stored() {
+        let leadership = Leadership { leader: None, epoch: LeaderEpoch::new(1), is_serving: false };
+        let (expected, found) = (Sequence::new(3), Sequence::new(1));
+        let fenced = SequenceError::Fenced { found: ProducerEpoch::new(1), current: ProducerEpoch::new(2) };
+        for (error, stored) in [
+            (ProduceError::NotLeader(leadership), Stored::No),
+            (ProduceError::Behind, Stored::No),
+            (ProduceError::NoRecords, Stored::No),
+            (ProduceError::DiskFull, Stored::No),
+            (ProduceError::Sequence(fenced), Stored::No),
+            (ProduceError::Sequence(SequenceError::Gap { expected, found }), Stored::No),
+            (ProduceError::Sequence(SequenceError::Old { expected, found }), Stored::Yes),
+            (ProduceError::Stopped, Stored::Unknown),
+        ] {
+            assert_eq!(error.code().stored(), stored, "{error}");
+        }
+    }
+}

@@ -1,0 +1,342 @@
+//! `ListRecords`, `ChangeRecords`, `SeekQueue` and `AwaitRecord`: calls about the records of one partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_log::{LogIdentity, ReadError};
+use tidelog_proto::api::v1::{self, RecordAction, RecordState};
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::filter::Filter;
+use tidelog_proto::group::GroupId;
+use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId, RaftIndex};
+use tidelog_proto::queue::RECORDS_PER_CALL_MAX;
+use tidelog_raft::{Leadership, ProduceError, ReplicatedLog as _};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
+
+use super::definition::{readable, task};
+use crate::access::Access;
+use crate::access::permission::{DescribeTopic, NamedTopic, Permission, ReadGroup, ReadTopic, SeekGroup};
+use crate::queues::commands::Command;
+use crate::queues::dispatcher::Changed;
+use crate::queues::history::{self, History};
+use crate::queues::partition::{LedPartition, now};
+use crate::queues::reader::{RECORD_BYTES_MAX, RecordReader};
+use crate::queues::record::{Terms, millis};
+use crate::replicas::Node;
+use crate::reply_error::{self, CallError, check_limit, invalid_request};
+
+/// The default size of a page, in records.
+const PAGE_RECORDS: usize = 100;
+
+/// The longest wait of `AwaitRecord`.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// A handle through which an API call accesses one queue in one partition that this broker leads.
+struct LedQueue<'a> {
+    node: &'a Node,
+    task: mpsc::Sender<Command>,
+    identity: LogIdentity,
+}
+
+pub async fn list(
+    node: &Node,
+    access: &Access,
+    request: v1::ListRecordsRequest,
+) -> Result<v1::ListRecordsResponse, CallError> {
+    let count = if request.records_max == 0 { PAGE_RECORDS } else { request.records_max as usize };
+    check_limit("records_max", RECORDS_PER_CALL_MAX, count, || format!("request asks for {count} records"))?;
+    let filter = (!request.filter.is_empty()).then(|| request.filter.parse::<Filter>()).transpose();
+    let filter = filter.map_err(|error| invalid_request(error.to_string(), Some("filter".to_owned())))?;
+    let states = request.states.iter().map(|state| RecordState::try_from(*state).ok().filter(|_| *state != 0));
+    let states: Option<BTreeSet<RecordState>> = states.collect();
+    let states =
+        states.ok_or_else(|| invalid_request("a state is unknown to this broker", Some("states".to_owned())))?;
+    let states: Arc<[RecordState]> = states.into_iter().collect();
+    let (queue, end) = LedQueue::open::<ReadGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
+    let range = Offset::new(request.from_offset)..request.to_offset.map_or(end, |to| end.min(Offset::new(to)));
+    let (wanted, member) = (Arc::clone(&states), Some(request.member).filter(|member| !member.is_empty()));
+    let candidates = move |led: &mut LedPartition| {
+        led.dispatcher.candidates(range, &wanted, member.as_deref(), RECORDS_PER_CALL_MAX + 1)
+    };
+    let candidates = queue.visit(candidates).await?;
+    let read = move |reader: &RecordReader| {
+        let found = reader.read_matching(&candidates[..candidates.len().min(RECORDS_PER_CALL_MAX)], filter.as_ref())?;
+        Ok((candidates.get(found.len()).map(|offset| offset.get()), found))
+    };
+    let (next_offset, found) = queue.read(read).await?;
+    let select = move |led: &mut LedPartition| {
+        let now = now();
+        let selected = found.into_iter().filter_map(|(offset, record)| {
+            let (status, failure) = led.dispatcher.status(offset, Some(&record.as_ref()?.terms), now);
+            let is_open = status.state() < RecordState::Done || led.dispatcher.is_blocking(offset);
+            let is_wanted = if states.is_empty() { is_open } else { states.contains(&status.state()) };
+            is_wanted.then_some((offset, record?, status, failure))
+        });
+        selected.take(count + 1).collect::<Vec<_>>()
+    };
+    let selected = queue.visit(select).await?;
+    let next_offset = selected.get(count).map(|(offset, ..)| offset.get()).or(next_offset);
+    let explain_all = move |reader: &RecordReader| {
+        let mut history = History::new(reader.hosted.log().reader());
+        let records = selected.into_iter().take(count).map(|(offset, record, status, failure)| {
+            let empty = v1::Record { offset: offset.get(), ..v1::Record::default() };
+            let record = Some(if record.bytes > RECORD_BYTES_MAX { empty } else { record.content });
+            Ok(v1::QueueRecord { record, status: Some(explain(status, offset, failure, &mut history)?) })
+        });
+        records.collect()
+    };
+    Ok(v1::ListRecordsResponse { records: queue.read(explain_all).await?, next_offset })
+}
+
+pub async fn change(
+    node: &Node,
+    access: &Access,
+    request: v1::ChangeRecordsRequest,
+) -> Result<v1::ChangeRecordsResponse, CallError> {
+    let (count, action) = (request.offsets.len(), request.action());
+    check_limit("records_max", RECORDS_PER_CALL_MAX, count, || format!("request names {count} records"))?;
+    if action == RecordAction::Unspecified {
+        return Err(invalid_request("the action is missing, or unknown to this broker", Some("action".to_owned())));
+    }
+    let (queue, end) = LedQueue::open::<SeekGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
+    let mut offsets: Vec<Offset> = request.offsets.into_iter().map(Offset::new).collect();
+    offsets.sort_unstable();
+    offsets.dedup();
+    offsets.last().map_or(Ok(()), |last| check_below(*last, end, end))?;
+    let (mut left, mut response) = (queue.terms(offsets).await?, v1::ChangeRecordsResponse::default());
+    // A reset is the way to deliver a duplicate itself.
+    let follows_duplicates = request.follow_duplicates && action != RecordAction::Reset;
+    if let ([(offset, Some(terms))], true) = (&left[..], follows_duplicates) {
+        queue.recognize_duplicate(*offset, terms).await?;
+    }
+    // For each record in `left`, the requested offsets that mean it.
+    let mut asked: BTreeMap<Offset, Vec<u64>> = left.iter().map(|(offset, _)| (*offset, vec![offset.get()])).collect();
+    while !left.is_empty() {
+        let apply = move |led: &mut LedPartition| {
+            let may_grow = led.share.records_free() > 0;
+            let apply_one = |(offset, terms): (Offset, Option<Terms>)| {
+                let kept = terms.as_ref().filter(|_| offset >= led.retained_from);
+                let changed = led.dispatcher.change(offset, action, kept, may_grow);
+                (changed, offset, terms, led.dispatcher.original(offset).filter(|_| follows_duplicates))
+            };
+            let outcomes: Vec<_> = left.into_iter().map(apply_one).collect();
+            let later = outcomes.iter().find(|(changed, ..)| *changed == Changed::Later);
+            let waits = [Some(led.commit()), later.map(|(_, offset, ..)| led.watch(*offset))];
+            (outcomes, waits)
+        };
+        let (outcomes, waits) = queue.visit(apply).await?;
+        for wait in waits.into_iter().flatten() {
+            wait.await.map_err(|_| queue.not_leader())?;
+        }
+        let (mut before, mut originals) = (std::mem::take(&mut asked), Vec::new());
+        left = Vec::new();
+        for (changed, offset, terms, original) in outcomes {
+            let requested = before.remove(&offset).unwrap_or_default();
+            match (changed, original) {
+                (Changed::Yes, _) => response.changed.extend(requested),
+                (Changed::No, None) => {}
+                // An original precedes its duplicates, so it is already listed if it must be retried.
+                (Changed::No, Some(original)) => {
+                    originals.extend((!asked.contains_key(&original)).then_some(original));
+                    asked.entry(original).or_default().extend(requested);
+                }
+                (Changed::Missing, _) => response.missing.extend(requested),
+                (Changed::Later, _) => {
+                    asked.insert(offset, requested);
+                    left.push((offset, terms));
+                }
+                (Changed::Full, _) => {
+                    let message = format!("the queue has too many unsettled records to change offset {offset}");
+                    return Err(CallError::from(v1::Error::new(ErrorCode::QueueStateFull, message)));
+                }
+            }
+        }
+        if !originals.is_empty() {
+            left.extend(queue.terms(originals).await?);
+            left.sort_unstable_by_key(|(offset, _)| *offset);
+        }
+    }
+    response.changed.sort_unstable();
+    Ok(response)
+}
+
+pub async fn seek(
+    node: &Node,
+    access: &Access,
+    request: v1::SeekQueueRequest,
+) -> Result<v1::SeekQueueResponse, CallError> {
+    let (queue, end) = LedQueue::open::<SeekGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
+    let offset = Offset::new(request.offset);
+    check_below(offset, end.next(), end)?;
+    let (sender, committed) = oneshot::channel();
+    let seek = move |led: &mut LedPartition| {
+        // If another seek is in progress, the sender is dropped, and the client retries.
+        let is_accepted = led.dispatcher.seek(offset.max(led.group.reader().log_start_offset()).max(led.retained_from));
+        led.waiters.seeks.extend(is_accepted.then_some(sender));
+    };
+    queue.visit(seek).await?;
+    committed.await.map(|()| v1::SeekQueueResponse {}).map_err(|_| queue.not_leader())
+}
+
+pub async fn wait(
+    node: &Node,
+    access: &Access,
+    request: v1::AwaitRecordRequest,
+) -> Result<v1::AwaitRecordResponse, CallError> {
+    let deadline = Instant::now() + Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
+    let (queue, end) =
+        LedQueue::open::<ReadGroup, DescribeTopic>(node, access, &request.queue, request.partition).await?;
+    let mut offset = Offset::new(request.offset);
+    check_below(offset, end, end)?;
+    loop {
+        let terms = queue.terms(vec![offset]).await?.pop().and_then(|(_, terms)| terms);
+        let look = move |led: &mut LedPartition| {
+            let (status, failure) = led.dispatcher.status(offset, terms.as_ref(), now());
+            let changed = (status.state() < RecordState::Done && Instant::now() < deadline).then(|| led.watch(offset));
+            (status, failure, led.dispatcher.result_entry(offset), led.dispatcher.original(offset), changed)
+        };
+        match queue.visit(look).await? {
+            (.., Some(original), _) => offset = original,
+            (.., Some(changed)) => {
+                drop(timeout_at(deadline, changed).await);
+                // The caller may have lost its permissions while it waited.
+                let (found, ..) = task::<ReadGroup>(node, access, &request.queue).await?;
+                readable::<DescribeTopic>(node, access, &found)?;
+            }
+            (status, failure, entry, None, None) => {
+                let respond = move |reader: &RecordReader| {
+                    let (log, since_ms) =
+                        (reader.hosted.log().reader(), now().ms - millis(reader.policy.result_retention));
+                    let entry = entry.filter(|_| status.state() == RecordState::Done);
+                    let result = entry.map_or(Ok(None), |index| history::result(log, offset, index, since_ms))?;
+                    Ok(v1::AwaitRecordResponse {
+                        status: Some(explain(status, offset, failure, &mut History::new(log))?),
+                        result,
+                    })
+                };
+                return queue.read(respond).await;
+            }
+        }
+    }
+}
+
+/// Completes a record's status with the cause of its last failure and the most recent reason given.
+fn explain(
+    mut status: v1::RecordStatus,
+    offset: Offset,
+    last_failure: Option<RaftIndex>,
+    history: &mut History<'_>,
+) -> Result<v1::RecordStatus, ReadError> {
+    let failures = history.failures(offset, last_failure)?;
+    if let Some((_, last)) = failures.first() {
+        (status.attempts, status.cause) = (last.attempts, Some(last.cause.to_string()));
+        status.reason = failures.iter().find_map(|(_, failure)| failure.reason.as_deref().map(str::to_owned));
+    }
+    Ok(status)
+}
+
+fn check_below(offset: Offset, limit: Offset, high_watermark: Offset) -> Result<(), CallError> {
+    if offset < limit {
+        return Ok(());
+    }
+    let message = format!("offset {offset} does not exist: the partition's next offset is {high_watermark}");
+    Err(CallError::from(v1::Error::new(ErrorCode::OffsetOutOfRange, message)))
+}
+
+impl<'a> LedQueue<'a> {
+    /// Authorizes operations on a queue and on its topic, and confirms that this broker leads the partition. Returns a
+    /// handle to the queue's state there, and the partition's high watermark.
+    async fn open<Q, T>(
+        node: &'a Node,
+        access: &Access,
+        queue: &str,
+        partition: u32,
+    ) -> Result<(Self, Offset), CallError>
+    where
+        Q: Permission<Target = GroupId>,
+        T: Permission<Target = NamedTopic>,
+    {
+        let (queue, task, _) = task::<Q>(node, access, queue).await?;
+        readable::<T>(node, access, &queue)?;
+        let count = node.metadata.state().borrow().topic(queue.topic_id).map_or(0, |topic| topic.partition_count());
+        if partition >= count {
+            let message = format!("the topic of queue {} has no partition {partition}", queue.name);
+            return Err(CallError::from(v1::Error::new(ErrorCode::UnknownTopicOrPartition, message)));
+        }
+        let queue = Self {
+            node,
+            task,
+            identity: LogIdentity { topic_id: queue.topic_id, partition: PartitionId::new(partition) },
+        };
+        let group = queue.visit(|led| Arc::clone(&led.group)).await?;
+        let end = group.read_barrier().await.map_err(|_| queue.not_leader())?;
+        Ok((queue, end))
+    }
+
+    /// Runs a function in the task of the queue.
+    async fn visit<T: Send + 'static>(
+        &self,
+        visit: impl FnOnce(&mut LedPartition) -> T + Send + 'static,
+    ) -> Result<T, CallError> {
+        let (reply, result) = oneshot::channel();
+        let command = Command::Visit(self.identity.partition, Box::new(move |led| drop(reply.send(visit(led)))));
+        drop(self.task.send(command).await);
+        result.await.map_err(|_| self.not_leader())
+    }
+
+    /// Runs `read` on the blocking pool, with a reader of the partition's log.
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&RecordReader) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, CallError> {
+        let reader = self.visit(|led| led.reader.clone()).await?;
+        let result =
+            self.node.plane.blocking.run(move || read(&reader)).await.ok_or_else(reply_error::shutting_down)?;
+        result.map_err(|error| CallError::from(v1::Error::new(ErrorCode::CorruptLog, error.to_string())))
+    }
+
+    /// Reads the records at `offsets`, and returns the delivery properties (`Terms`) of each; `None` for a record that
+    /// the log no longer has.
+    async fn terms(&self, offsets: Vec<Offset>) -> Result<Vec<(Offset, Option<Terms>)>, CallError> {
+        let read_all = move |reader: &RecordReader| {
+            let mut all = Vec::new();
+            while all.len() < offsets.len() {
+                let found = reader.read_each(&offsets[all.len()..])?;
+                all.extend(found.into_iter().map(|(offset, record)| (offset, record.map(|record| record.terms))));
+            }
+            Ok(all)
+        };
+        self.read(read_all).await
+    }
+
+    /// Checks whether a record that the queue has not read yet is a duplicate, and if so drops it now.
+    async fn recognize_duplicate(&self, offset: Offset, terms: &Terms) -> Result<(), CallError> {
+        let Some((hash, append_ms)) = terms.message_id.filter(|_| !terms.is_excluded) else { return Ok(()) };
+        let look = move |led: &mut LedPartition| {
+            let since_ms = append_ms.saturating_sub(millis(led.reader.policy.dedup_window));
+            let (position, known) = (led.dispatcher.position(), led.dispatcher.first_with_id(hash, since_ms));
+            led.dispatcher.is_untouched(offset).then_some((position, known, since_ms))
+        };
+        let original = match self.visit(look).await? {
+            None => None,
+            Some((_, Some(known), _)) => Some(known),
+            Some((from, None, since_ms)) => self.read(move |log| log.find_id(from..offset, hash, since_ms)).await?,
+        };
+        let Some(original) = original else { return Ok(()) };
+        self.visit(move |led| led.dispatcher.drop_duplicate(offset, original)).await
+    }
+
+    fn not_leader(&self) -> CallError {
+        let here = self.node.partitions().get(&self.identity).map(|open| *open.group.leadership().borrow());
+        let unled = Leadership { leader: None, epoch: LeaderEpoch::new(0), is_serving: false };
+        let leadership = here.or_else(|| self.node.peers().leader(self.identity)).unwrap_or(unled);
+        CallError::from(reply_error::produce_error(
+            &self.node.plane.table.load(),
+            leadership,
+            None,
+            &ProduceError::NotLeader(leadership),
+        ))
+    }
+}

@@ -1,0 +1,137 @@
+//! The interface of a queue's task: its commands and reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidelog_proto::api::v1;
+use tidelog_proto::group::GroupId;
+use tidelog_proto::ids::{Offset, PartitionId, RaftIndex, TopicId};
+use tidelog_raft::metadata::{MetadataState, Queue};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::time::Instant;
+
+use super::budget::Budget;
+use super::dispatcher::CleanUp;
+use super::members::{Answers, StreamId};
+use super::overdue::Overdue;
+use super::partition::LedPartition;
+use super::reader::RecordReader;
+use crate::blocking_pool::BlockingPool;
+use crate::finding::Finding;
+use crate::replicas::Node;
+
+/// A command to the task of a queue.
+pub enum Command {
+    Join(StreamId, v1::ConsumeOpen, Answers),
+    Grant {
+        stream: StreamId,
+        total: u64,
+        drains: bool,
+    },
+    Settle(StreamId, v1::Settlements),
+    Leave(StreamId),
+    /// A member's connection ended without [`Command::Leave`].
+    Lost(StreamId),
+    Report(oneshot::Sender<Report>),
+    CleanUp {
+        partition: PartitionId,
+        demands: CleanUp,
+        is_holding_long: bool,
+    },
+    /// Runs a function on the queue's state in one partition. If this broker does not lead the partition, the function
+    /// is dropped without being called.
+    Visit(PartitionId, Box<dyn FnOnce(&mut LedPartition) + Send>),
+}
+
+/// The state of a queue on this broker.
+#[derive(Debug, Default)]
+pub struct Report {
+    pub(crate) described: v1::DescribeQueueResponse,
+    /// When the ages in `described` were measured, in milliseconds since the Unix epoch.
+    pub(crate) taken_ms: i64,
+    pub(crate) counters: Counters,
+    pub findings: Vec<Finding>,
+    /// Whether the queue's configs allow at least two deliveries a minute. Only then does a stall raise an alert.
+    pub(super) should_deliver: bool,
+    /// For each partition in `described`: a reader of its log, and the offset of its oldest unsettled record. The
+    /// function `report` consumes this list to look up how old these records are.
+    pub(super) oldest: Vec<(RecordReader, Offset)>,
+}
+
+/// What a queue has done on this broker since the broker started.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Counters {
+    pub(crate) delivered: u64,
+    /// The number of settled deliveries, by outcome.
+    pub(crate) settled: BTreeMap<&'static str, u64>,
+    /// The number of delivery failures, by cause.
+    pub(crate) failures: BTreeMap<&'static str, u64>,
+    /// When the queue last counted a record as missed, if ever.
+    pub(super) last_missed: Option<Instant>,
+}
+
+/// The running tasks of all queues, and what they share.
+#[derive(Debug, Default)]
+pub struct QueueTasks {
+    pub running: watch::Sender<BTreeMap<GroupId, mpsc::Sender<Command>>>,
+    pub(super) budget: Budget,
+    pub(super) overdue: Overdue,
+    /// The latest report of each queue. The monitor refreshes outdated reports every few seconds; metrics and alerts
+    /// read them.
+    pub reports: Mutex<BTreeMap<GroupId, Report>>,
+    /// The queues whose entry in `reports` is outdated.
+    pub(super) changed: Mutex<BTreeSet<GroupId>>,
+    /// Wakes the monitor when `changed` gets an entry.
+    pub(super) has_changed: Notify,
+    /// The queues of each topic, and the metadata version of that index.
+    by_topic: Mutex<(RaftIndex, QueuesByTopic)>,
+}
+
+type QueuesByTopic = BTreeMap<TopicId, Vec<Arc<Queue>>>;
+
+impl Node {
+    /// Returns the tasks of the queues on this broker.
+    pub fn queues(&self) -> &QueueTasks {
+        self.plane.extensions.get_or_init(QueueTasks::default)
+    }
+}
+
+impl QueueTasks {
+    /// Asks the monitor to refresh the report of a queue.
+    pub(super) fn mark_changed(&self, name: &GroupId) {
+        self.changed.lock().insert(name.clone());
+        self.has_changed.notify_one();
+    }
+
+    /// Returns the queues of a topic. Only the first call for a version of the metadata looks at all queues.
+    pub(super) fn of_topic(&self, metadata: &MetadataState, topic_id: TopicId) -> Vec<Arc<Queue>> {
+        let (version, by_topic) = &mut *self.by_topic.lock();
+        if std::mem::replace(version, metadata.metadata_version()) != metadata.metadata_version() {
+            by_topic.clear();
+            metadata.queues().for_each(|queue| by_topic.entry(queue.topic_id).or_default().push(Arc::clone(queue)));
+        }
+        by_topic.get(&topic_id).cloned().unwrap_or_default()
+    }
+}
+
+/// Returns the report of a task; `None` if the task has ended.
+pub(super) async fn report(task: &mpsc::Sender<Command>, pool: &BlockingPool) -> Option<Report> {
+    let (reply, report) = oneshot::channel();
+    task.send(Command::Report(reply)).await.ok()?;
+    let mut report: Report = report.await.ok()?;
+    let (oldest, now_ms) = (std::mem::take(&mut report.oldest), crate::clock::now_ms());
+    report.taken_ms = now_ms;
+    if report.described.partitions.iter().all(|partition| partition.first_unsettled_offset >= partition.end_offset) {
+        return Some(report);
+    }
+    let add_ages = move || {
+        for (partition, (reader, offset)) in report.described.partitions.iter_mut().zip(oldest) {
+            let appended = reader.hosted.log().reader().append_time_ms(offset, Offset::new(partition.end_offset));
+            let age_ms = |append_ms: i64| u64::try_from(now_ms.saturating_sub(append_ms)).unwrap_or(0);
+            partition.oldest_age_ms = appended.ok().flatten().map(age_ms);
+        }
+        report
+    };
+    pool.run(add_ages).await
+}

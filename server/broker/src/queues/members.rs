@@ -1,0 +1,326 @@
+//! The queue members connected to this broker, with their outgoing messages and their credit. A member's credit is the
+//! number of further records that it has asked for.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use prost::Message as _;
+use tidelog_proto::api::v1;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::Instant;
+
+use super::dispatcher::Holder;
+use crate::reply_error::{CallError, overloaded};
+
+/// The default and the maximum of `ConsumeOpen.bytes_max`.
+const HELD_BYTES_DEFAULT: usize = 8 * 1024 * 1024;
+const HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// If a member stops reading and this many bytes of responses pile up, the broker ends its stream.
+const UNREAD_BYTES_MAX: usize = 2 * HELD_BYTES_MAX;
+
+/// Maximum total size of the records in one response; a larger record is sent alone. Most gRPC clients accept at most 4
+/// MiB per message.
+const RECORDS_BYTES_MAX: usize = 3 * 1024 * 1024;
+
+/// The most bytes that a delivery adds to its encoded record, for fields such as the lock ID.
+const DELIVERY_BYTES: usize = 48;
+
+/// Bytes reserved for each refused settlement and its error.
+const REFUSAL_BYTES: usize = 400;
+
+/// Identifies a stream of a member. A member gets a new stream ID each time it connects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StreamId(pub(super) u64);
+
+/// The channel that sends responses to a member. Each response carries a semaphore permit for its size, so the channel
+/// is bounded in bytes.
+pub(super) type Answers = mpsc::UnboundedSender<Result<(v1::ConsumeResponse, OwnedSemaphorePermit), CallError>>;
+
+/// The members of a queue on this broker, including disconnected ones that may still reconnect. The lists of stream IDs
+/// are cleaned lazily, so they may contain streams that have ended.
+#[derive(Debug, Default)]
+pub(super) struct Members {
+    by_stream: BTreeMap<StreamId, Member>,
+    by_id: BTreeMap<Arc<str>, StreamId>,
+    /// The members that have asked for more records, in the round-robin order in which they are served.
+    turns: VecDeque<StreamId>,
+    /// The members that have asked for more records, but already hold their maximum number of bytes.
+    laden: Vec<StreamId>,
+    /// The members that are not asking for records. When records become available, each is sent `has_available` once.
+    uninformed: BTreeSet<StreamId>,
+    /// The members that sent `drain_records`. Their unused credit is cancelled as soon as no record is available.
+    draining: BTreeSet<StreamId>,
+    /// The members that have a response waiting for the next `flush`.
+    touched: BTreeSet<StreamId>,
+    /// The disconnected members, each with a deadline. A member that reconnects by then keeps its records.
+    lost: BTreeSet<(Instant, StreamId)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Member {
+    pub(super) holder: Arc<Holder>,
+    /// The channel for responses to the member; `None` once the connection is lost.
+    answers: Option<Answers>,
+    unread: Arc<Semaphore>,
+    /// Whether the member is in `turns` or `laden`.
+    is_queued: bool,
+    /// `granted` counts the records that the member has asked for on this stream, and `delivered` those sent to it.
+    granted: u64,
+    delivered: u64,
+    bytes_max: usize,
+    outgoing: v1::ConsumeResponse,
+    /// Size of the records in `outgoing`.
+    outgoing_bytes: usize,
+}
+
+impl Members {
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_stream.is_empty()
+    }
+
+    /// Adds a member, or replaces its stream. Returns `None` if the member has a newer stream already.
+    pub(super) fn join(&mut self, stream: StreamId, open: &v1::ConsumeOpen, answers: Answers) -> Option<Arc<Holder>> {
+        let replaced = || Err(CallError::Replaced);
+        let other = self.stream_of(&open.member_id);
+        if other > Some(stream) {
+            drop(answers.send(replaced()));
+            return None;
+        }
+        let older = other.and_then(|other| self.by_stream.remove(&other));
+        older.iter().flat_map(|older| &older.answers).for_each(|answers| drop(answers.send(replaced())));
+        let holder = older
+            .map_or_else(|| Holder::new(&open.member_id, &open.client_id, open.reports_starts), |older| older.holder);
+        let member = Member {
+            holder: Arc::clone(&holder),
+            answers: Some(answers),
+            unread: Arc::new(Semaphore::new(UNREAD_BYTES_MAX)),
+            is_queued: false,
+            granted: 0,
+            delivered: 0,
+            bytes_max: if open.bytes_max == 0 {
+                HELD_BYTES_DEFAULT
+            } else {
+                HELD_BYTES_MAX.min(open.bytes_max as usize)
+            },
+            outgoing: v1::ConsumeResponse::default(),
+            outgoing_bytes: 0,
+        };
+        other.into_iter().for_each(|other| self.unlist(other));
+        self.by_id.insert(Arc::clone(&holder.member_id), stream);
+        self.by_stream.insert(stream, member);
+        self.uninformed.insert(stream);
+        Some(holder)
+    }
+
+    /// Removes a member, which ends its stream.
+    pub(super) fn remove(&mut self, stream: StreamId) -> Option<Arc<Holder>> {
+        self.flush();
+        let holder = self.by_stream.remove(&stream)?.holder;
+        self.by_id.remove(&holder.member_id);
+        self.unlist(stream);
+        Some(holder)
+    }
+
+    pub(super) fn holder(&self, stream: StreamId) -> Option<Arc<Holder>> {
+        self.by_stream.get(&stream).map(|member| Arc::clone(&member.holder))
+    }
+
+    /// Lists the members, ordered by ID.
+    pub(super) fn holders(&self) -> impl Iterator<Item = Arc<Holder>> {
+        self.by_id.values().filter_map(|stream| self.holder(*stream))
+    }
+
+    pub(super) fn stream_of(&self, member_id: &str) -> Option<StreamId> {
+        self.by_id.get(member_id).copied()
+    }
+
+    /// Records that a member asks for more records. `total` is cumulative: it counts from the start of the stream.
+    pub(super) fn grant(&mut self, stream: StreamId, total: u64, drains: bool) {
+        let Some(member) = self.by_stream.get_mut(&stream) else { return };
+        member.granted = member.granted.max(total);
+        self.draining.extend(drains.then_some(stream));
+        if member.has_credit() {
+            self.uninformed.remove(&stream);
+            if !std::mem::replace(&mut member.is_queued, true) {
+                self.turns.push_back(stream);
+            }
+        }
+    }
+
+    /// Notes that the connection of a member is lost. The member keeps its records until the given time.
+    pub(super) fn lose(&mut self, stream: StreamId, until: Instant) {
+        if let Some(member) = self.by_stream.get_mut(&stream) {
+            member.answers = None;
+            self.lost.insert((until, stream));
+        }
+    }
+
+    /// Removes the next member that did not reconnect in time.
+    pub(super) fn next_expired(&mut self, now: Instant) -> Option<Arc<Holder>> {
+        while self.next_due()? <= now {
+            if let Some(holder) = self.lost.pop_first().and_then(|(_, stream)| self.remove(stream)) {
+                return Some(holder);
+            }
+        }
+        None
+    }
+
+    /// Returns when the next disconnected member expires.
+    pub(super) fn next_due(&self) -> Option<Instant> {
+        self.lost.first().map(|(until, _)| *until)
+    }
+
+    /// Puts byte-limited members (`laden`) back into the delivery rotation, because they may have settled records
+    /// since.
+    pub(super) fn recheck_laden(&mut self) {
+        self.turns.extend(self.laden.drain(..));
+    }
+
+    /// Calls `deliver` with the next member that can take a record, and with the number of members waiting for records.
+    /// Returns `false` if no member can take one.
+    pub(super) fn take_turn(&mut self, deliver: impl FnOnce(&mut Member, usize)) -> bool {
+        let mut deliver = Some(deliver);
+        while deliver.is_some()
+            && let Some(stream) = self.turns.pop_front()
+        {
+            let Some(member) = self.by_stream.get_mut(&stream) else { continue };
+            if let Some(deliver) = deliver.take_if(|_| member.can_take()) {
+                deliver(member, self.turns.len() + 1);
+                self.touched.insert(stream);
+                self.uninformed.extend((!member.has_credit()).then_some(stream));
+            }
+            member.is_queued = member.has_credit();
+            if member.can_take() {
+                self.turns.push_back(stream);
+            } else if member.is_queued {
+                self.laden.push(stream);
+            }
+        }
+        deliver.is_none()
+    }
+
+    /// Answers the members' `drain_records` requests by cancelling their unused credit. If a read is in progress
+    /// (`is_reading`), members that can still take a record wait for that read first.
+    pub(super) fn end_drains(&mut self, is_reading: bool) {
+        self.draining.retain(|stream| {
+            let Some(member) = self.by_stream.get_mut(stream) else { return false };
+            let waits = is_reading && member.can_take();
+            if !waits {
+                (member.granted, member.outgoing.drained) = (member.delivered, true);
+                self.touched.insert(*stream);
+                self.uninformed.insert(*stream);
+            }
+            waits
+        });
+    }
+
+    /// Informs the members without credit that records are available.
+    pub(super) fn announce_available(&mut self) {
+        self.uninformed.retain(|stream| {
+            let Some(member) = self.by_stream.get_mut(stream) else { return false };
+            // Do not notify a member that is at its byte limit: it could not take a record even if it asked for one.
+            let is_laden = member.holder.bytes() >= member.bytes_max;
+            if !is_laden {
+                member.outgoing.has_available = true;
+                self.touched.insert(*stream);
+            }
+            is_laden
+        });
+    }
+
+    /// Informs all members that partition leaders have changed.
+    pub(super) fn announce_leadership(&mut self) {
+        self.by_stream.values_mut().for_each(|member| member.outgoing.leadership_changed = true);
+        self.touched.extend(self.by_stream.keys());
+    }
+
+    /// Lets `change` add content to the next response on a stream. Does nothing if the stream has ended.
+    pub(super) fn tell(&mut self, stream: StreamId, change: impl FnOnce(&mut v1::ConsumeResponse)) {
+        if let Some(member) = self.by_stream.get_mut(&stream) {
+            change(&mut member.outgoing);
+            self.touched.insert(stream);
+        }
+    }
+
+    /// Checks whether a stream is open.
+    pub(super) fn is_connected(&self, stream: StreamId) -> bool {
+        self.by_stream.get(&stream).is_some_and(|member| member.answers.is_some())
+    }
+
+    /// Reserves memory for `count` refused settlements, to be reported later. If no memory is left, ends the stream and
+    /// returns `None`.
+    pub(super) fn reserve_refusals(&mut self, stream: StreamId, count: usize) -> Option<OwnedSemaphorePermit> {
+        self.by_stream.get_mut(&stream)?.reserve(count * REFUSAL_BYTES)
+    }
+
+    /// Sends every member its pending response.
+    pub(super) fn flush(&mut self) {
+        while let Some(stream) = self.touched.pop_first() {
+            self.by_stream.entry(stream).and_modify(Member::send);
+        }
+    }
+
+    /// Removes a stream from `turns` and `uninformed`. Without this, the lists would grow without bound in an idle
+    /// queue, because only deliveries would clean them.
+    fn unlist(&mut self, stream: StreamId) {
+        self.turns.retain(|other| *other != stream);
+        self.uninformed.remove(&stream);
+    }
+}
+
+impl Member {
+    /// Checks whether the member has asked for another record and is below its byte limit.
+    pub(super) fn can_take(&self) -> bool {
+        self.has_credit() && self.holder.bytes() < self.bytes_max
+    }
+
+    /// Adds a record to the member's next response. `bytes` is the record's encoded size.
+    pub(super) fn deliver(&mut self, record: v1::DeliveredRecord, bytes: usize) {
+        if self.outgoing_bytes + bytes > RECORDS_BYTES_MAX {
+            self.send();
+        }
+        self.delivered += 1;
+        self.outgoing_bytes += bytes + DELIVERY_BYTES;
+        self.outgoing.records.push(record);
+    }
+
+    fn has_credit(&self) -> bool {
+        self.answers.is_some() && self.delivered < self.granted
+    }
+
+    fn send(&mut self) {
+        let mut message = std::mem::take(&mut self.outgoing);
+        // Take the records out before calling `encoded_len`, because `outgoing_bytes` already has their size.
+        let records = std::mem::take(&mut message.records);
+        let bytes = std::mem::take(&mut self.outgoing_bytes) + message.encoded_len() + size_of_val(&message);
+        let refusals: usize = message.settled.iter().map(|result| result.refused.len()).sum();
+        if let (Some(permit), Some(answers)) = (self.reserve(bytes + refusals * REFUSAL_BYTES), &self.answers) {
+            // Sending fails only if the stream has ended. The stream's session reports that separately.
+            drop(answers.send(Ok((v1::ConsumeResponse { records, ..message }, permit))));
+        }
+    }
+
+    /// Reserves memory for responses. If no memory is left, ends the stream and returns `None`.
+    fn reserve(&mut self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let permit = Arc::clone(&self.unread).try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX)).ok();
+        if let Some(answers) = self.answers.take_if(|_| permit.is_none()) {
+            drop(answers.send(Err(CallError::from(overloaded("the member has too many unread responses")))));
+        }
+        permit
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_ends_when_its_refusals_take_too_much_memory() {
+        let (mut members, (answers, mut sent), stream) = (Members::default(), mpsc::unbounded_channel(), StreamId(1));
+        members.join(stream, &v1::ConsumeOpen::default(), answers).unwrap();
+        let _first = members.reserve_refusals(stream, 100_000).unwrap();
+        assert!(members.reserve_refusals(stream, 100_000).is_none());
+        assert!(sent.try_recv().unwrap().is_err() && !members.is_connected(stream));
+    }
+}

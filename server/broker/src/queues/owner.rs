@@ -1,0 +1,171 @@
+//! The owner of a queue: the user with whose permissions the queue reads its topic and writes dead letters.
+//!
+//! While the owner lacks them, the queue is *suspended*: it keeps its dead records, and writes none to the dead-letter
+//! topic. Deliveries continue, because each member has permissions of its own.
+
+use std::collections::BTreeSet;
+
+use tidelog_log::LogIdentity;
+use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::group::GroupId;
+use tidelog_proto::ids::{PartitionId, TopicName};
+use tidelog_proto::queue::DLQ_SUFFIX;
+use tidelog_proto::security::{AccessMode, Effect, Grantee, Name, Operation, Resource};
+use tidelog_raft::ReplicatedLog as _;
+use tidelog_raft::metadata::security::{Roles, Security};
+use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue, QueueOwner};
+
+use crate::access::Access;
+use crate::access::gate::Requirement;
+use crate::access::identity::{Credential, Identity};
+use crate::access::permission::{AlterSecurity, WriteTopic};
+use crate::finding::{AlertRule, Finding};
+use crate::replicas::Node;
+
+/// How many roles of a JWT a queue stores, which bounds the size of the metadata.
+const JWT_ROLES_MAX: usize = 8;
+
+/// The topics that a queue uses for its owner.
+pub(super) struct Topics {
+    source: TopicName,
+    dead_letters: Option<TopicName>,
+}
+
+/// Returns why a queue is suspended, if it is.
+pub(crate) fn suspension(state: &MetadataState, queue: &Queue) -> Option<String> {
+    (state.security().mode == AccessMode::Login).then(|| lacking(state, queue))?
+}
+
+/// Returns what the owner of a queue lacks, whatever the access mode.
+pub fn lacking(state: &MetadataState, queue: &Queue) -> Option<String> {
+    let owner = queue.owner.as_ref()?;
+    Topics::of(state, queue)?.lacking(state.security(), owner)
+}
+
+/// Checks whether a queue may write dead letters now. A broker whose metadata may be outdated cannot tell.
+pub(super) fn may_write(node: &Node, name: &GroupId) -> bool {
+    let (gate, state) = (&node.plane.gate, node.metadata.state().borrow().clone());
+    let is_known = gate.is_current() || gate.requirement() != Requirement::Login;
+    is_known && state.queue(name).is_some_and(|queue| suspension(&state, queue).is_none())
+}
+
+/// Returns a finding for each suspended queue whose first partition this broker leads.
+pub fn findings(node: &Node) -> Vec<Finding> {
+    let state = node.metadata.state().borrow().clone();
+    let finding = |queue: &Queue| {
+        let (name, reason) = (&queue.name, suspension(&state, queue)?);
+        let first = LogIdentity { topic_id: queue.topic_id, partition: PartitionId::new(0) };
+        node.partitions().get(&first).filter(|open| open.group.leadership().borrow().is_serving)?;
+        let message = format!(
+            "queue {name} is suspended, and writes no dead letters: {reason}; restore the permission, delete the \
+             queue, or run: tidelog queue alter {name} --owner USER (all readers of the dead-letter topic then get \
+             the withheld records)"
+        );
+        Some(Finding { rule: AlertRule::QueueSuspended, group: Some(name.to_string()), message })
+    };
+    state.queues().filter_map(|queue| finding(queue)).collect()
+}
+
+impl Topics {
+    fn of(state: &MetadataState, queue: &Queue) -> Option<Self> {
+        let name = |topic_id| state.topic(topic_id).map(|topic| topic.name.clone());
+        Some(Self { source: name(queue.topic_id)?, dead_letters: queue.dead_letter_topic.and_then(name) })
+    }
+
+    /// Returns the topics that the queue has after a request; `None` if the request names no topic that exists.
+    pub(super) fn after(
+        state: &MetadataState,
+        name: &GroupId,
+        source: &TopicSelector,
+        request: &v1::PutQueueRequest,
+    ) -> Option<Self> {
+        if let Some(queue) = state.queue(name) {
+            return Self::of(state, queue);
+        }
+        let dead_letters = request.dead_letter_topic.clone().unwrap_or_else(|| format!("{name}{DLQ_SUFFIX}"));
+        Some(Self { source: state.select(source)?.name.clone(), dead_letters: TopicName::new(dead_letters).ok() })
+    }
+
+    /// Returns the owner that a request sets: the one that it names, or else the caller if the queue is new.
+    pub(super) fn owner(
+        &self,
+        state: &MetadataState,
+        access: &Access,
+        named: Option<&str>,
+        is_new: bool,
+    ) -> Result<Option<QueueOwner>, v1::Error> {
+        let caller = self.caller(state.security(), access.identity());
+        let Some(named) = named else {
+            return Ok(caller.filter(|_| is_new && state.cluster_version() >= Some(ClusterVersion::THIRD)));
+        };
+        let user = Name::new(named).map_err(|error| invalid(error.to_string()))?;
+        let caller = caller.filter(|caller| caller.user == user);
+        let stored = QueueOwner { user, jwt_subject: None, is_linked: false, jwt_roles: [].into(), is_deleted: false };
+        Ok(caller.or(Some(stored)))
+    }
+
+    /// Authorizes a new owner. A caller may take a queue that it could have created. Only a caller that could give
+    /// itself another user's permissions may let a queue use them.
+    pub(super) fn authorize(&self, security: &Security, access: &Access, owner: &QueueOwner) -> Result<(), v1::Error> {
+        if access.identity().user() == Some(&owner.user) {
+            if let Some(topic) = &self.dead_letters {
+                access.topic::<WriteTopic>(&TopicSelector::Name(topic.clone()), None)?;
+            }
+            return Ok(());
+        }
+        access.permit::<AlterSecurity>(())?;
+        // The metadata rejects an unknown user.
+        let is_checked = security.mode == AccessMode::Login && security.users.contains_key(&owner.user);
+        let lacking = self.lacking(security, owner).filter(|_| is_checked);
+        lacking.map_or(Ok(()), |reason| Err(invalid(format!("the queue would be suspended: {reason}"))))
+    }
+
+    fn caller(&self, security: &Security, identity: &Identity) -> Option<QueueOwner> {
+        let Identity::User { name, roles, credential } = identity else { return None };
+        let mut jwt_roles = BTreeSet::new();
+        if let Roles::Further(further) = roles {
+            let deciding = self.needs().filter_map(|(operation, topic)| security.decide(name, roles, operation, topic));
+            let deciding: Vec<Grantee> = deciding.map(|decision| decision.grantee).collect();
+            let mut known: Vec<&Name> = further.iter().filter(|role| security.role(role).is_some()).collect();
+            known.sort_by_key(|role| !deciding.contains(&Grantee::Role((*role).clone())));
+            jwt_roles.extend(known.into_iter().take(JWT_ROLES_MAX).cloned());
+        }
+        let jwt_subject = if let Credential::Jwt { subject } = credential { Some(subject.clone()) } else { None };
+        let is_linked = jwt_subject.is_some() && identity.unlinked_subject(security).is_none();
+        Some(QueueOwner { user: name.clone(), jwt_subject, is_linked, jwt_roles, is_deleted: false })
+    }
+
+    fn needs(&self) -> impl Iterator<Item = (Operation, Resource<'_>)> {
+        let write = self.dead_letters.iter().map(|topic| (Operation::Write, Resource::Topic(topic.as_str())));
+        [(Operation::Read, Resource::Topic(self.source.as_str()))].into_iter().chain(write)
+    }
+
+    fn lacking(&self, security: &Security, owner: &QueueOwner) -> Option<String> {
+        let linked = owner.jwt_subject.as_deref().and_then(|subject| security.user_of_jwt(subject));
+        // A stored user remains the owner when its link ends, but the roles were those of the subject.
+        let (user, roles) = if owner.is_linked && linked != Some(&owner.user) {
+            (&owner.user, Roles::Own)
+        } else {
+            (linked.unwrap_or(&owner.user), Roles::Further(owner.jwt_roles.clone()))
+        };
+        let problem = match security.users.get(user) {
+            _ if owner.is_deleted => "was deleted".to_owned(),
+            Some(_) if owner.jwt_subject.is_some() && !owner.is_linked && linked.is_none() => {
+                "is a JWT subject that is not linked to the user with its name".to_owned()
+            }
+            Some(stored) if !stored.enabled => "is disabled".to_owned(),
+            _ => {
+                let effect =
+                    |operation, topic| security.decide(user, &roles, operation, topic).map(|it| it.rule.effect);
+                let (operation, topic) = self.needs().find(|need| effect(need.0, need.1) != Some(Effect::Allow))?;
+                format!("is not authorized to {operation} {topic}")
+            }
+        };
+        Some(format!("its owner {user} {problem}"))
+    }
+}
+
+fn invalid(message: String) -> v1::Error {
+    v1::Error { field: Some("owner".to_owned()), ..v1::Error::new(ErrorCode::InvalidRequest, message) }
+}

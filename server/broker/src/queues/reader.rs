@@ -1,0 +1,214 @@
+//! Reads and decodes the records of a partition for a queue. All reads may block.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tidelog_log::{ReadBatches, ReadError, ReadPlace};
+use tidelog_proto::api::v1;
+use tidelog_proto::batch::{Compression, Record, RecordBatch, Records};
+use tidelog_proto::filter::Filter;
+use tidelog_proto::group::GroupId;
+use tidelog_proto::ids::Offset;
+use tidelog_raft::metadata::QueuePolicy;
+use tidelog_raft::queues::FailureCause;
+
+use super::record::{QueuedRecord, Terms};
+use crate::clock::now_ms;
+use crate::limits::MESSAGE_BYTES_MAX;
+use crate::partitions::hosted::HostedPartition;
+
+/// How many bytes of batches one read requests from the log.
+const READ_BYTES: u64 = 256 * 1024;
+
+/// A read stops once it has decoded this many bytes of records.
+const DECODED_BYTES_MAX: usize = 1024 * 1024;
+
+/// Maximum size of a record that can be delivered. A compressed batch can contain a larger record, but that would not
+/// fit into a gRPC message.
+pub(super) const RECORD_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 16 * 1024;
+
+/// Reads the records of one partition, and evaluates them with the filter and configs of one queue.
+#[derive(Clone, Debug)]
+pub(crate) struct RecordReader {
+    pub(super) hosted: Arc<HostedPartition>,
+    pub(super) queue: GroupId,
+    pub(super) policy: Arc<QueuePolicy>,
+}
+
+/// Consecutive records, and where the next read starts.
+pub(super) type NewRecords = (Vec<QueuedRecord>, ReadPlace);
+
+/// The result of reading specific offsets: each offset with its record, or with `None` if the log no longer has the
+/// record.
+pub(super) type FoundRecords = Vec<(Offset, Option<QueuedRecord>)>;
+
+/// A batch that is being decoded.
+struct OpenBatch {
+    batch: RecordBatch,
+    /// The batch's remaining records; `None` if the batch is malformed.
+    records: Option<Records>,
+    /// The first offset that has not been returned or skipped yet.
+    next: Offset,
+    end: Offset,
+    append_ms: Option<i64>,
+}
+
+impl RecordReader {
+    /// Reads at most `count` records, starting at `place` and stopping before the offset `end`.
+    pub(super) fn read_on(&self, mut place: ReadPlace, end: Offset, count: usize) -> Result<NewRecords, ReadError> {
+        let from = place.offset();
+        let batches = self.batches(&mut place, end, READ_BYTES)?;
+        Ok(self.decode(batches, from, place, count))
+    }
+
+    /// Reads like [`RecordReader::read_on`], but only if the read is cheap enough for an async worker thread. Returns
+    /// `None` if the batches are not in memory, are compressed, or must be filtered.
+    pub(super) fn try_read_on(&self, mut place: ReadPlace, end: Offset, count: usize) -> Option<NewRecords> {
+        if self.policy.filter.is_some() || !self.hosted.log().reader().has_in_memory(&place, READ_BYTES) {
+            return None;
+        }
+        let from = place.offset();
+        let batches = self.batches(&mut place, end, READ_BYTES).ok()?;
+        let is_plain = batches.iter().all(|batch| batch.header().compression() == Compression::None);
+        is_plain.then(|| self.decode(batches, from, place, count))
+    }
+
+    /// Reads the committed records at `offsets`, in that order. Stops early once their total size reaches
+    /// `DECODED_BYTES_MAX`, but reads at least one.
+    pub(super) fn read_each(&self, offsets: &[Offset]) -> Result<FoundRecords, ReadError> {
+        self.read_matching(offsets, None)
+    }
+
+    /// Reads like [`RecordReader::read_each`], but treats records that do not match a filter as missing.
+    pub(super) fn read_matching(&self, offsets: &[Offset], filter: Option<&Filter>) -> Result<FoundRecords, ReadError> {
+        let (mut found, mut bytes, mut open) = (Vec::new(), 0, None::<OpenBatch>);
+        for offset in offsets.iter().copied() {
+            if !open.as_ref().is_some_and(|open| (open.next..open.end).contains(&offset)) {
+                let batches = self.batches(&mut ReadPlace::at(offset), offset.next(), 1)?;
+                open = batches.into_iter().next().map(|batch| self.open(batch));
+            }
+            let record = open.as_mut().and_then(|open| self.next(open, offset, filter));
+            let record = record.filter(|record| record.content.offset == offset.get());
+            bytes += record.as_ref().map_or(0, |record| record.bytes);
+            if bytes > DECODED_BYTES_MAX && !found.is_empty() {
+                break;
+            }
+            found.push((offset, record));
+        }
+        Ok(found)
+    }
+
+    /// Returns the first record in `range` that is meant for the queue, has this message ID, and was appended at or
+    /// after `since_ms`. Reads only the records since that time.
+    pub(super) fn find_id(&self, range: Range<Offset>, hash: u128, since_ms: i64) -> Result<Option<Offset>, ReadError> {
+        let log = self.hosted.log().reader();
+        let (mut low, mut high) = (range.start.max(log.log_start_offset()).get(), range.end.get());
+        while low < high {
+            let middle = low.midpoint(high);
+            if log.append_time_ms(Offset::new(middle), range.end)?.is_none_or(|append_ms| append_ms >= since_ms) {
+                high = middle;
+            } else {
+                low = middle + 1;
+            }
+        }
+        let mut place = ReadPlace::at(Offset::new(low));
+        while place.offset() < range.end {
+            let from = place.offset();
+            let (records, next) = self.read_on(place, range.end, usize::MAX)?;
+            let has_id = |terms: &Terms| !terms.is_excluded && terms.message_id.is_some_and(|(other, _)| other == hash);
+            if let Some(found) = records.iter().find(|record| has_id(&record.terms)) {
+                return Ok(Some(Offset::new(found.content.offset)).filter(|offset| *offset < range.end));
+            }
+            if next.offset() <= from {
+                break;
+            }
+            place = next;
+        }
+        Ok(None)
+    }
+
+    /// Reads batches of records. Returns none if retention has deleted them.
+    fn batches(&self, place: &mut ReadPlace, end: Offset, bytes: u64) -> Result<Vec<RecordBatch>, ReadError> {
+        match self.hosted.read(place, end, bytes) {
+            Ok(ReadBatches { batches, .. }) => {
+                Ok(batches.into_iter().filter(|batch| !batch.header().is_control()).collect())
+            }
+            Err(ReadError::OffsetOutOfRange { offset, log_start_offset, .. }) if offset < log_start_offset => {
+                Ok(Vec::new())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn decode(&self, batches: Vec<RecordBatch>, from: Offset, after: ReadPlace, count: usize) -> NewRecords {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        for mut open in batches.into_iter().map(|batch| self.open(batch)) {
+            while let Some(record) = self.next(&mut open, from, None) {
+                if records.len() >= count || bytes >= DECODED_BYTES_MAX {
+                    return (records, ReadPlace::at(Offset::new(record.content.offset)));
+                }
+                bytes += record.bytes;
+                records.push(record);
+            }
+        }
+        (records, after)
+    }
+
+    fn open(&self, batch: RecordBatch) -> OpenBatch {
+        let next = batch.header().base_offset();
+        let end = next + u64::from(batch.header().last_offset_delta()) + 1;
+        OpenBatch { records: batch.records(self.hosted.decode_limits()).ok(), batch, next, end, append_ms: None }
+    }
+
+    /// Returns the batch's next record at or above `from`, if it matches the filter. If the rest of the batch cannot be
+    /// decoded, returns that rest as one defective record at the batch's last offset.
+    fn next(&self, open: &mut OpenBatch, from: Offset, filter: Option<&Filter>) -> Option<QueuedRecord> {
+        if open.next >= open.end {
+            return None;
+        }
+        if let Some(records) = &mut open.records {
+            if from > open.next {
+                records.skip_to(from);
+            }
+            if let Ok(record) = records.next()? {
+                open.next = record.offset.next();
+                return filter.is_none_or(|filter| filter.matches(&record)).then(|| self.queued(open, record));
+            }
+        }
+        open.next = open.end;
+        let (value, timestamp_ms) = (Some(open.batch.bytes().clone()), open.batch.header().max_timestamp());
+        let content = v1::Record { offset: open.end.get() - 1, timestamp_ms, value, ..v1::Record::default() };
+        let defect =
+            Some((FailureCause::Undecodable, "the batch cannot be decoded; the value is the whole batch".into()));
+        filter.is_none().then(|| QueuedRecord {
+            bytes: content.encoded_len(),
+            content,
+            terms: Terms { defect, ..Terms::default() },
+        })
+    }
+
+    fn queued(&self, open: &mut OpenBatch, mut record: Record) -> QueuedRecord {
+        let look_up = || {
+            let appended = self.hosted.log().reader().append_time_ms(record.offset, open.end);
+            // The lookup of the append time fails only if the batch was deleted or damaged after it was read. Use the
+            // current time then.
+            appended.ok().flatten().unwrap_or_else(now_ms)
+        };
+        let mut terms =
+            Terms::of(&record, self.queue.as_str(), &self.policy, || *open.append_ms.get_or_insert_with(look_up));
+        let header = open.batch.header();
+        if !terms.is_excluded {
+            // Copy the key and value, so that one record does not keep its whole batch in memory.
+            [record.key, record.value] =
+                [record.key, record.value].map(|part| part.as_deref().map(Bytes::copy_from_slice));
+        }
+        let content = v1::Record::from_batch(record, header.attributes().timestamp_type());
+        let bytes = content.encoded_len();
+        if bytes > RECORD_BYTES_MAX {
+            terms.defect = Some((FailureCause::Undecodable, "the record is too large to be delivered".into()));
+        }
+        QueuedRecord { content, bytes, terms }
+    }
+}

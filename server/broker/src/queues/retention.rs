@@ -1,0 +1,254 @@
+//! Keeps retention from deleting what queues still need: unsettled records, their failures, and the results of tasks.
+//!
+//! A queue holds its unsettled records for `retention_hold_ms` beyond the topic's `retention_ms`. After that, or when
+//! the disk is nearly full, the leader copies them to the dead-letter topic, so that retention can delete them. If
+//! they cannot be copied, the hold still ends, at the limit that `holds` sets.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tidelog_log::{LogConfig, LogReader};
+use tidelog_proto::ids::{Offset, RaftIndex};
+use tidelog_raft::metadata::{Queue, QueuePolicy};
+use tidelog_raft::queues::{QueueChange, QueueNumber, QueueState};
+use tidelog_raft::{Group, Hold, ReplicatedLog as _};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::commands::Command;
+use super::dispatcher::CleanUp;
+use super::history::first_entry_since;
+use super::holds;
+use super::partition::{LedPartition, Waiter};
+use super::record::millis;
+use crate::replicas::Node;
+use crate::replicas::feature::Feature;
+
+/// How long retention waits for the queues of a partition. After that, it deletes nothing until its next run.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
+
+/// The oldest record, failure and result that a queue still needs from the log.
+#[derive(Clone, Copy, Debug)]
+struct Needs {
+    unsettled: Offset,
+    failure: Option<RaftIndex>,
+    result: Option<(Offset, RaftIndex)>,
+    /// Whether the queue has settled every record, and keeps no history that time or retention could end.
+    is_idle: bool,
+}
+
+/// One run of retention for one partition.
+struct Run {
+    log: LogReader,
+    config: LogConfig,
+    /// The log start offset that retention would set if there were no queues.
+    wanted: Offset,
+    now_ms: i64,
+    is_disk_low: bool,
+    /// The topic's `queue_hold_max_ms`.
+    hold_max: Option<Duration>,
+}
+
+/// The outcome of a run for one queue.
+struct Verdict {
+    /// What the queue still needs.
+    hold: Hold,
+    /// The part of it that lies within the limit of its hold.
+    limited: Hold,
+    /// What the queue must release.
+    demands: CleanUp,
+    /// Whether the queue has blocked retention for half of `retention_hold_ms`.
+    is_holding_long: bool,
+    /// Whether the queue keeps records beyond the limit of its hold.
+    is_overdue: bool,
+}
+
+/// Holds what queues still need against retention.
+#[derive(Debug)]
+pub(crate) struct QueueHolds;
+
+impl Feature for QueueHolds {
+    fn hold<'a>(
+        &self,
+        node: &'a Node,
+        group: &'a Group,
+        config: &'a LogConfig,
+        now_ms: i64,
+    ) -> Option<BoxFuture<'a, Hold>> {
+        Some(Box::pin(hold(node, group, config, now_ms)))
+    }
+}
+
+/// Returns the oldest offset and log entry that a partition's queues still need. Retention must keep both. Also asks
+/// each queue to evict records held for too long.
+pub async fn hold(node: &Node, group: &Group, config: &LogConfig, now_ms: i64) -> Hold {
+    let (identity, metadata) = (group.identity(), node.metadata.state().borrow().clone());
+    let queues = node.queues().of_topic(&metadata, identity.topic_id);
+    remove_deleted(group, &queues, metadata.last_queue()).await;
+    // Dead letters cannot be written to a full disk. Holding records would then never end, and would block every topic
+    // on the broker.
+    if queues.is_empty() || node.plane.disk_shortage().is_some() {
+        return Hold::default();
+    }
+    let held = timeout(ANSWERED_WITHIN, ask_queues(node, group, &queues, config, now_ms)).await;
+    held.ok().flatten().unwrap_or(Hold { offset: Some(Offset::ZERO), index: Some(RaftIndex::ZERO) })
+}
+
+/// Asks each queue what it needs. Returns `None` if a queue's task does not answer, as during a leader change.
+async fn ask_queues(
+    node: &Node,
+    group: &Group,
+    queues: &[Arc<Queue>],
+    config: &LogConfig,
+    now_ms: i64,
+) -> Option<Hold> {
+    let (partition, log, config) = (group.identity().partition, group.reader().clone(), config.clone());
+    let is_disk_low = node.plane.metrics.disk().is_some_and(|(free, _)| free / 2 < node.config.disk_reserve_bytes);
+    let hold_max = holds::limit(node, node.metadata.state().borrow().topic(group.identity().topic_id)?);
+    let needs = |queue: &Queue| {
+        let kept = group.reader().log_start_offset()..*group.high_watermark().borrow();
+        let needs = group.look_at_queues(|queues| queues.get(queue.number).map(|state| Needs::of(state, &kept)));
+        needs.unwrap_or_else(|| Needs::of(&QueueState::new(queue.start(partition)), &kept))
+    };
+    // Log entries applied after this read of the state may contain failures and results, so keep those entries too.
+    let unseen = log.committed_end();
+    let asked: Vec<_> = queues.iter().map(|queue| (Arc::clone(queue), needs(queue))).collect();
+    let judge_all = move || {
+        let wanted = log.retention_start(&config, now_ms).unwrap_or_default();
+        let run = Run { log, config, wanted, now_ms, is_disk_low, hold_max };
+        // An idle queue is not woken, unless retention has records to delete.
+        let has_work = run.wanted > run.log.log_start_offset();
+        let judged = asked.into_iter().filter(|(_, needs)| has_work || !needs.is_idle);
+        let judged = judged.map(|(queue, needs)| (run.judge(&queue.configs.policy(), needs), queue, needs.unsettled));
+        (run.wanted, judged.collect::<Vec<_>>())
+    };
+    let (wanted, mut judged) = node.plane.blocking.run(judge_all).await?;
+    let is_serving = group.leadership().borrow().is_serving;
+    let is_overdue = judged.iter().any(|(verdict, ..)| verdict.is_overdue);
+    let is_grace_over = node.queues().overdue.note(group.identity(), is_overdue && is_serving, now_ms);
+    for (verdict, ..) in &mut judged {
+        if hold_max.is_some() || is_grace_over && verdict.is_overdue {
+            verdict.end_hold();
+        }
+    }
+    let index = judged.iter().filter_map(|(verdict, ..)| verdict.hold.index).chain([unseen]).min();
+    if !is_serving {
+        return Some(Hold { offset: Some(Offset::ZERO), index });
+    }
+    let mut start = judged.iter().filter_map(|(verdict, ..)| verdict.hold.offset).fold(wanted, Offset::min);
+    for (Verdict { demands, is_holding_long, .. }, queue, unsettled) in judged {
+        let task = node.queues().running.borrow().get(&queue.name).cloned()?;
+        task.send(Command::CleanUp { partition, demands, is_holding_long }).await.ok()?;
+        if start > group.reader().log_start_offset() && start <= unsettled {
+            // An operator may have reset an older record since the state was read. Block further resets, wait until the
+            // pending ones are committed, and read the state again.
+            let (reply, committed) = oneshot::channel();
+            let stop_resets = move |led: &mut LedPartition| {
+                led.retained_from = start;
+                led.wait(Waiter::Call(reply));
+            };
+            task.send(Command::Visit(partition, Box::new(stop_resets))).await.ok()?;
+            committed.await.ok()?;
+            start = start.min(needs(&queue).unsettled);
+        }
+    }
+    Some(Hold { offset: Some(start), index })
+}
+
+/// Removes the state of deleted queues, if this broker leads the partition. `last` is the newest queue known to this
+/// broker. The state of any newer queue is kept.
+async fn remove_deleted(group: &Group, existing: &[Arc<Queue>], last: QueueNumber) {
+    let existing: BTreeSet<QueueNumber> = existing.iter().map(|queue| queue.number).collect();
+    let stored: Vec<QueueNumber> = group.look_at_queues(|queues| queues.iter().map(|(number, _)| number).collect());
+    for number in stored.into_iter().filter(|number| *number <= last && !existing.contains(number)) {
+        let epoch = group.leadership().borrow().epoch;
+        if !matches!(
+            timeout(ANSWERED_WITHIN, group.change_queue(&QueueChange::deletion(number), epoch)).await,
+            Ok(Ok(_))
+        ) {
+            // The next run of retention tries again.
+            return;
+        }
+    }
+}
+
+impl Needs {
+    /// `kept` are the offsets that the log has.
+    fn of(state: &QueueState, kept: &Range<Offset>) -> Self {
+        let summary = &state.summary;
+        let firsts = [state.unsettled.keys().next().copied(), summary.delayed.first(), summary.blocked.first()];
+        let unsettled = firsts.into_iter().flatten().fold(summary.frontier, Offset::min);
+        let has_old_endings = summary.endings.first().is_some_and(|first| first < kept.start);
+        let has_history = has_old_endings || !summary.results.is_empty() || !state.message_ids.is_empty();
+        Self {
+            unsettled,
+            is_idle: unsettled >= kept.end && !has_history,
+            failure: state.unsettled.values().filter_map(|record| record.last_failure).min(),
+            result: summary.results.first().zip(summary.results.value_min().map(RaftIndex::new)),
+        }
+    }
+}
+
+impl Verdict {
+    fn end_hold(&mut self) {
+        self.hold = self.limited;
+        // Followers keep results for as long as the state lists them.
+        if self.is_overdue {
+            self.demands.results_before = self.demands.results_before.max(self.limited.index.unwrap_or_default());
+        }
+    }
+}
+
+impl Run {
+    /// Decides what a queue may keep. May block the thread.
+    fn judge(&self, policy: &QueuePolicy, needs: Needs) -> Verdict {
+        let (wanted, held_for) = (self.wanted, holds::within(policy.retention_hold, self.hold_max));
+        let results_from = needs.result.map(|(_, index)| self.first_entry_within(index, policy.result_retention));
+        let mut demands = CleanUp { results_before: results_from.unwrap_or_default(), ..CleanUp::default() };
+        let mut hold = Hold { offset: needs.result.map(|(offset, _)| offset), index: results_from };
+        if self.is_disk_low {
+            hold = Hold::default();
+        }
+        let mut is_holding_long = false;
+        if !held_for.is_zero() {
+            hold.offset = lower(hold.offset, Some(needs.unsettled));
+            hold.index = lower(hold.index, needs.failure.map(|index| self.first_entry_within(index, held_for)));
+            demands.evict_below = if self.is_disk_low { wanted } else { wanted.min(self.start_after(held_for)) };
+            is_holding_long = needs.unsettled < wanted.min(self.start_after(held_for / 2));
+        }
+        let limited = self.limited(hold, self.hold_max.unwrap_or_else(|| holds::unasked_end(policy.retention_hold)));
+        let start = |hold: Hold| hold.offset.map_or(wanted, |held| held.min(wanted)).max(self.log.log_start_offset());
+        Verdict { hold, limited, demands, is_holding_long, is_overdue: start(hold) < start(limited) }
+    }
+
+    /// Ends a hold at `limit`, whatever the queue still needs.
+    fn limited(&self, hold: Hold, limit: Duration) -> Hold {
+        if limit.is_zero() {
+            return Hold::default();
+        }
+        Hold {
+            offset: hold.offset.map(|offset| offset.max(self.start_after(limit))),
+            index: hold.index.map(|index| self.first_entry_within(index, limit)),
+        }
+    }
+
+    /// Returns the offset below which all records are older than `retention_ms` plus `extra`.
+    fn start_after(&self, extra: Duration) -> Offset {
+        let retention_ms = Some(self.config.retention_ms.unwrap_or(0).saturating_add(millis(extra).unsigned_abs()));
+        let config = LogConfig { retention_ms, retention_bytes: None, ..self.config.clone() };
+        self.log.retention_start(&config, self.now_ms).unwrap_or_default()
+    }
+
+    /// Returns the index of the first entry that is younger than `age`, searching from the index `from`. Returns `from`
+    /// if the log cannot be read.
+    fn first_entry_within(&self, from: RaftIndex, age: Duration) -> RaftIndex {
+        first_entry_since(&self.log, from, self.now_ms.saturating_sub(millis(age))).unwrap_or(from)
+    }
+}
+
+fn lower<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
+    one.into_iter().chain(other).min()
+}

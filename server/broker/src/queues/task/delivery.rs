@@ -1,0 +1,96 @@
+//! Delivers available records to the members that have asked for more.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tidelog_proto::api::v1;
+use tidelog_proto::ids::{Offset, PartitionId};
+use tokio::time::Instant;
+
+use super::QueueTask;
+use crate::metrics::Metrics;
+use crate::queues::dispatcher::{Notice, Now};
+use crate::queues::record::QueuedRecord;
+
+/// Maximum number of records that one member receives before the next member's turn. Members get runs of records
+/// because they can settle consecutive offsets with a single item.
+const TURN_RECORDS_MAX: usize = 128;
+
+impl QueueTask {
+    /// Delivers available records, round-robin over partitions and members. Returns whether records remain that no
+    /// member can take. If the rate limit stopped the deliveries, also returns when they can resume.
+    pub(super) fn deliver(&mut self, now: Now) -> (bool, Option<Instant>) {
+        let share = self.led.len() as f64 / f64::from(self.partition_count.max(1));
+        self.rate.fill(self.policy.rate.map(|rate| rate * share), now.instant);
+        self.members.recheck_laden();
+        let ready =
+            self.led.iter_mut().filter_map(|(number, led)| (led.dispatcher.deliverable(now) > 0).then_some(*number));
+        let mut ready: VecDeque<PartitionId> = ready.collect();
+        ready.rotate_left(ready.partition_point(|number| *number < self.turn));
+        let lock_ms = u32::try_from(self.policy.lock.as_millis()).unwrap_or(u32::MAX);
+        while let Some(number) = ready.pop_front() {
+            let Some(led) = self.led.get_mut(&number) else { continue };
+            if !self.rate.allows() {
+                return (false, self.rate.next_due());
+            }
+            let has_delivered = self.members.take_turn(|member, waiting| {
+                for _ in 0..(led.dispatcher.deliverable(now) / waiting).clamp(1, TURN_RECORDS_MAX) {
+                    if !member.can_take() || !self.rate.allows() {
+                        break;
+                    }
+                    let Some((record, state)) = led.dispatcher.acquire(&member.holder, now) else { break };
+                    self.rate.take();
+                    self.counters.delivered += 1;
+                    let attempt = state.attempts.saturating_add(1);
+                    let delivery_count = attempt.saturating_add(state.releases);
+                    if delivery_count == 1 && !state.order.is_reset() {
+                        observe_wait(&self.node.plane.metrics, &record, now);
+                    }
+                    let (partition, lock_id, bytes) = (number.get(), state.lock_id, record.bytes);
+                    let is_suspect = led.dispatcher.is_suspect(Offset::new(record.content.offset));
+                    let record = Some(record.content);
+                    member.deliver(
+                        v1::DeliveredRecord {
+                            partition,
+                            record,
+                            lock_id,
+                            lock_ms,
+                            attempt,
+                            delivery_count,
+                            is_suspect,
+                        },
+                        bytes,
+                    );
+                }
+            });
+            if !has_delivered {
+                return (true, None);
+            }
+            self.turn = PartitionId::new(number.get().saturating_add(1));
+            ready.extend((led.dispatcher.deliverable(now) > 0).then_some(number));
+        }
+        (false, None)
+    }
+
+    /// Passes the revocations and cancellations of a partition to the members.
+    pub(super) fn send_notices(&mut self, number: PartitionId) {
+        let Some(led) = self.led.get_mut(&number) else { return };
+        for Notice { member_id, offset, lock_id, is_cancellation } in led.dispatcher.take_notices() {
+            let Some(stream) = self.members.stream_of(&member_id) else { continue };
+            let record = v1::RevokedRecord { partition: number.get(), offset: offset.get(), lock_id };
+            self.members.tell(stream, |outgoing| match is_cancellation {
+                true => outgoing.cancelled.push(record),
+                false => outgoing.revoked.push(record),
+            });
+        }
+    }
+}
+
+fn observe_wait(metrics: &Metrics, record: &QueuedRecord, now: Now) {
+    let since_ms = record.terms.deliver_ms.unwrap_or(record.content.timestamp_ms);
+    let seconds = Duration::from_millis(now.ms_since(since_ms)).as_secs_f64();
+    metrics.queue_wait_seconds.observe(seconds);
+    if record.terms.deliver_ms.is_some() {
+        metrics.queue_schedule_lag_seconds.observe(seconds);
+    }
+}

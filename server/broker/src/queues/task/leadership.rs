@@ -1,0 +1,179 @@
+//! Starts and stops serving partitions as their leaders change.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::FutureExt as _;
+use tidelog_log::{LogIdentity, ReadPlace};
+use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId};
+use tidelog_raft::queues::QueueState;
+use tidelog_raft::{Leadership, ReplicatedLog as _, TransferDelay};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::{Done, Event, QueueTask, RETRY};
+use crate::queues::dispatcher::{Dispatcher, Takeover};
+use crate::queues::partition::{Activity, LedPartition, Waiter, Waiters, now};
+use crate::queues::reader::RecordReader;
+use crate::queues::record::retention_of;
+use crate::replicas::open_partition::OpenPartition;
+
+/// How long deliveries pause for a planned leadership transfer. If this broker still leads after that time, the
+/// transfer counts as failed and deliveries resume.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(4);
+
+impl QueueTask {
+    /// Applies the current configs, and watches every local replica of the topic for leader changes.
+    pub(super) fn refresh(&mut self) {
+        self.mark_changed();
+        let metadata = self.metadata.borrow().clone();
+        let queue = metadata.queue(&self.queue.name).filter(|queue| queue.number == self.queue.number);
+        if let Some(queue) = queue.filter(|queue| queue.configs != self.queue.configs) {
+            (self.queue, self.policy) = (Arc::clone(queue), Arc::new(queue.configs.policy()));
+        }
+        let topic = metadata.topic(self.queue.topic_id);
+        self.retention = topic.and_then(|topic| retention_of(&topic.configs.settings(&self.node.config.topic)));
+        for led in self.led.values_mut() {
+            led.reader.policy = Arc::clone(&self.policy);
+            led.dispatcher.configure(Arc::clone(&self.policy), self.retention);
+        }
+        let count = topic.map_or(0, |topic| topic.partition_count());
+        if std::mem::replace(&mut self.partition_count, count) != count {
+            // The topic has new partitions. Notify the members, because they may have to connect to the brokers that
+            // lead these partitions.
+            self.members.announce_leadership();
+        }
+        self.lacks_replica = false;
+        for (identity, partition) in topic.into_iter().flat_map(|topic| topic.partitions()) {
+            let is_open = self.node.partitions().contains_key(&identity);
+            if is_open && self.watched.insert(identity.partition) {
+                self.follow(identity.partition);
+            }
+            self.lacks_replica |= !is_open && partition.replica_on(self.node.config.node_id).is_some();
+        }
+    }
+
+    pub(super) fn identity(&self, partition: PartitionId) -> LogIdentity {
+        LogIdentity { topic_id: self.queue.topic_id, partition }
+    }
+
+    /// Starts or stops serving a partition according to its current leader, and watches for the next change of leader.
+    pub(super) fn follow(&mut self, number: PartitionId) {
+        let open = self.node.partitions().get(&self.identity(number)).cloned();
+        let (Some(now), Some(open)) = (self.update(number), open) else {
+            // The replica was closed. If this broker opens it again, `refresh` starts a new watch.
+            self.watched.remove(&number);
+            self.lacks_replica = true;
+            return;
+        };
+        let mut leadership = open.group.leadership();
+        let changed = move |later: &Leadership| later.is_serving != now.is_serving || later.epoch != now.epoch;
+        let watch = async move {
+            if leadership.wait_for(changed).await.is_err() {
+                // The replica has stopped and will be closed soon. Sleep, to avoid a busy loop until then.
+                tokio::time::sleep(RETRY).await;
+            }
+            Event::Leadership(number)
+        };
+        self.events.push(watch.boxed());
+    }
+
+    /// Starts or stops serving a partition, depending on its leader. Returns the leadership; `None` without a local
+    /// replica.
+    pub(super) fn update(&mut self, number: PartitionId) -> Option<Leadership> {
+        let Some(open) = self.node.partitions().get(&self.identity(number)).cloned() else {
+            self.give_up(number);
+            return None;
+        };
+        let now = *open.group.leadership().borrow();
+        let is_same =
+            |led: &LedPartition| now.is_serving && led.epoch == now.epoch && Arc::ptr_eq(&led.group, &open.group);
+        if !self.led.get(&number).is_some_and(is_same) {
+            self.give_up(number);
+            if now.is_serving {
+                self.take_over(number, &open, now.epoch);
+            }
+        }
+        Some(now)
+    }
+
+    fn take_over(&mut self, number: PartitionId, open: &OpenPartition, epoch: LeaderEpoch) {
+        let (queue, high_watermark) = (self.queue.number, open.group.high_watermark());
+        let state = open.group.look_at_queues(|queues| queues.get(queue).cloned());
+        let delivered_end = *high_watermark.borrow();
+        // A queue without state begins at its configured start offset. Cap that at the high watermark, because a
+        // recovery that lost data can leave the log shorter.
+        let state = state.unwrap_or_else(|| Arc::new(QueueState::new(self.queue.start(number).min(delivered_end))));
+        let last_lock = self.last_locks.get(&number).copied().unwrap_or(0);
+        let takeover =
+            Takeover { queue, epoch, last_lock, delivered_end, jitter_seed: self.node.host.environment().random_u64() };
+        let mut dispatcher = Dispatcher::new(takeover, &state, Arc::clone(&self.policy), now());
+        dispatcher.configure(Arc::clone(&self.policy), self.retention);
+        if let Some((_, until)) =
+            self.handed_over.get(&number).filter(|(of, until)| *of == epoch && *until > Instant::now())
+        {
+            dispatcher.hand_over(*until);
+        }
+        let memory_bytes_max = usize::try_from(self.node.config.queue_memory_bytes_max).unwrap_or(usize::MAX);
+        self.last_generation += 1;
+        self.last_member = Instant::now();
+        let led = LedPartition {
+            group: Arc::clone(&open.group),
+            epoch,
+            generation: self.last_generation,
+            place: ReadPlace::at(dispatcher.position()),
+            dispatcher,
+            share: self.node.queues().budget.share(self.identity(number), memory_bytes_max),
+            reader: RecordReader {
+                hosted: Arc::clone(&open.hosted),
+                queue: self.queue.name.clone(),
+                policy: Arc::clone(&self.policy),
+            },
+            high_watermark,
+            retained_from: Offset::ZERO,
+            activity: Activity::default(),
+            waiters: Waiters::default(),
+            alive: watch::Sender::new(()),
+        };
+        self.led.insert(number, led);
+        self.await_transfer(number);
+        self.members.announce_leadership();
+    }
+
+    fn await_transfer(&mut self, number: PartitionId) {
+        let Some(transfer) = self.led.get(&number).map(|led| led.group.next_transfer()) else { return };
+        self.start(number, async { transfer.await.ok().map(Done::Transfer) });
+    }
+
+    /// Stops deliveries before a planned transfer, and delays the transfer until all locks are committed.
+    pub(super) fn hand_over(&mut self, number: PartitionId, delay: TransferDelay) {
+        let Some(led) = self.led.get_mut(&number) else { return };
+        led.dispatcher.hand_over(Instant::now() + TRANSFER_PAUSE);
+        led.wait(Waiter::Transfer(delay));
+        self.handed_over.insert(number, (led.epoch, Instant::now() + TRANSFER_PAUSE));
+        self.await_transfer(number);
+    }
+
+    /// Stops serving a partition. Members resend their unanswered settlements to the new leader.
+    pub(super) fn give_up(&mut self, number: PartitionId) {
+        self.send_notices(number);
+        let Some(led) = self.led.remove(&number) else { return };
+        self.last_locks.insert(number, led.dispatcher.last_lock());
+        led.waiters.by_ticket.into_iter().for_each(|(_, waiter)| self.abandon(number, waiter));
+        self.members.announce_leadership();
+    }
+
+    /// After a failed commit, schedules a rebuild of the partition's dispatcher from the replicated state. The rebuild
+    /// happens only if this broker still leads the partition.
+    pub(super) fn resume_later(&mut self, number: PartitionId) {
+        let Some(open) = self.node.partitions().get(&self.identity(number)).cloned() else { return };
+        let group = Arc::clone(&open.group);
+        let settled = async move {
+            // After this barrier, every earlier proposal is either applied or lost.
+            drop(group.read_barrier().await);
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            Event::Resume(number)
+        };
+        self.events.push(settled.boxed());
+    }
+}

@@ -1,0 +1,89 @@
+//! Reads the records that the dispatchers need.
+
+use std::future::ready;
+
+use tidelog_log::{ReadError, ReadPlace};
+use tidelog_proto::ids::{Offset, PartitionId};
+use tokio::time::sleep;
+
+use super::{Done, QueueTask, RETRY};
+use crate::queues::dispatcher::Now;
+use crate::queues::partition::now;
+use crate::queues::reader::NewRecords;
+
+impl QueueTask {
+    /// Starts to read the next records of a partition, or to wait for new ones.
+    pub(super) fn read_more(&mut self, number: PartitionId, now: Now) {
+        let Some(led) = self.led.get_mut(&number) else { return };
+        led.share.set(led.dispatcher.bytes());
+        let free = led.share.records_free();
+        led.dispatcher.wake(now, free > 0);
+        if led.activity.is_reading {
+            return;
+        }
+        let unloaded = led.dispatcher.unloaded();
+        if !unloaded.is_empty() {
+            let reader = led.reader.clone();
+            return self.read_in_pool(number, move || reader.read_each(&unloaded).map(Done::Reloaded));
+        }
+        let (position, end, wanted) =
+            (led.dispatcher.position(), led.end(), led.dispatcher.wanted(!self.members.is_empty()));
+        let count = wanted.min(free);
+        if free == 0 && position < end {
+            led.dispatcher.make_room();
+        }
+        if count > 0 && position < end {
+            let place = if led.place.offset() == position { led.place.clone() } else { ReadPlace::at(position) };
+            if let Some(read) = led.reader.try_read_on(place.clone(), end, count) {
+                led.activity.is_reading = true;
+                return self.start(number, ready(Some(Done::Read(read))));
+            }
+            let reader = led.reader.clone();
+            self.read_in_pool(number, move || reader.read_on(place, end, count).map(Done::Read));
+        } else if wanted > 0 && !std::mem::replace(&mut led.activity.is_watching, true) {
+            let mut high_watermark = led.high_watermark.clone();
+            self.start(number, async move {
+                if position < end {
+                    // There are unread records, but the queues' shared size limit is reached. No event signals that
+                    // another queue has freed space, so poll.
+                    sleep(RETRY).await;
+                }
+                // The wait fails only if the replica is closed.
+                high_watermark.wait_for(|end| *end > position).await.is_ok().then_some(Done::Watched)
+            });
+        }
+    }
+
+    /// Passes new records to the dispatcher.
+    pub(super) fn admit(&mut self, number: PartitionId, (mut records, place): NewRecords) {
+        let Some(led) = self.led.get_mut(&number) else { return };
+        led.activity.is_reading = false;
+        // Other queues may have used up the shared size limit during the read. Keep only the records that still fit;
+        // the rest are read again later.
+        let free = led.share.records_free();
+        led.place = records.get(free).map_or(place, |excess| ReadPlace::at(Offset::new(excess.content.offset)));
+        records.truncate(free);
+        *self.counters.settled.entry("skipped").or_default() +=
+            led.dispatcher.admit(records, led.place.offset(), now());
+        if self.members.is_empty() {
+            led.dispatcher.unload();
+        }
+        led.share.set(led.dispatcher.bytes());
+    }
+
+    /// Logs a failed read of a partition, and schedules a retry.
+    pub(super) fn read_later(&mut self, number: PartitionId, error: &ReadError) {
+        tracing::warn!(queue = %self.queue.name, partition = %number, %error, "queue failed to read records, will retry");
+        self.members.end_drains(false);
+        self.start(number, async {
+            sleep(RETRY).await;
+            Some(Done::Reloaded(Vec::new()))
+        });
+    }
+
+    fn read_in_pool(&mut self, number: PartitionId, read: impl FnOnce() -> Result<Done, ReadError> + Send + 'static) {
+        self.led.entry(number).and_modify(|led| led.activity.is_reading = true);
+        let pool = self.node.plane.blocking.clone();
+        self.start(number, async move { pool.run(move || read().unwrap_or_else(Done::ReadFailed)).await });
+    }
+}

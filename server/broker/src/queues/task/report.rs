@@ -1,0 +1,83 @@
+//! Describes a queue for `DescribeQueue`, metrics and alerts.
+
+use std::collections::BTreeMap;
+
+use tidelog_proto::api::v1;
+use tidelog_proto::ids::PartitionId;
+
+use super::{Done, QueueTask};
+use crate::finding::{AlertRule, Finding};
+use crate::queues::commands::Report;
+use crate::queues::dispatcher::Now;
+
+impl QueueTask {
+    /// Notes that the last report is outdated.
+    pub(super) fn mark_changed(&mut self) {
+        if std::mem::take(&mut self.is_reported) {
+            self.node.queues().mark_changed(&self.queue.name);
+        }
+    }
+
+    /// Describes the queue, and arranges for the monitor to learn of the next change.
+    pub(super) fn report(&mut self, now: Now) -> Report {
+        let is_slow = self.policy.rate.is_some_and(|rate| rate * 30.0 < f64::from(self.partition_count));
+        let should_deliver = !self.policy.is_paused && !is_slow;
+        let mut report = Report { counters: self.counters.clone(), should_deliver, ..Report::default() };
+        let members = self.members.holders().map(|holder| {
+            let (member_id, client_id) = (holder.member_id.to_string(), holder.client_id.clone());
+            (holder.member_id.clone(), v1::QueueMember { member_id, client_id, ..v1::QueueMember::default() })
+        });
+        let mut members: BTreeMap<_, _> = members.collect();
+        for (number, led) in &mut self.led {
+            led.follow_log_start();
+            let mut counts = v1::QueuePartition { partition: number.get(), ..led.dispatcher.describe(led.end()) };
+            counts.is_full |= counts.unread > 0 && led.share.records_free() == 0;
+            for (member_id, since_ms) in led.dispatcher.leases() {
+                let Some(member) = members.get_mut(member_id) else { continue };
+                (member.acquired, member.held_ms) = (member.acquired + 1, member.held_ms.max(now.ms_since(since_ms)));
+            }
+            let mut find = |rule, problem: &str| {
+                let message = format!("queue {}, partition {number}: {problem}", self.queue.name);
+                report.findings.push(Finding { rule, group: Some(self.queue.name.to_string()), message });
+            };
+            if counts.is_full {
+                find(
+                    AlertRule::QueueFull,
+                    "new records wait because too many are unsettled; see unsettled_max and queue_memory_bytes_max",
+                );
+            } else if led.share.is_nearly_full() {
+                find(AlertRule::QueueFull, "the delivery state has reached 80 % of its limit");
+            }
+            if let Some(error) = &led.activity.copy_error {
+                find(AlertRule::QueueDeadLettersStuck, &format!("dead letters cannot be written: {error}"));
+            }
+            // Retention does not wake an idle queue to say that the hold has ended.
+            led.activity.is_holding_long &= counts.first_unsettled_offset < counts.end_offset;
+            if led.activity.is_holding_long {
+                find(
+                    AlertRule::QueueRetention,
+                    "unsettled records have used half of retention_hold_ms, after which they become dead letters",
+                );
+            }
+            report.described.partitions.push(counts);
+            report.oldest.push((led.reader.clone(), led.dispatcher.oldest()));
+        }
+        report.described.members = members.into_values().collect();
+        self.is_reported = true;
+        self.watch_ends(&report);
+        report
+    }
+
+    /// Waits for records beyond those in a report. A queue that has read enough would not notice them otherwise.
+    fn watch_ends(&mut self, report: &Report) {
+        for counts in &report.described.partitions {
+            let (number, reported) = (PartitionId::new(counts.partition), counts.end_offset);
+            let Some(led) = self.led.get_mut(&number).filter(|led| !led.activity.is_watching_end) else { continue };
+            led.activity.is_watching_end = true;
+            let mut high_watermark = led.high_watermark.clone();
+            self.start(number, async move {
+                high_watermark.wait_for(|end| end.get() > reported).await.is_ok().then_some(Done::Grown)
+            });
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! The calls that a broker makes to other brokers, as their client.
+
+use std::fmt;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use tidelog_proto::api::v1;
+use tidelog_proto::group::GroupId;
+use tidelog_proto::ids::BrokerId;
+use tidelog_raft::peers::Peers;
+use tokio::time::Instant;
+
+/// The result of a call. The error says why it failed.
+pub type Answer<'a, T> = BoxFuture<'a, Result<T, String>>;
+
+/// Calls other brokers. The gRPC port implements it.
+pub trait OtherBrokers: fmt::Debug + Send + Sync {
+    /// Forwards records of one partition to its leader, and returns one result for each. An error applies to every
+    /// record, and its code shows whether the leader may have stored them nevertheless.
+    fn forward<'a>(
+        &'a self,
+        leader: &'a v1::LeaderHint,
+        records: v1::ProduceRecordsRequest,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Vec<v1::ProduceRecordsResult>, v1::Error>>;
+
+    /// Sends batches to their leader, and returns its responses.
+    fn produce<'a>(
+        &self,
+        peers: &'a Peers,
+        leader: BrokerId,
+        request: v1::ProduceRequest,
+    ) -> Answer<'a, BoxStream<'static, Result<v1::ProduceResponse, String>>>;
+
+    fn list_offsets<'a>(
+        &self,
+        peers: &'a Peers,
+        leader: BrokerId,
+        request: v1::ListOffsetsRequest,
+    ) -> Answer<'a, v1::ListOffsetsResponse>;
+
+    /// Asks a coordinator whether a consumer group exists.
+    fn has_group<'a>(&self, peers: &'a Peers, coordinator: BrokerId, group_id: &'a GroupId) -> Answer<'a, bool>;
+}

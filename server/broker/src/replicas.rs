@@ -1,0 +1,38 @@
+//! The replicas on this broker, and the metadata group that assigns them.
+//!
+//! - `node`: the state that the parts of the broker share
+//! - `feature`: how consumer groups and queues take part in the life of replicas
+//! - `open_partition`: an open replica
+//! - `reconcile`: opens, reconfigures, closes and removes replicas as the metadata change; reopens stopped ones
+//! - `routing`: keeps the partition table current
+//! - `rebuild`: rebuilds damaged replicas from healthy ones
+//! - `metadata_voters`: the voters of the metadata group, and moves of partitions
+//! - `missing_replicas`: topics that get more replicas as brokers join
+//! - `preferred_leaders`: moves leadership to the preferred leaders
+//! - `maintenance`: checkpoints, and detection of stalled disks
+//! - `clean_up`: retention, compaction, and the limit on the state of idempotent producers
+//! - `scrub`: verifies sealed segments
+//! - `disk_check`: checks on request that the disk works
+//! - `status`: the health and the size of each replica, kept current while it is in use
+//! - `health`: under-replicated and offline partitions, for metrics and alerts
+
+pub mod append;
+mod clean_up;
+pub mod clock_skew;
+pub mod disk_check;
+pub(crate) mod feature;
+pub mod health;
+pub mod maintenance;
+pub(crate) mod metadata_voters;
+mod missing_replicas;
+pub(crate) mod node;
+pub(crate) mod open_partition;
+pub(crate) mod preferred_leaders;
+pub(crate) mod producer_ids;
+mod rebuild;
+pub(crate) mod reconcile;
+pub(crate) mod routing;
+pub(crate) mod scrub;
+pub mod status;
+
+pub use node::Node;

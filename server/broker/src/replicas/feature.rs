@@ -1,0 +1,31 @@
+//! The interface by which a feature takes part in the life of replicas.
+
+use std::any::Any;
+use std::fmt;
+
+use futures_util::future::BoxFuture;
+use tidelog_log::LogConfig;
+use tidelog_raft::{Group, Hold};
+
+use super::Node;
+
+/// State of a feature that lives as long as a replica is open.
+pub(crate) type Attachment = Box<dyn Any + Send + Sync>;
+
+/// A feature on top of replicas. Its state for the whole broker is among the extensions of the data plane.
+pub(crate) trait Feature: fmt::Debug + Sync {
+    /// Returns the state for a replica that has just been opened, if it needs any.
+    fn attach(&self, _: &Node, _: &Group) -> Option<Attachment> {
+        None
+    }
+
+    /// Returns what retention must keep of a replica. The last argument is the time, in milliseconds.
+    fn hold<'a>(&self, _: &'a Node, _: &'a Group, _: &'a LogConfig, _: i64) -> Option<BoxFuture<'a, Hold>> {
+        None
+    }
+
+    /// Returns the work that follows each run of retention. It is dropped if it takes too long.
+    fn maintain<'a>(&self, _: &'a Node) -> Option<BoxFuture<'a, ()>> {
+        None
+    }
+}

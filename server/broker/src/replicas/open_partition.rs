@@ -1,0 +1,34 @@
+//! A replica that is open on this broker.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use tidelog_raft::Group;
+use tidelog_raft::ReplicatedLog as _;
+
+use super::feature::Attachment;
+use crate::partitions::hosted::HostedPartition;
+
+/// An open replica.
+#[derive(Debug)]
+pub struct OpenPartition {
+    pub group: Arc<Group>,
+    /// The handle through which produce and fetch calls use the replica. It also holds the topic configs in effect.
+    pub(crate) hosted: Arc<HostedPartition>,
+    pub(super) attachments: Vec<Attachment>,
+    /// Whether the partition had other replicas when its configs were last applied. The log must be reconfigured when
+    /// this changes, because a replicated partition must sync every commit.
+    pub(crate) has_others: AtomicBool,
+}
+
+impl OpenPartition {
+    /// Returns the state of this type that a feature has attached.
+    pub(crate) fn attached<T: 'static>(&self) -> Option<&T> {
+        self.attachments.iter().find_map(|attachment| attachment.downcast_ref())
+    }
+
+    /// Returns the size of the replica's segments.
+    pub fn log_bytes(&self) -> u64 {
+        self.group.reader().segments().iter().map(|segment| segment.log_bytes).sum()
+    }
+}

@@ -1,0 +1,57 @@
+//! Why a broker cannot set up its security.
+
+use std::io;
+use std::path::PathBuf;
+
+use tidelog_broker::access::ClusterSecretError;
+use tidelog_proto::security::SecretFileError;
+use tidelog_proto::security::scram::ScramError;
+
+use crate::tls::TlsError;
+
+/// The broker's secrets or certificates cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum SecurityStartError {
+    /// The file of the cluster secret cannot be used.
+    #[error(transparent)]
+    Secret(#[from] ClusterSecretError),
+    /// The file of a password or a join token cannot be used.
+    #[error(transparent)]
+    File(#[from] SecretFileError),
+    /// The password of the first admin is not allowed.
+    #[error("admin_password_file: {0}")]
+    Password(#[from] ScramError),
+    /// An earlier start with `admin_password_file` ended before the admin existed, and this start lacks the config.
+    #[error(
+        "an earlier start began to create a cluster that requires logins: set admin_password_file again, or delete {} \
+         to create an open cluster",
+        dir.join("access").display()
+    )]
+    NoAdminPassword {
+        /// The data directory.
+        dir: PathBuf,
+    },
+    /// TLS cannot be set up.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The broker needs the cluster secret, and does not have it.
+    #[error(
+        "{0}: copy the cluster.key of another broker into the data directory. A new broker can also start with \
+         --join-token-file and a token from: tidelog cluster join-token"
+    )]
+    NoSecret(String),
+    /// The join token is malformed, or the cluster has refused it.
+    #[error("join_token_file: {0}")]
+    JoinToken(String),
+    /// The keys for JWTs cannot be read.
+    #[error("jwt_keys: {0}")]
+    JwtKeys(String),
+    /// A file in the data directory cannot be read or written.
+    #[error("{}: {error}", path.display())]
+    Io {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+}

@@ -1,0 +1,141 @@
+//! Serves gRPC on the main port. Sets every limit of HTTP/2 and gRPC explicitly, as many defaults are unlimited.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, ready, try_join};
+use futures_util::stream::{self, BoxStream, StreamExt};
+use http::{Request, Response};
+use tidelog_broker::data_plane::DataPlane;
+use tidelog_broker::limits::MESSAGE_BYTES_MAX;
+use tidelog_broker::replicas::Node;
+use tidelog_proto::api::v1::broker_server::{Broker, BrokerServer};
+use tidelog_proto::api::v1::groups_server::GroupsServer;
+use tidelog_proto::api::v1::queues_server::QueuesServer;
+use tidelog_raft::peers::PEER_WINDOW_BYTES;
+use tokio::sync::{mpsc, oneshot, watch};
+use tonic::body::Body;
+use tonic::service::{LayerExt, Routes};
+use tonic::transport::Server;
+use tower::util::{MapRequestLayer, MapResponseLayer};
+
+use crate::access_layer::AccessLayer;
+use crate::call_deadline::DeadlineLayer;
+use crate::listener::peer_connection::{confine, is_peer};
+use crate::listener::{Connection, connections};
+use crate::platform::Port;
+use crate::raw_body;
+use crate::request_limits::body::scan_requests;
+use crate::services::broker::BrokerService;
+use crate::services::groups::GroupsService;
+use crate::services::queues::QueuesService;
+use crate::status::count_failure;
+
+/// The maximum HTTP/2 frame size, large enough for a full batch with its overhead. The default of 16 KiB halves the
+/// throughput.
+pub const FRAME_BYTES: u32 = 512 * 1024;
+
+/// Maximum size of request headers, as HTTP/2 counts it. A typical call has a few hundred bytes.
+pub const HEADER_BYTES_MAX: u32 = 16 * 1024;
+
+/// Maximum number of streams that a client may reset before the broker has processed them. Beyond that, the broker
+/// closes the connection, to defend against the HTTP/2 rapid reset attack.
+const PENDING_RESETS_MAX: usize = 32;
+
+/// Maximum number of streams that the broker resets because of client errors. Exceeding it closes the connection.
+const LOCAL_RESETS_MAX: usize = 1024;
+
+/// Extra time after the request timeout before a call is cut off. It lets the call return its own timeout error first.
+const DEADLINE_MARGIN: Duration = Duration::from_secs(5);
+
+/// Returns the routes of the services that carry records: `Broker`, `Groups`, `Queues`, and that of other brokers.
+pub fn routes(node: &Arc<Node>, queues: QueuesService) -> Routes {
+    let groups = GroupsServer::new(GroupsService(Arc::clone(node)));
+    let queues = QueuesServer::new(queues);
+    broker_routes(BrokerService::new(Arc::clone(&node.plane), Arc::clone(node) as _))
+        .add_service(groups.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
+        .add_service(queues.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
+        .add_service(node.peers().service().into_server())
+}
+
+/// Returns the routes of the service `Broker`.
+pub fn broker_routes(broker: impl Broker) -> Routes {
+    let broker = BrokerServer::new(broker)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let broker = MapResponseLayer::new(raw_body::attach).named_layer(broker);
+    Routes::new(MapRequestLayer::new(raw_body::detach).named_layer(broker))
+}
+
+/// Serves the port until `stop` resolves. Then accepts no more connections, and returns once all have ended.
+pub fn serve(
+    port: Box<dyn Port>,
+    routes: Routes,
+    plane: Arc<DataPlane>,
+    stop: oneshot::Receiver<()>,
+) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
+    Box::pin(async move {
+        // The window is a setting of the server, so connections of brokers are handed to a second one.
+        let (to_peers, mut of_peers) = mpsc::unbounded_channel();
+        let of_clients = connections(port, Arc::clone(&plane)).filter_map(move |connection| {
+            ready(match connection {
+                // The connection limits bound the channel. Sending fails only while the broker stops.
+                Ok(connection) if is_peer(&connection.head) => {
+                    drop(to_peers.send(Ok(connection)));
+                    None
+                }
+                other => Some(other),
+            })
+        });
+        let of_peers = stream::poll_fn(move |context| of_peers.poll_recv(context));
+        let (routes, stopping) = (routes.prepare(), watch::Sender::new(()));
+        let clients = serve_connections(of_clients.boxed(), false, routes.clone(), &plane, stopping.subscribe());
+        let peers = serve_connections(of_peers.boxed(), true, routes, &plane, stopping.subscribe());
+        let mut servers = pin!(try_join(clients, peers));
+        tokio::select! {
+            served = &mut servers => return served.map(drop),
+            _ = stop => stopping.send_replace(()),
+        }
+        servers.await.map(drop)
+    })
+}
+
+/// Serves either the connections of clients or those of other brokers, until `stopping` changes.
+async fn serve_connections(
+    incoming: BoxStream<'static, io::Result<Connection>>,
+    are_peers: bool,
+    routes: Routes,
+    plane: &Arc<DataPlane>,
+    mut stopping: watch::Receiver<()>,
+) -> Result<(), tonic::transport::Error> {
+    let config = Arc::clone(&plane.config);
+    let window = |configured: Option<u32>| configured.max(are_peers.then_some(PEER_WINDOW_BYTES));
+    let counting = Arc::clone(plane);
+    let count = move |answer: Response<Body>| {
+        count_failure(&counting.metrics, answer.headers());
+        answer
+    };
+    Server::builder()
+        .accept_http1(false)
+        .max_frame_size(FRAME_BYTES)
+        .initial_stream_window_size(window(config.stream_window_bytes))
+        .initial_connection_window_size(window(config.connection_window_bytes))
+        .http2_adaptive_window(Some(false))
+        .max_concurrent_streams(config.streams_per_connection_max)
+        .concurrency_limit_per_connection(config.streams_per_connection_max as usize)
+        .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
+        .http2_max_local_error_reset_streams(Some(LOCAL_RESETS_MAX))
+        .http2_keepalive_interval(Some(config.keepalive_interval))
+        .http2_keepalive_timeout(Some(config.keepalive_timeout))
+        .layer(MapResponseLayer::new(count))
+        .layer(MapRequestLayer::new(move |request: Request<Body>| if are_peers { confine(request) } else { request }))
+        .layer(AccessLayer(Arc::clone(&plane.gate)))
+        .layer(MapRequestLayer::new(scan_requests()))
+        // The deadline applies only until the response starts, so streams may stay open indefinitely.
+        .layer(DeadlineLayer { limit: config.request_timeout.saturating_add(DEADLINE_MARGIN) })
+        .serve_with_incoming_shutdown(routes, incoming, async move { drop(stopping.changed().await) })
+        .await
+}

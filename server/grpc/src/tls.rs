@@ -1,0 +1,17 @@
+//! TLS, by `rustls` with the provider `graviola`, which needs no C compiler.
+//!
+//! - `provider`: the cryptography, and the processors that support it
+//! - `authority`: the cluster's own certificate authority, whose key follows from the cluster secret
+//! - `certificate`: the names and the validity of a certificate
+//! - `acceptor`: TLS on the broker's ports, with certificates that are reloaded
+//! - `dialer`: TLS on connections to other brokers
+//! - `web`: HTTP and HTTPS requests to webhooks and issuers of JWTs
+
+pub mod acceptor;
+pub mod authority;
+mod certificate;
+pub mod dialer;
+pub mod provider;
+
+pub use authority::authority_pem;
+pub use provider::TlsError;

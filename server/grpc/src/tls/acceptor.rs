@@ -1,0 +1,207 @@
+//! TLS on the broker's ports. Clients get the configured certificate, or one that the broker has issued itself. Other
+//! brokers always get the latter.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use futures_util::future::BoxFuture;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
+use rustls::{RootCertStore, ServerConfig};
+use tidelog_broker::access::cluster_secret::{ClusterSecret, Purpose, read_secret_file};
+use tidelog_broker::access::origin::Origin;
+use tidelog_broker::clock::{after, now_ms};
+use tidelog_broker::config::BrokerConfig;
+use tidelog_broker::connections::ByteStream;
+use tidelog_broker::data_plane::DataPlane;
+use tokio_rustls::TlsAcceptor;
+
+use super::authority::{Authority, BROKER_NAME, DAY};
+use super::certificate;
+use super::provider::{TlsError, provider, read_certificates};
+
+/// A broker renews its own certificate this many days before it expires.
+const RENEWAL_DAYS: u32 = 30;
+
+/// Performs the handshakes of both ports.
+#[derive(Debug)]
+pub struct Acceptor {
+    config: Arc<BrokerConfig>,
+    secret: ClusterSecret,
+    /// The host names and IP addresses for the broker's own certificate.
+    names: Vec<String>,
+    /// Replaced as a whole by a reload. Open connections continue with the old one.
+    loaded: ArcSwap<Loaded>,
+}
+
+/// A port of the broker.
+#[derive(Clone, Copy, Debug)]
+pub enum Service {
+    Grpc,
+    /// Asks for no client certificate, because browsers would prompt for one.
+    Http,
+}
+
+#[derive(Debug)]
+struct Loaded {
+    certificates: Certificates,
+    client_authorities: Vec<CertificateDer<'static>>,
+    grpc: Arc<ServerConfig>,
+    http: Arc<ServerConfig>,
+}
+
+#[derive(Clone, Debug)]
+struct Certificates {
+    own: Arc<CertifiedKey>,
+    configured: Option<Arc<CertifiedKey>>,
+}
+
+impl Acceptor {
+    /// Returns the acceptor of a broker; `None` if TLS is off.
+    pub fn of(plane: &DataPlane) -> Option<&Self> {
+        plane.extensions.get()
+    }
+
+    /// Loads the certificates. `host` is the advertised host name or IP address.
+    pub fn new(config: &Arc<BrokerConfig>, secret: &ClusterSecret, host: &str) -> Result<Self, TlsError> {
+        let usual = [host.trim_matches(['[', ']']), "localhost", "127.0.0.1", "::1"].map(str::to_owned);
+        let mut names: Vec<String> = usual.into_iter().chain(config.console_allowed_hosts.iter().cloned()).collect();
+        names.sort();
+        names.dedup();
+        let own = Arc::new(issue(secret, &names)?);
+        let loaded = Loaded::new(Certificates { own, configured: configured(config)? }, client_authorities(config)?)?;
+        Ok(Self { config: Arc::clone(config), secret: secret.clone(), names, loaded: ArcSwap::from_pointee(loaded) })
+    }
+
+    /// Reads the configured files again, and renews the broker's own certificate if it is due. Returns whether anything
+    /// has changed. Blocks on the disk.
+    ///
+    /// # Errors
+    /// A file is invalid. The previous files stay in use.
+    pub fn reload(&self) -> Result<bool, TlsError> {
+        let (old, now_ms) = (self.loaded.load_full(), now_ms());
+        let validity = certificate::validity_ms(&old.certificates.own.cert[0]).unwrap_or_default();
+        let is_due = !validity.contains(&now_ms) || validity.end < after(now_ms, DAY * RENEWAL_DAYS);
+        let own = if is_due { Arc::new(issue(&self.secret, &self.names)?) } else { Arc::clone(&old.certificates.own) };
+        let (read, error) = match configured(&self.config).and_then(|key| Ok((key, client_authorities(&self.config)?)))
+        {
+            Ok(read) => (read, None),
+            Err(error) => ((old.certificates.configured.clone(), old.client_authorities.clone()), Some(error)),
+        };
+        let chain = |key: &Option<Arc<CertifiedKey>>| key.as_ref().map(|key| key.cert.clone());
+        let has_changed =
+            is_due || chain(&read.0) != chain(&old.certificates.configured) || read.1 != old.client_authorities;
+        if has_changed {
+            self.loaded.store(Arc::new(Loaded::new(Certificates { own, configured: read.0 }, read.1)?));
+        }
+        error.map_or(Ok(has_changed), Err)
+    }
+
+    /// Returns when the certificate that clients get expires, in milliseconds since the Unix epoch.
+    pub fn expires_ms(&self) -> i64 {
+        let Certificates { own, configured } = &self.loaded.load().certificates;
+        certificate::validity_ms(&configured.as_ref().unwrap_or(own).cert[0]).map_or(0, |validity| validity.end)
+    }
+
+    /// Performs the handshake of a connection from `address`. The caller limits its duration.
+    pub fn accept(
+        &self,
+        service: Service,
+        stream: Box<dyn ByteStream>,
+        address: IpAddr,
+    ) -> BoxFuture<'_, io::Result<(Box<dyn ByteStream>, Origin)>> {
+        Box::pin(async move {
+            let config = match service {
+                Service::Grpc => Arc::clone(&self.loaded.load().grpc),
+                Service::Http => Arc::clone(&self.loaded.load().http),
+            };
+            let stream = TlsAcceptor::from(config).accept(stream).await?;
+            let certificate =
+                stream.get_ref().1.peer_certificates().and_then(|chain| certificate::of_client(chain.first()?));
+            Ok((Box::new(stream) as _, Origin::new(address, true, certificate)))
+        })
+    }
+}
+
+impl Loaded {
+    fn new(certificates: Certificates, client_authorities: Vec<CertificateDer<'static>>) -> Result<Self, TlsError> {
+        let mut roots = RootCertStore::empty();
+        client_authorities.iter().try_for_each(|authority| roots.add(authority.clone()))?;
+        let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()?);
+        // Building fails only without any authority. The broker then asks for no client certificate.
+        let verifier =
+            builder.allow_unauthenticated().build().unwrap_or_else(|_| WebPkiClientVerifier::no_client_auth());
+        let config = |verifier, protocols: &[&[u8]]| -> Result<_, TlsError> {
+            let builder = ServerConfig::builder_with_provider(provider()?).with_safe_default_protocol_versions()?;
+            let mut config =
+                builder.with_client_cert_verifier(verifier).with_cert_resolver(Arc::new(certificates.clone()));
+            config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+            // Connections last long, so resuming sessions would gain little.
+            (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+            Ok(Arc::new(config))
+        };
+        let grpc = config(verifier, &[b"h2", b"http/1.1"])?;
+        let http = config(WebPkiClientVerifier::no_client_auth(), &[b"http/1.1"])?;
+        Ok(Self { certificates, client_authorities, grpc, http })
+    }
+}
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let configured = self.configured.as_ref().filter(|_| hello.server_name() != Some(BROKER_NAME));
+        Some(Arc::clone(configured.unwrap_or(&self.own)))
+    }
+}
+
+fn issue(secret: &ClusterSecret, names: &[String]) -> Result<CertifiedKey, TlsError> {
+    Authority::of(&secret.key(Purpose::CertificateAuthority))?.issue(names.to_vec(), now_ms())
+}
+
+/// Reads the configured certificate and its key, and checks that they match and are valid now.
+fn configured(config: &BrokerConfig) -> Result<Option<Arc<CertifiedKey>>, TlsError> {
+    let (Some(path), Some(key_path)) = (&config.tls_cert_file, &config.tls_key_file) else { return Ok(None) };
+    let chain = read_certificates(path)?;
+    if certificate::validity_ms(&chain[0]).is_none_or(|validity| !validity.contains(&now_ms())) {
+        return Err(TlsError::file(
+            path,
+            "the first certificate has expired, is not valid yet, or is not X.509 version 3",
+        ));
+    }
+    // The error of the parser is left out, because it may quote a line of the key.
+    let key = PrivateKeyDer::from_pem_slice(read_secret_file(key_path)?.expose().as_bytes());
+    let key =
+        key.map_err(|_| TlsError::file(key_path, "no private key found; the file must be PEM, without a passphrase"))?;
+    match CertifiedKey::from_der(chain, key, &*provider()?) {
+        Ok(certified) => Ok(Some(Arc::new(certified))),
+        Err(rustls::Error::InconsistentKeys(_)) => {
+            Err(TlsError::file(key_path, format!("this is not the key of the first certificate in {}", path.display())))
+        }
+        Err(error) => Err(TlsError::file(key_path, error)),
+    }
+}
+
+fn client_authorities(config: &BrokerConfig) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    config.tls_client_ca_file.as_deref().map_or(Ok(Vec::new()), read_certificates)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broker_renews_its_own_certificate_after_60_days() {
+        let (config, secret) = (Arc::new(crate::testing::config()), ClusterSecret::generate());
+        let acceptor = Acceptor::new(&config, &secret, "broker-1").unwrap();
+        let days_left = || (acceptor.expires_ms() - now_ms() + 3_600_000) / 86_400_000;
+        assert_eq!((acceptor.reload().unwrap(), days_left()), (false, 90));
+
+        let authority = Authority::of(&secret.key(Purpose::CertificateAuthority)).unwrap();
+        let own = Arc::new(authority.issue(Vec::new(), now_ms() - 61 * 86_400_000).unwrap());
+        acceptor.loaded.store(Arc::new(Loaded::new(Certificates { own, configured: None }, Vec::new()).unwrap()));
+        assert_eq!((days_left(), acceptor.reload().unwrap(), days_left()), (29, true, 90));
+    }
+}

@@ -1,0 +1,34 @@
+//! Reads the names and the validity of a certificate.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use rustls::pki_types::{CertificateDer, UnixTime};
+use tidelog_broker::access::origin::ClientCertificate;
+use webpki::{EndEntityCert, Error, KeyUsage};
+
+/// The first second of the year 10000, which no certificate reaches.
+const END_OF_TIME: Duration = Duration::from_secs(253_402_300_800);
+
+/// Returns the time in which a certificate is valid, in milliseconds since the Unix epoch.
+pub(super) fn validity_ms(certificate: &CertificateDer<'_>) -> Option<Range<i64>> {
+    let certificate = EndEntityCert::try_from(certificate).ok()?;
+    // `webpki` reveals the two dates only in the errors for a time outside of them, which it checks first.
+    let refusal = |time| {
+        let time = UnixTime::since_unix_epoch(time);
+        certificate.verify_for_usage(&[], &[], &[], time, KeyUsage::server_auth(), None, None).err()
+    };
+    let ms = |time: UnixTime| i64::try_from(time.as_secs() * 1000).ok();
+    let from_ms =
+        if let Some(Error::CertNotValidYet { not_before, .. }) = refusal(Duration::ZERO) { ms(not_before)? } else { 0 };
+    let Some(Error::CertExpired { not_after, .. }) = refusal(END_OF_TIME) else { return None };
+    Some(from_ms..ms(not_after)?)
+}
+
+/// Returns what identifies a client by its certificate, which the handshake has verified.
+pub(super) fn of_client(certificate: &CertificateDer<'_>) -> Option<ClientCertificate> {
+    let parsed = EndEntityCert::try_from(certificate).ok()?;
+    let hosts = parsed.valid_dns_names().map(|name| format!("dns:{}", name.to_ascii_lowercase()));
+    let names = parsed.valid_uri_names().map(|uri| format!("uri:{uri}")).chain(hosts).collect();
+    Some(ClientCertificate { names, expires_ms: validity_ms(certificate)?.end })
+}

@@ -1,0 +1,58 @@
+//! TLS on connections to other brokers. It accepts only certificates of the cluster's own authority.
+
+use std::io;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use rustls::ClientConfig;
+use rustls::pki_types::{CertificateDer, ServerName};
+use tidelog_broker::config::TlsMode;
+use tidelog_broker::connections::ByteStream;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use super::authority::BROKER_NAME;
+use super::provider::{TlsError, client_config};
+
+/// Opens TCP connections to the brokers of this cluster, with TLS as far as the config `tls` asks for it.
+#[derive(Clone, Debug)]
+pub struct Dialer {
+    /// `None` if TLS is off.
+    config: Option<Arc<ClientConfig>>,
+    mode: TlsMode,
+}
+
+impl Dialer {
+    pub const PLAIN: Self = Self { config: None, mode: TlsMode::Off };
+
+    pub fn new(mode: TlsMode, authorities: Vec<CertificateDer<'static>>) -> Result<Self, TlsError> {
+        let config = (mode != TlsMode::Off).then(|| client_config(authorities, b"h2")).transpose()?;
+        Ok(Self { config, mode })
+    }
+
+    pub(crate) const fn is_plain(&self) -> bool {
+        self.config.is_none()
+    }
+
+    /// Connects to `host:port`. While TLS is optional, falls back to plaintext for a broker that has not enabled it.
+    pub fn connect(self, address: String) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
+        Box::pin(async move {
+            let open = async || {
+                let stream = TcpStream::connect(&address).await?;
+                stream.set_nodelay(true).map(|()| stream)
+            };
+            if let Some(config) = self.config {
+                let name = ServerName::try_from(BROKER_NAME).map_err(io::Error::other)?;
+                match TlsConnector::from(config).connect(name, open().await?).await {
+                    Ok(stream) => return Ok(Box::new(stream) as Box<dyn ByteStream>),
+                    Err(error) if self.mode == TlsMode::Required => {
+                        let reason = "that broker may have tls = off, or another cluster secret";
+                        return Err(io::Error::other(format!("the TLS handshake failed ({error}): {reason}")));
+                    }
+                    Err(_) => {}
+                }
+            }
+            Ok(Box::new(open().await?))
+        })
+    }
+}

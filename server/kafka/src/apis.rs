@@ -1,0 +1,115 @@
+//! Every API of Kafka that brokers serve, with the permissions that it needs. `docs/PERMISSIONS.md` is generated from
+//! the table, and an API without a row is not served.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tidelog_broker::access::quota::Usage;
+use tidelog_broker::replicas::Node;
+use tidelog_proto::error_code::ErrorCode;
+
+use super::call::Call;
+use super::codec::{self, Api, Writer, api_versions};
+use super::failure::code;
+use super::frames::{Closing, Header};
+use super::{acls, configs, group_admin, groups, list_offsets, metadata, offsets, produce, replicas, topics};
+
+/// A row of the table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KafkaApi {
+    /// The name in Kafka's protocol guide.
+    pub name: &'static str,
+    /// The number in the header of a request.
+    pub key: i16,
+    /// The versions that brokers serve.
+    pub versions: RangeInclusive<i16>,
+    /// How the request uses the broker.
+    pub usage: Usage,
+    /// The permissions that the handler checks, as Markdown.
+    pub needs: &'static str,
+}
+
+/// Builds the table. A row without a handler is served by the connection, because it uses the connection's state.
+macro_rules! apis {
+    ($($module:ident: $usage:ident, $($serve:path,)? => $needs:literal;)*) => {
+        /// All APIs of Kafka that a broker serves.
+        pub const APIS: &[KafkaApi] = &[$(KafkaApi {
+            name: codec::$module::Request::NAME,
+            key: codec::$module::Request::KEY,
+            versions: codec::$module::Request::VERSIONS,
+            usage: Usage::$usage,
+            needs: $needs,
+        },)*];
+
+        /// Decodes a request, and returns the future of its response.
+        pub(crate) fn serve<'a>(
+            call: &'a Call,
+            header: &'a Header,
+            rest: Bytes,
+        ) -> Result<BoxFuture<'a, Writer>, Closing> {
+            $($(if header.key == codec::$module::Request::KEY {
+                let response = $serve(call, header.request(rest)?);
+                return Ok(response.map(|response| header.response::<codec::$module::Request>(&response)).boxed());
+            })?)*
+            Err(Closing::Unsupported { key: header.key, version: header.version })
+        }
+    };
+}
+
+apis! {
+    api_versions: Essential, => "nothing";
+    sasl_handshake: Essential, => "nothing";
+    sasl_authenticate: Essential, => "nothing";
+    metadata: Essential, metadata::metadata, => "`describe` on each topic; `create` to create a missing one";
+    describe_cluster: Request, metadata::describe_cluster, => "a login";
+    produce: Produce, => "`write` on each topic";
+    init_producer_id: Essential, produce::init_producer_id, => "a login";
+    fetch: Fetch, => "`read` on each topic";
+    list_offsets: Request, list_offsets::list_offsets, => "`describe` on each topic";
+    offset_for_leader_epoch: Essential, list_offsets::end_of_epoch, => "`describe` on each topic";
+    find_coordinator: Essential, groups::find_coordinator, => "`describe` on each group";
+    join_group: Essential, groups::join, => "`read` on the group";
+    sync_group: Essential, groups::sync, => "`read` on the group";
+    heartbeat: Essential, groups::heartbeat, => "`read` on the group";
+    leave_group: Essential, groups::leave, => "`read` on the group";
+    offset_commit: Essential, offsets::commit, => "`read` on the group and on each topic";
+    offset_fetch: Essential, offsets::fetch, => "`describe` on each group and topic";
+    offset_delete: Request, offsets::delete, => "`delete` on the group, and `read` on each topic";
+    describe_groups: Request, group_admin::describe, => "`describe` on each group";
+    list_groups: Request, group_admin::list, => "lists the groups with `describe`";
+    delete_groups: Request, group_admin::delete, => "`delete` on each group";
+    create_topics: Request, topics::create, => "`create` on each topic, or on `cluster`";
+    delete_topics: Request, topics::delete, => "`delete` on each topic";
+    create_partitions: Request, topics::create_partitions, => "`alter` on each topic";
+    delete_records: Request, topics::delete_records, => "`delete` on each topic";
+    describe_configs: Request, configs::describe, => "`describe-configs` on each topic, or on `cluster` for a broker";
+    alter_configs: Request, configs::replace, => "`alter-configs` on each topic";
+    incremental_alter_configs: Request, configs::alter, => "`alter-configs` on each topic";
+    alter_partition_reassignments: Request, replicas::reassign, => "`alter` on `cluster`";
+    list_partition_reassignments: Request, replicas::list_reassignments, => "lists the topics with `describe`";
+    describe_log_dirs: Request, replicas::describe_log_dirs, => "`describe` on `cluster` and on the topics to list";
+    create_acls: Request, acls::create, => "`alter` on `security`";
+    describe_acls: Request, acls::describe, => "`describe` on `security`";
+    delete_acls: Request, acls::delete, => "`alter` on `security`";
+}
+
+/// Answers `ApiVersions`. An unknown version gets the list in version 0, so that the client can choose another.
+pub(crate) fn versions(node: &Node, header: &Header, rest: Bytes) -> Result<Writer, Closing> {
+    let (mut header, mut error_code) = (header.clone(), 0);
+    match header.request::<api_versions::Request>(rest) {
+        Err(Closing::Unsupported { .. }) => (header.version, error_code) = (0, code(ErrorCode::UnsupportedVersion)),
+        decoded => drop(decoded?),
+    }
+    let served =
+        APIS.iter().filter(|api| api.key != codec::join_group::Request::KEY || node.plane.has_second_version());
+    let listed = served.map(|api| api_versions::ApiVersion {
+        api_key: api.key,
+        // As in Kafka 4: older versions of librdkafka compress only if Produce seems to start at version 0.
+        min_version: if api.usage == Usage::Produce { 0 } else { *api.versions.start() },
+        max_version: *api.versions.end(),
+    });
+    let response = api_versions::Response { error_code, api_keys: listed.collect(), throttle_time_ms: 0 };
+    Ok(header.response::<api_versions::Request>(&response))
+}

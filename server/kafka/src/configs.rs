@@ -1,0 +1,242 @@
+//! `DescribeConfigs`, `AlterConfigs` and `IncrementalAlterConfigs`, with Kafka's names and values.
+
+use std::collections::BTreeSet;
+
+use tidelog_broker::access::permission::AlterTopicConfigs;
+use tidelog_broker::cluster::describe;
+use tidelog_proto::api::v1;
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::security::{Operation, Resource};
+use tidelog_raft::metadata::ClusterVersion;
+
+use super::call::{Call, selector, topic_ref};
+use super::codec::describe_configs::{self, DescribeConfigsResourceResult, DescribeConfigsSynonym};
+use super::codec::{alter_configs, create_topics, incremental_alter_configs};
+use super::failure::Failure;
+use super::items::{distinct, serve_each};
+use super::topic_configs::{self, list};
+
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+
+/// The configs whose names in Kafka differ by more than their dots.
+const NAMES: [(&str, &str); 5] = [
+    ("auto_create_topics", "auto.create.topics.enable"),
+    ("batch_bytes_max", "max.message.bytes"),
+    ("node_id", "broker.id"),
+    ("timestamp_ahead_max_ms", "message.timestamp.after.max.ms"),
+    ("timestamp_type", "message.timestamp.type"),
+];
+
+/// The changes of one resource.
+type Changes = Result<Vec<v1::ConfigChange>, Failure>;
+
+/// Converts a change of a topic's config. Returns `None` if it changes nothing.
+pub(crate) fn change(
+    call: &Call,
+    topic: &str,
+    name: &str,
+    value: Option<&str>,
+) -> Result<Option<v1::ConfigChange>, Failure> {
+    let version = call.node.metadata.state().borrow().cluster_version().unwrap_or(ClusterVersion::FIRST);
+    topic_configs::change(version, topic, name, value)
+}
+
+fn described(config: v1::Config) -> DescribeConfigsResourceResult {
+    let renamed = NAMES.iter().find(|(own, _)| *own == config.key);
+    let name = renamed.map_or_else(|| config.key.replace('_', "."), |(_, name)| (*name).to_owned());
+    let config_source = match config.source() {
+        v1::ConfigSource::Topic => 1,
+        v1::ConfigSource::Broker => 4,
+        v1::ConfigSource::Default | v1::ConfigSource::Unspecified => 5,
+    };
+    let value = config.value.map(|value| match value.as_str() {
+        "none" if name.starts_with("retention.") => "-1".to_owned(),
+        "none" if name.starts_with("message.timestamp.") || name == "max.compaction.lag.ms" => i64::MAX.to_string(),
+        "create_time" => "CreateTime".to_owned(),
+        "log_append_time" => "LogAppendTime".to_owned(),
+        _ => value,
+    });
+    let (read_only, is_sensitive) = (config.read_only, config.sensitive);
+    // Kafka's types: BOOLEAN, LONG, DOUBLE and STRING.
+    let config_type = match value.as_deref().unwrap_or_default() {
+        "true" | "false" => 1,
+        text if text.parse::<i64>().is_ok() => 5,
+        text if text.parse::<f64>().is_ok() => 6,
+        _ => 2,
+    };
+    DescribeConfigsResourceResult {
+        name,
+        value,
+        read_only,
+        config_source,
+        is_sensitive,
+        config_type,
+        ..Default::default()
+    }
+}
+
+/// Returns the current configs of a topic, without checking a permission.
+fn current(call: &Call, topic: &str) -> Vec<v1::Config> {
+    let state = call.node.metadata.state().borrow().clone();
+    let topic = selector(topic).ok().and_then(|selector| state.select(&selector));
+    topic.into_iter().flat_map(|topic| topic.configs.describe(&call.node.config.topic)).map(v1::Config::from).collect()
+}
+
+pub(crate) fn of_new_topic(call: &Call, topic: &str) -> Vec<create_topics::CreatableTopicConfigs> {
+    let may_see = call.access.may(Operation::DescribeConfigs, Resource::Topic(topic));
+    let configs = current(call, topic).into_iter().filter(|_| may_see).map(described);
+    let shortened = |DescribeConfigsResourceResult { name, value, read_only, config_source, is_sensitive, .. }| {
+        create_topics::CreatableTopicConfigs { name, value, read_only, config_source, is_sensitive }
+    };
+    configs.map(shortened).collect()
+}
+
+pub(crate) async fn describe(call: &Call, mut request: describe_configs::Request) -> describe_configs::Response {
+    use v1::config_resource::Resource;
+    // A resource is answered once, and a broker has one name, so that a small request cannot cause a huge response.
+    let mut seen = BTreeSet::new();
+    request.resources.retain(|asked| seen.insert((asked.resource_type, asked.resource_name.clone())));
+    let resources = Vec::from_iter(request.resources.iter().map(|asked| {
+        let name = &asked.resource_name;
+        let resource = match asked.resource_type {
+            TOPIC => Some(Resource::Topic(topic_ref(name))),
+            BROKER if name.is_empty() => Some(Resource::BrokerId(call.node.config.node_id.get())),
+            BROKER => name.parse::<u32>().ok().filter(|id| id.to_string() == *name).map(Resource::BrokerId),
+            _ => None,
+        };
+        Ok(v1::ConfigResource { resource })
+    }));
+    let describe = |resources| async move {
+        let found = (call.shared.admin.describe_configs)(
+            &call.node,
+            call.access.clone(),
+            v1::DescribeConfigsRequest { resources },
+        )
+        .await;
+        found.map(|response| response.results)
+    };
+    let found = serve_each(resources, describe).await;
+    let results = request.resources.into_iter().zip(found).map(|(asked, found)| {
+        let (mut configs, failure) = match found {
+            Ok(found) => (found.configs, Failure::from(found.error)),
+            Err(failure) => (Vec::new(), failure),
+        };
+        if asked.resource_type == TOPIC && failure.code == 0 {
+            configs.extend(topic_configs::without_effect());
+        }
+        // An empty name asks for the dynamic defaults of all brokers, and there are none.
+        let configs = configs.into_iter().filter(|_| !asked.resource_name.is_empty()).map(described);
+        let wanted = asked.configuration_keys.unwrap_or_default();
+        let mut configs: Vec<_> = configs.filter(|config| wanted.is_empty() || wanted.contains(&config.name)).collect();
+        for config in configs.iter_mut().filter(|_| request.include_synonyms) {
+            let (name, value, source) = (config.name.clone(), config.value.clone(), config.config_source);
+            config.synonyms.push(DescribeConfigsSynonym { name, value, source });
+        }
+        let (resource_type, resource_name) = (asked.resource_type, asked.resource_name);
+        let (error_code, error_message) = (failure.code, failure.message);
+        describe_configs::DescribeConfigsResult { error_code, error_message, resource_type, resource_name, configs }
+    });
+    describe_configs::Response { results: results.collect(), throttle_time_ms: 0 }
+}
+
+/// Replaces all configs of each topic.
+pub(crate) async fn replace(call: &Call, request: alter_configs::Request) -> alter_configs::Response {
+    use alter_configs::{AlterConfigsResource, AlterConfigsResourceResponse};
+    let asked = Vec::from_iter(request.resources.iter().map(|asked| {
+        let (name, changes) = (&asked.resource_name, replacement(call, asked));
+        ((asked.resource_type, name), topic_changes(call, asked.resource_type, name, changes))
+    }));
+    let failures = apply(call, distinct(asked), request.validate_only).await;
+    let responses = request.resources.into_iter().zip(failures).map(|(asked, failure)| {
+        let AlterConfigsResource { resource_type, resource_name, .. } = asked;
+        let Failure { code: error_code, message: error_message } = failure;
+        AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
+    });
+    alter_configs::Response { responses: responses.collect(), throttle_time_ms: 0 }
+}
+
+/// Returns the changes that set the named configs of a topic, and reset all others.
+fn replacement(call: &Call, asked: &alter_configs::AlterConfigsResource) -> Changes {
+    let (topic, mut changes) = (&asked.resource_name, Vec::new());
+    for config in &asked.configs {
+        changes.extend(change(call, topic, &config.name, config.value.as_deref())?);
+    }
+    for config in current(call, topic) {
+        if changes.iter().all(|change| change.key != config.key) {
+            changes.extend(change(call, topic, &config.key, None)?);
+        }
+    }
+    Ok(changes)
+}
+
+pub(crate) async fn alter(
+    call: &Call,
+    request: incremental_alter_configs::Request,
+) -> incremental_alter_configs::Response {
+    use incremental_alter_configs::{AlterConfigsResource, AlterConfigsResourceResponse};
+    let mut asked = Vec::new();
+    for AlterConfigsResource { resource_type, resource_name: name, configs } in &request.resources {
+        let changes = configs.iter().filter_map(|config| operation(call, name, config).transpose()).collect();
+        asked.push(((*resource_type, name), topic_changes(call, *resource_type, name, changes)));
+        // A request may have hundreds of thousands of configs.
+        tokio::task::consume_budget().await;
+    }
+    let failures = apply(call, distinct(asked), request.validate_only).await;
+    let responses = request.resources.into_iter().zip(failures).map(|(asked, failure)| {
+        let AlterConfigsResource { resource_type, resource_name, .. } = asked;
+        let Failure { code: error_code, message: error_message } = failure;
+        AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
+    });
+    incremental_alter_configs::Response { responses: responses.collect(), throttle_time_ms: 0 }
+}
+
+/// Converts an operation: set (0), delete (1), append (2) or subtract (3).
+fn operation(
+    call: &Call,
+    topic: &str,
+    config: &incremental_alter_configs::AlterableConfig,
+) -> Result<Option<v1::ConfigChange>, Failure> {
+    let value = match config.config_operation {
+        0 => config.value.clone(),
+        1 => None,
+        2 | 3 if topic_configs::lists_replicas(&config.name) => config.value.clone(),
+        operation @ (2 | 3) if config.name == "cleanup.policy" => {
+            let old = current(call, topic).into_iter().find(|config| config.key == "cleanup_policy");
+            let old = old.and_then(|config| config.value).unwrap_or_default();
+            let (old, named) = (list(&old), list(config.value.as_deref().unwrap_or_default()));
+            Some(Vec::from_iter(if operation == 2 { &old | &named } else { &old - &named }).join(","))
+        }
+        _ => return Err(Failure::new(ErrorCode::InvalidConfig, "the config is not a list")),
+    };
+    change(call, topic, &config.name, value.as_deref())
+}
+
+/// Returns what to change in a resource, or else its result, which is a success if there is nothing to change.
+fn topic_changes(
+    call: &Call,
+    resource_type: i8,
+    name: &str,
+    changes: Changes,
+) -> Result<v1::TopicConfigChanges, Failure> {
+    if resource_type != TOPIC {
+        return Err(Failure::new(ErrorCode::InvalidRequest, "only the configs of topics can change at run time"));
+    }
+    let changes = changes?;
+    if changes.is_empty() {
+        let state = call.node.metadata.state().borrow().clone();
+        return Err(Failure::of(describe::topic::<AlterTopicConfigs>(&state, &call.access, &selector(name)?)));
+    }
+    Ok(v1::TopicConfigChanges { topic: Some(topic_ref(name)), changes })
+}
+
+async fn apply(call: &Call, topics: Vec<Result<v1::TopicConfigChanges, Failure>>, validate_only: bool) -> Vec<Failure> {
+    let alter = |topics| async move {
+        let asked = v1::AlterTopicConfigsRequest { topics, validate_only };
+        (call.shared.admin.alter_topic_configs)(&call.node, call.access.clone(), asked)
+            .await
+            .map(|response| response.results)
+    };
+    let results = serve_each(topics, alter).await;
+    results.into_iter().map(|result| result.map_or_else(Failure::from, |result| result.error.into())).collect()
+}

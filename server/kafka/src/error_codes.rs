@@ -1,0 +1,147 @@
+//! The error codes that each API may return.
+//!
+//! Clients handle a closed list of codes for each API. Any other ends a consumer or fails a record, even if it is
+//! retriable in another API: Java's consumer throws if `Fetch` returns LEADER_NOT_AVAILABLE. So every `error_code` of a
+//! response passes through its API's row when it is encoded, and an API without a row cannot be answered.
+
+use tidelog_proto::error_code::ErrorCode;
+
+use super::codec::{self, Api};
+
+/// Clients report this code to the application, together with the message.
+const UNKNOWN_SERVER_ERROR: i16 = -1;
+
+/// An API with a row in the table.
+pub(crate) trait Answered: Api {
+    const CODES: ErrorCodes;
+}
+
+/// The error codes of an API, by their numbers in Kafka.
+pub(crate) struct ErrorCodes {
+    /// Replaces every retriable error that is not listed. All clients retry it, at the right broker.
+    retry: i16,
+    listed: &'static [i16],
+    /// Pairs of an error, and what Kafka returns for it in this API.
+    renamed: &'static [(i16, i16)],
+}
+
+impl ErrorCodes {
+    /// Returns the code that clients receive for an error.
+    pub(crate) fn sent(&self, code: i16) -> i16 {
+        if code == 0 || self.listed.contains(&code) {
+            return code;
+        }
+        let is_retriable = u16::try_from(code).ok().and_then(ErrorCode::from_number).is_some_and(ErrorCode::retriable);
+        let other = if is_retriable { self.retry } else { UNKNOWN_SERVER_ERROR };
+        self.renamed.iter().find(|(from, _)| *from == code).map_or(other, |(_, to)| *to)
+    }
+}
+
+macro_rules! error_codes {
+    ($($module:ident: retry $retry:literal, $listed:expr $(, $from:literal => $to:literal)*;)*) => {
+        $(impl Answered for codec::$module::Request {
+            const CODES: ErrorCodes = ErrorCodes { retry: $retry, listed: &$listed, renamed: &[$(($from, $to)),*] };
+        })*
+
+        #[cfg(test)]
+        const ALL: &[(&str, ErrorCodes)] = &[$((codec::$module::Request::NAME, codec::$module::Request::CODES)),*];
+    };
+}
+
+// `docs/ERRORS.md` and `failure` name the numbers. The codes for retries are 5 LEADER_NOT_AVAILABLE,
+// 6 NOT_LEADER_OR_FOLLOWER, 7 REQUEST_TIMED_OUT, 14 COORDINATOR_LOAD_IN_PROGRESS, 15 COORDINATOR_NOT_AVAILABLE,
+// 16 NOT_COORDINATOR and 41 NOT_CONTROLLER. Only after 16 do all clients look for another coordinator.
+error_codes! {
+    api_versions: retry 7, [35];
+    sasl_handshake: retry 7, [33, 34];
+    sasl_authenticate: retry 7, [34, 58];
+    metadata: retry 5, [3, 17, 29, 42, 100];
+    describe_cluster: retry 7, [42];
+    produce: retry 6, [2, 3, 7, 10, 17, 19, 21, 29, 32, 42, 45, 46, 47, 48, 56, 76, 87], 100 => 3;
+    init_producer_id: retry 14, [31, 53];
+    fetch: retry 6, [1, 3, 29, 56, 70], 17 => 3, 100 => 3;
+    list_offsets: retry 6, [3, 29, 35, 56], 17 => 3, 100 => 3;
+    offset_for_leader_epoch: retry 6, [3, 29], 17 => 3, 100 => 3;
+    find_coordinator: retry 15, [24, 30, 42, 53];
+    join_group: retry 16, [14, 23, 24, 25, 26, 27, 30, 35, 42, 79, 81, 82];
+    sync_group: retry 16, [22, 23, 24, 25, 27, 30, 82];
+    heartbeat: retry 16, [22, 24, 25, 27, 30, 82];
+    leave_group: retry 16, [24, 25, 30, 82];
+    // 28 is INVALID_COMMIT_OFFSET_SIZE.
+    offset_commit: retry 16, [3, 12, 14, 22, 24, 25, 27, 29, 30, 82], 17 => 3, 42 => 28;
+    offset_fetch: retry 16, [14, 24, 29, 30];
+    offset_delete: retry 16, [3, 14, 24, 29, 30, 68, 69, 86], 17 => 3;
+    describe_groups: retry 16, [14, 24, 30];
+    list_groups: retry 14, [15];
+    delete_groups: retry 16, [14, 24, 30, 68, 69];
+    create_topics: retry 41, [7, 17, 29, 31, 35, 36, 37, 38, 39, 40, 42, 56, 89];
+    delete_topics: retry 41, [3, 7, 17, 29, 42, 56, 89, 100];
+    create_partitions: retry 41, [3, 7, 17, 29, 37, 38, 39, 42, 56, 60, 89], 100 => 3;
+    delete_records: retry 6, [1, 3, 7, 17, 29, 42, 56], 100 => 3;
+    describe_configs: retry 7, [3, 17, 29, 31, 42];
+    alter_configs: retry 41, [3, 7, 17, 29, 31, 35, 40, 42, 56], 100 => 3;
+    incremental_alter_configs: retry 41, [3, 7, 17, 29, 31, 35, 40, 42, 56], 100 => 3;
+    alter_partition_reassignments: retry 41, [3, 7, 17, 31, 38, 39, 42, 56, 60], 100 => 3;
+    list_partition_reassignments: retry 41, [31];
+    describe_log_dirs: retry 7, [31, 56];
+    create_acls: retry 41, [7, 31, 35, 42, 56, 91];
+    describe_acls: retry 7, [31, 42];
+    delete_acls: retry 41, [7, 31, 35, 42, 56, 91];
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failure::code;
+
+    /// The codes after which Java's client 4.1 retries by itself, in the APIs of producers and consumers. They are
+    /// taken from its response handlers, without those that it retries but other clients do not.
+    const RETRIED: [(&str, &[i16]); 13] = [
+        ("Metadata", &[3, 5, 100]),
+        ("Produce", &[2, 3, 6, 7, 19, 56]),
+        ("InitProducerId", &[14, 15, 16]),
+        ("Fetch", &[3, 6, 9, 56, 74, 75, 78]),
+        ("ListOffsets", &[3, 5, 6, 9, 56, 74, 75, 78]),
+        ("OffsetForLeaderEpoch", &[3, 5, 6, 9, 56, 74, 75, 78]),
+        ("FindCoordinator", &[15]),
+        ("JoinGroup", &[14, 15, 16]),
+        ("SyncGroup", &[15, 16]),
+        ("Heartbeat", &[15, 16]),
+        ("LeaveGroup", &[15, 16]),
+        ("OffsetCommit", &[3, 14, 15, 16]),
+        ("OffsetFetch", &[14, 15, 16]),
+    ];
+
+    fn row(name: &str) -> &'static ErrorCodes {
+        &ALL.iter().find(|(api, _)| *api == name).unwrap().1
+    }
+
+    #[test]
+    fn clients_retry_every_retriable_error() {
+        for (api, retried) in RETRIED {
+            for error in ErrorCode::ALL.iter().filter(|error| error.retriable()) {
+                let sent = row(api).sent(code(*error));
+                assert!(retried.contains(&sent), "{api} answers {error:?} with {sent}");
+            }
+        }
+    }
+
+    #[test]
+    fn no_number_makes_a_fetch_throw_an_illegal_state() {
+        // 29 and 70 have exceptions and handlers of their own.
+        let handled = [-1, 0, 1, 3, 6, 9, 29, 56, 70, 74, 75, 78, 100, 103];
+        assert!((i16::MIN..=i16::MAX).all(|number| handled.contains(&row("Fetch").sent(number))));
+    }
+
+    #[test]
+    fn an_error_never_becomes_a_success_or_a_code_of_tidelog() {
+        for (api, codes) in ALL {
+            assert_eq!((codes.sent(0), codes.sent(codes.retry)), (0, codes.retry), "{api}");
+            for error in ErrorCode::ALL {
+                let sent = codes.sent(code(*error));
+                assert!(sent != 0 && sent < 1000, "{api} answers {error:?} with {sent}");
+                assert!(!error.retriable() || sent != UNKNOWN_SERVER_ERROR, "{api} gives up after {error:?}");
+            }
+        }
+    }
+}

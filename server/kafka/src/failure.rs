@@ -1,0 +1,95 @@
+//! Errors as Kafka clients know them.
+
+use tidelog_broker::access::permit::Denied;
+use tidelog_broker::consumer_groups::classic::Refusal;
+use tidelog_broker::reply_error::CallError;
+use tidelog_proto::api::v1;
+use tidelog_proto::error_code::ErrorCode;
+
+const NOT_COORDINATOR: i16 = 16;
+pub(crate) const INVALID_REQUIRED_ACKS: i16 = 21;
+pub(crate) const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
+pub(crate) const ILLEGAL_SASL_STATE: i16 = 34;
+pub(crate) const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
+pub(crate) const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
+pub(crate) const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
+
+/// One of Kafka's error codes, with a message for the responses that have room for one. The default is no error.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Failure {
+    pub(crate) code: i16,
+    pub(crate) message: Option<String>,
+}
+
+impl Failure {
+    pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        v1::Error::new(code, message).into()
+    }
+
+    pub(crate) fn of<T>(result: Result<T, impl Into<Self>>) -> Self {
+        result.err().map(Into::into).unwrap_or_default()
+    }
+}
+
+/// Returns Kafka's number of an error. Codes below 1000 are the same in both protocols.
+pub(crate) fn code(code: ErrorCode) -> i16 {
+    let known = match code {
+        ErrorCode::DiskFull | ErrorCode::CorruptLog => ErrorCode::StorageError,
+        ErrorCode::Overloaded | ErrorCode::QueueStateFull => ErrorCode::RequestTimedOut,
+        // After SESSION_ENDED, the next request closes the connection, and the client authenticates again.
+        // STORAGE_ERROR is also the error of a replica that shuts down or moves, which must not reach an application.
+        ErrorCode::FetchFromLeader | ErrorCode::SessionEnded | ErrorCode::StorageError => ErrorCode::NotLeader,
+        other => other,
+    };
+    i16::try_from(v1::Error::new(known, "").code).unwrap_or(-1)
+}
+
+impl From<v1::Error> for Failure {
+    fn from(error: v1::Error) -> Self {
+        Self { code: error.known_code().map_or(-1, code), message: Some(error.message) }
+    }
+}
+
+impl From<Box<v1::Error>> for Failure {
+    fn from(error: Box<v1::Error>) -> Self {
+        (*error).into()
+    }
+}
+
+impl From<Option<v1::Error>> for Failure {
+    fn from(error: Option<v1::Error>) -> Self {
+        error.map(Self::from).unwrap_or_default()
+    }
+}
+
+impl From<Denied> for Failure {
+    fn from(denied: Denied) -> Self {
+        v1::Error::from(denied).into()
+    }
+}
+
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Refused(error) | CallError::TooLarge(error) => error.into(),
+            CallError::Replaced | CallError::Transport(_) => Self { code: -1, message: Some(error.to_string()) },
+        }
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        let code = match refusal {
+            Refusal::NotCoordinator => NOT_COORDINATOR,
+            Refusal::IllegalGeneration => 22,
+            Refusal::InconsistentProtocol => 23,
+            Refusal::UnknownMember => 25,
+            Refusal::Rebalancing => 27,
+            Refusal::MemberIdRequired => 79,
+            Refusal::Full => 81,
+            Refusal::Fenced => 82,
+            Refusal::TooLarge => -1,
+        };
+        Self { code, message: None }
+    }
+}

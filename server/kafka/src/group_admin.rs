@@ -1,0 +1,146 @@
+//! `DescribeGroups`, `ListGroups` and `DeleteGroups`. Groups of gRPC appear as groups of Kafka consumers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_broker::access::permission::{DeleteGroup, DescribeGroup};
+use tidelog_broker::consumer_groups::Groups;
+use tidelog_broker::consumer_groups::classic::Phase;
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::group::{GroupId, MemberId};
+use tidelog_proto::ids::TopicName;
+use tidelog_raft::coordinator::{ClassicMember, ConsumerGroup, Generation, GroupChange, Member};
+
+use super::call::{Call, signed};
+use super::codec::consumer_protocol::{Assignment, Subscription, TopicPartition};
+use super::codec::describe_groups::{self, DescribedGroup, DescribedGroupMember};
+use super::codec::{delete_groups, embedded, list_groups};
+use super::failure::Failure;
+use super::groups::coordinator;
+use super::offsets::failure;
+
+/// Returns the members of a classic group as they are now, and the name of its state.
+fn classic(groups: &Groups, group_id: &GroupId) -> Option<(Generation, &'static str)> {
+    let found = groups.with_classic(false, |classic| Ok(classic.get(group_id).map(|it| (it.current(), it.phase()))));
+    let (generation, phase) = found.ok()??;
+    let state = match phase {
+        Phase::Empty => "Empty",
+        Phase::Preparing => "PreparingRebalance",
+        Phase::Completing => "CompletingRebalance",
+        Phase::Stable => "Stable",
+    };
+    Some((generation?, state))
+}
+
+/// Returns the name of the state of a group without classic members.
+fn state(group: &ConsumerGroup) -> &'static str {
+    if group.members().len() == 0 { "Empty" } else { "Stable" }
+}
+
+pub(crate) async fn describe(call: &Call, request: describe_groups::Request) -> describe_groups::Response {
+    let (mut described, mut seen) = (Vec::new(), BTreeSet::new());
+    for group_id in request.groups.into_iter().filter(|group_id| seen.insert(group_id.clone())) {
+        let group = match coordinator::<DescribeGroup>(call, &group_id).await {
+            Ok((groups, group_id)) => describe_one(call, &groups, &group_id),
+            Err(failure) => DescribedGroup { error_code: failure.code, ..Default::default() },
+        };
+        described.push(DescribedGroup { group_id, ..group });
+    }
+    describe_groups::Response { groups: described, throttle_time_ms: 0 }
+}
+
+fn describe_one(call: &Call, groups: &Groups, group_id: &GroupId) -> DescribedGroup {
+    let (state, protocol_type, protocol_data, members) = match (classic(groups, group_id), groups.stored(group_id)) {
+        (Some((generation, "Stable")), _) => {
+            ("Stable", generation.protocol_type, generation.protocol, generation.members)
+        }
+        (Some((mut generation, state)), _) => {
+            // As in Kafka, subscriptions and assignments are shown only while they are valid.
+            for member in generation.members.values_mut() {
+                (member.subscription, member.assignment) = Default::default();
+            }
+            (state, generation.protocol_type, String::new(), generation.members)
+        }
+        (None, Some(group)) => {
+            let members = group.members().map(|(id, member)| (id.clone(), as_classic(call, &group, id, member)));
+            let protocol = if group.members().len() == 0 { "" } else { "tidelog" };
+            (state(&group), "consumer".to_owned(), protocol.to_owned(), members.collect())
+        }
+        (None, None) => ("Dead", String::new(), String::new(), BTreeMap::new()),
+    };
+    let member = |(member_id, member): (MemberId, ClassicMember)| DescribedGroupMember {
+        member_id: member_id.to_string(),
+        group_instance_id: member.instance_id.map(|instance_id| instance_id.to_string()),
+        client_id: member.client_id,
+        client_host: member.host,
+        member_metadata: member.subscription,
+        member_assignment: member.assignment,
+    };
+    let (group_state, members) = (state.to_owned(), members.into_iter().map(member).collect());
+    DescribedGroup { group_state, protocol_type, protocol_data, members, ..Default::default() }
+}
+
+/// Encodes the subscription and the partitions of a member of gRPC as a Kafka consumer would.
+fn as_classic(call: &Call, group: &ConsumerGroup, member_id: &MemberId, member: &Member) -> ClassicMember {
+    let state = call.node.metadata.state().borrow().clone();
+    let is_seen = |name: &&TopicName| call.access.sees_topic(name.as_str());
+    let mut owned = BTreeMap::<String, Vec<i32>>::new();
+    for partition in group.owned_by(member_id) {
+        if let Some(name) = state.topic(partition.topic_id).map(|topic| &topic.name).filter(is_seen) {
+            owned.entry(name.to_string()).or_default().push(signed(partition.partition.get()));
+        }
+    }
+    let assigned_partitions =
+        owned.into_iter().map(|(topic, partitions)| TopicPartition { topic, partitions }).collect();
+    let topics = member.topics.iter().filter(is_seen).map(TopicName::to_string).collect();
+    ClassicMember {
+        instance_id: member.instance_id.clone(),
+        client_id: member.client_id.clone(),
+        subscription: embedded(&Subscription { topics, user_data: None }),
+        assignment: embedded(&Assignment { assigned_partitions, user_data: None }),
+        ..ClassicMember::default()
+    }
+}
+
+pub(crate) async fn list(call: &Call, request: list_groups::Request) -> list_groups::Response {
+    let mut listed = Vec::new();
+    for groups in call.node.all_groups() {
+        if !groups.is_active().await {
+            continue;
+        }
+        let joining = groups.with_classic(false, |classic| Ok(classic.ids().cloned().collect::<Vec<_>>()));
+        let ids: BTreeSet<GroupId> = groups.stored_ids().into_iter().chain(joining.unwrap_or_default()).collect();
+        listed.extend(ids.iter().filter(|group_id| call.access.sees_group(group_id.as_str())).filter_map(|group_id| {
+            let (protocol_type, state) = match classic(&groups, group_id) {
+                Some((generation, state)) => (generation.protocol_type, state),
+                None => ("consumer".to_owned(), state(&*groups.stored(group_id)?)),
+            };
+            Some(list_groups::ListedGroup {
+                group_id: group_id.to_string(),
+                protocol_type,
+                group_state: state.to_owned(),
+            })
+        }));
+    }
+    let wanted: BTreeSet<String> = request.states_filter.iter().map(|state| state.to_lowercase()).collect();
+    listed.retain(|group| wanted.is_empty() || wanted.contains(&group.group_state.to_lowercase()));
+    list_groups::Response { groups: listed, ..Default::default() }
+}
+
+pub(crate) async fn delete(call: &Call, request: delete_groups::Request) -> delete_groups::Response {
+    let mut results = Vec::new();
+    for group_id in request.groups_names {
+        let deleted = async {
+            let (groups, group_id) = coordinator::<DeleteGroup>(call, &group_id).await?;
+            if classic(&groups, &group_id).is_some() {
+                return Err(Failure::new(ErrorCode::NonEmptyGroup, ""));
+            }
+            groups
+                .change(&group_id, GroupChange::Delete { inactive_since_ms: None })
+                .await
+                .map_err(|error| failure(&error))
+        };
+        let error_code = Failure::of(deleted.await).code;
+        results.push(delete_groups::DeletableGroupResult { group_id, error_code });
+    }
+    delete_groups::Response { results, throttle_time_ms: 0 }
+}

@@ -1,0 +1,205 @@
+//! `FindCoordinator`, `JoinGroup`, `SyncGroup`, `Heartbeat` and `LeaveGroup`.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::{DescribeGroup, Permission, ReadGroup};
+use tidelog_broker::consumer_groups::Groups;
+use tidelog_broker::consumer_groups::classic::{Claim, Join, Joined, Refusal};
+use tidelog_broker::consumer_groups::offsets::group_id;
+use tidelog_broker::metadata_calls;
+use tidelog_proto::api::v1;
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId, InstanceId, MemberId};
+use tidelog_proto::security::crypto::random;
+use tidelog_raft::coordinator::ClassicMember;
+use tokio::sync::oneshot::Receiver;
+use tokio::time::Instant;
+
+use super::call::{Call, signed, topic_ref};
+use super::codec::{find_coordinator, heartbeat, join_group, leave_group, sync_group};
+use super::failure::{Failure, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, code};
+use super::metadata::brokers;
+
+/// Kafka's lower bound is 6 s, but tests of applications want shorter sessions.
+const SESSION_TIMEOUTS_MS: RangeInclusive<u32> = 1000..=30 * 60 * 1000;
+
+/// The characters of a client ID that become part of a member ID.
+const PREFIX_CHARACTERS: usize = 50;
+
+/// Authorizes an operation on a group, and returns its coordinator once a quorum has confirmed that this broker is it.
+pub(crate) async fn coordinator<P>(call: &Call, name: &str) -> Result<(Arc<Groups>, GroupId), Failure>
+where
+    P: Permission<Target = GroupId>,
+{
+    let permit = call.access.permit::<P>(group_id(name)?)?;
+    let groups = call.node.groups_of(&permit)?;
+    if groups.is_active().await { Ok((groups, permit.target().clone())) } else { Err(Refusal::NotCoordinator.into()) }
+}
+
+pub(crate) fn claim(member_id: &str, instance_id: Option<&str>, generation: i32) -> Claim {
+    let instance_id = instance_id.and_then(|instance_id| InstanceId::new(instance_id).ok());
+    Claim { member_id: MemberId::new(member_id).ok(), instance_id, generation }
+}
+
+pub(crate) async fn find_coordinator(call: &Call, request: find_coordinator::Request) -> find_coordinator::Response {
+    // This request creates the topic if it is missing.
+    let asked = v1::MetadataRequest { topics: vec![topic_ref(COORDINATOR_TOPIC)], ..Default::default() };
+    let found = if request.key_type == 0 {
+        metadata_calls::metadata(&call.node, &Access::own(&call.node.plane.gate), asked).await.ok()
+    } else {
+        None
+    };
+    let partitions = found.and_then(|mut found| found.topics.pop()).map(|topic| topic.partitions).unwrap_or_default();
+    let online = brokers(&call.node);
+    let find = |key: &str| {
+        if request.key_type != 0 {
+            // Clients give up at once after these errors. For the first, Java's client would not show the message.
+            let code =
+                if call.version < 3 { TRANSACTIONAL_ID_AUTHORIZATION_FAILED } else { code(ErrorCode::InvalidRequest) };
+            let message = "Tidelog does not support transactions yet: remove transactional.id";
+            return Err(Failure { code, message: Some(message.to_owned()) });
+        }
+        let permit = call.access.permit::<DescribeGroup>(group_id(key)?)?;
+        let count = u32::try_from(partitions.len()).ok().filter(|count| *count > 0);
+        let leader = count.and_then(|count| partitions[permit.target().coordinator(count).get() as usize].leader_id);
+        let broker = leader.and_then(|leader| online.iter().find(|broker| broker.node_id == signed::<i32>(leader)));
+        broker.ok_or_else(|| {
+            Failure::new(ErrorCode::CoordinatorNotAvailable, "the group's coordinator has no leader now")
+        })
+    };
+    let described = |key: String| {
+        let found = find(&key);
+        let (node_id, host, port) =
+            found.as_ref().map_or((-1, String::new(), -1), |it| (it.node_id, it.host.clone(), it.port));
+        let Failure { code: error_code, message: error_message } = Failure::of(found);
+        find_coordinator::Coordinator { key, node_id, host, port, error_code, error_message }
+    };
+    if call.version >= 4 {
+        let coordinators = request.coordinator_keys.into_iter().map(described).collect();
+        return find_coordinator::Response { coordinators, ..Default::default() };
+    }
+    let find_coordinator::Coordinator { node_id, host, port, error_code, error_message, .. } = described(request.key);
+    find_coordinator::Response { node_id, host, port, error_code, error_message, ..Default::default() }
+}
+
+pub(crate) async fn join(call: &Call, mut request: join_group::Request) -> join_group::Response {
+    let is_new = request.member_id.is_empty();
+    if is_new {
+        let prefix = request.group_instance_id.as_ref().unwrap_or(&call.client_id).chars().take(PREFIX_CHARACTERS);
+        request.member_id = format!("{}-{:032x}", prefix.collect::<String>(), u128::from_be_bytes(random()));
+    }
+    let member_id = request.member_id.clone();
+    match joined(call, request, is_new).await {
+        Ok(Joined { generation, protocol_type, protocol, leader, members }) => {
+            let member = |(member_id, member): (MemberId, ClassicMember)| join_group::JoinGroupResponseMember {
+                member_id: member_id.to_string(),
+                group_instance_id: member.instance_id.map(|instance_id| instance_id.to_string()),
+                metadata: member.subscription,
+            };
+            join_group::Response {
+                generation_id: signed(generation),
+                protocol_type: Some(protocol_type),
+                protocol_name: Some(protocol),
+                leader,
+                member_id,
+                members: members.into_iter().map(member).collect(),
+                ..Default::default()
+            }
+        }
+        Err(Failure { code: error_code, .. }) => {
+            let keeps_id = !is_new || error_code == Failure::from(Refusal::MemberIdRequired).code;
+            let member_id = if keeps_id { member_id } else { String::new() };
+            join_group::Response { error_code, member_id, ..Default::default() }
+        }
+    }
+}
+
+async fn joined(call: &Call, request: join_group::Request, is_new: bool) -> Result<Joined, Failure> {
+    let (groups, group_id) = coordinator::<ReadGroup>(call, &request.group_id).await?;
+    if !call.node.plane.has_second_version() {
+        return Err(Failure::new(ErrorCode::UnsupportedVersion, ""));
+    }
+    call.node.check_not_queue(&groups, &group_id)?;
+    if groups.stored(&group_id).is_some_and(|group| group.members().len() > 0) {
+        return Err(Refusal::InconsistentProtocol.into());
+    }
+    let session_timeout_ms =
+        u32::try_from(request.session_timeout_ms).ok().filter(|ms| SESSION_TIMEOUTS_MS.contains(ms));
+    let session_timeout_ms = session_timeout_ms.ok_or_else(|| Failure::new(ErrorCode::InvalidSessionTimeout, ""))?;
+    let instance_id = request.group_instance_id.map(InstanceId::new).transpose();
+    let member = ClassicMember {
+        instance_id: instance_id.map_err(|_| Failure::new(ErrorCode::InvalidRequest, ""))?,
+        client_id: call.client_id.clone(),
+        host: format!("/{}", call.address),
+        session_timeout_ms,
+        rebalance_timeout_ms: u32::try_from(request.rebalance_timeout_ms).unwrap_or(session_timeout_ms),
+        ..ClassicMember::default()
+    };
+    let join = Join {
+        member_id: MemberId::new(request.member_id).map_err(|_| Refusal::UnknownMember)?,
+        is_new,
+        can_repeat: call.version >= 4,
+        member,
+        protocol_type: request.protocol_type,
+        protocols: request.protocols.into_iter().map(|protocol| (protocol.name, protocol.metadata)).collect(),
+    };
+    answered(groups.with_classic(true, |classic| classic.joinable(&group_id, &join)?.join(join, Instant::now()))).await
+}
+
+/// Waits for the answer of a group. A coordinator that loses its leadership drops all waiting requests.
+async fn answered<T>(waiting: Result<Receiver<Result<T, Refusal>>, Refusal>) -> Result<T, Failure> {
+    Ok(waiting?.await.unwrap_or(Err(Refusal::NotCoordinator))?)
+}
+
+pub(crate) async fn sync(call: &Call, request: sync_group::Request) -> sync_group::Response {
+    let synced = async {
+        let (groups, group_id) = coordinator::<ReadGroup>(call, &request.group_id).await?;
+        let claim = claim(&request.member_id, request.group_instance_id.as_deref(), request.generation_id);
+        let protocol = (request.protocol_type.as_deref(), request.protocol_name.as_deref());
+        let assignments = request.assignments.into_iter().map(|it| (it.member_id, it.assignment)).collect();
+        let now = Instant::now();
+        answered(
+            groups.with_classic(true, |classic| classic.existing(&group_id)?.sync(&claim, protocol, assignments, now)),
+        )
+        .await
+    };
+    match synced.await {
+        Ok(synced) => {
+            *call.shared.last_assignment.lock() = Some(Instant::now());
+            let (protocol_type, protocol_name) = (Some(synced.protocol_type), Some(synced.protocol));
+            sync_group::Response { protocol_type, protocol_name, assignment: synced.assignment, ..Default::default() }
+        }
+        Err(failure) => sync_group::Response { error_code: failure.code, ..Default::default() },
+    }
+}
+
+pub(crate) async fn heartbeat(call: &Call, request: heartbeat::Request) -> heartbeat::Response {
+    let claim = claim(&request.member_id, request.group_instance_id.as_deref(), request.generation_id);
+    let heard = coordinator::<ReadGroup>(call, &request.group_id).await.and_then(|(groups, group_id)| {
+        Ok(groups.with_classic(false, |classic| classic.existing(&group_id)?.heartbeat(&claim, Instant::now()))?)
+    });
+    heartbeat::Response { error_code: Failure::of(heard).code, throttle_time_ms: 0 }
+}
+
+pub(crate) async fn leave(call: &Call, request: leave_group::Request) -> leave_group::Response {
+    let (groups, group_id) = match coordinator::<ReadGroup>(call, &request.group_id).await {
+        Ok(found) => found,
+        Err(failure) => return leave_group::Response { error_code: failure.code, ..Default::default() },
+    };
+    let leave = |member_id: &str, instance_id: Option<&str>| {
+        let claim = claim(member_id, instance_id, -1);
+        Failure::of(groups.with_classic(true, |classic| classic.existing(&group_id)?.leave(&claim, Instant::now())))
+            .code
+    };
+    let members = request.members.into_iter().map(|leave_group::MemberIdentity { member_id, group_instance_id }| {
+        let error_code = leave(&member_id, group_instance_id.as_deref());
+        leave_group::MemberResponse { member_id, group_instance_id, error_code }
+    });
+    let error_code = if call.version < 3 { leave(&request.member_id, None) } else { 0 };
+    let response = leave_group::Response { error_code, members: members.collect(), throttle_time_ms: 0 };
+    // A tool that deletes the group or sets its offsets right after this must find it empty.
+    groups.settled(&group_id).await;
+    response
+}

@@ -1,0 +1,127 @@
+//! Kafka's protocol, on the same port as gRPC.
+//!
+//! This crate only translates. Records pass through the sessions of `produce` and the reads of `fetch`, administration
+//! calls the handlers in `administration`, and groups are those of `consumer_groups`. So both protocols have the same permits,
+//! limits and metrics.
+//!
+//! - `codec`: the types of the wire format, and the generated messages
+//! - `listener`, `frames`, `connection`: requests and responses on a connection, in order
+//! - [`apis`]: the table of all APIs, with their versions and permissions
+//! - `call`, `items`, `quota`: the context of a request, its lists of items, and its quotas
+//! - `failure`, `error_codes`: Kafka's errors, and those that each API may return
+//! - `sasl`: logins
+//! - `metadata`, `produce`, `fetch`, `list_offsets`: records
+//! - `groups`, `offsets`, `group_admin`: consumer groups
+//! - `topics`, `configs`, `topic_configs`, `replicas`, `acls`: administration
+//!
+//! This crate is internal. Programs use `tidelog-server`, whose paths are stable.
+
+#![forbid(unsafe_code)]
+#![allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "an internal crate")]
+
+mod acls;
+pub mod administration;
+pub mod apis;
+pub mod call;
+pub mod codec;
+mod configs;
+mod connection;
+mod error_codes;
+mod failure;
+mod fetch;
+mod frames;
+mod group_admin;
+mod groups;
+mod items;
+mod list_offsets;
+mod listener;
+mod metadata;
+mod offsets;
+mod produce;
+mod quota;
+mod replicas;
+mod sasl;
+mod topic_configs;
+mod topics;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidelog_broker::connections::Attempts;
+use tidelog_broker::data_plane::ended;
+use tidelog_broker::replicas::Node;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use self::administration::Administration;
+use self::listener::KafkaListener;
+
+/// The time in which a member that has received its assignment fetches the offsets of its group.
+pub const FETCHES_OFFSETS_WITHIN: Duration = Duration::from_secs(1);
+
+/// What all connections share.
+#[derive(Debug)]
+struct Shared {
+    admin: &'static Administration,
+    /// The clients that this broker has disconnected.
+    disconnected: Attempts,
+    large_requests: Arc<Semaphore>,
+    /// When a member of a group last received its assignment.
+    last_assignment: Mutex<Option<Instant>>,
+}
+
+/// Serves the connections of Kafka clients, until the broker ends its streams or this is dropped.
+#[derive(Debug)]
+pub struct KafkaServer {
+    task: JoinSet<()>,
+    shared: Arc<Shared>,
+}
+
+impl KafkaServer {
+    pub fn start(node: &Arc<Node>, admin: &'static Administration) -> Self {
+        let (sender, mut accepted) = mpsc::unbounded_channel();
+        let server = node.config.kafka.then_some(sender);
+        node.plane.listeners.register(Arc::new(KafkaListener { server, refused: Attempts::default() }));
+        let large_requests = Arc::new(Semaphore::new(frames::LARGE_REQUESTS_BYTES));
+        let shared = Arc::new(Shared {
+            admin,
+            disconnected: Attempts::default(),
+            large_requests,
+            last_assignment: Mutex::default(),
+        });
+        let (node, for_connections) = (Arc::clone(node), Arc::clone(&shared));
+        let task = JoinSet::from_iter([async move {
+            let (mut connections, mut ending) = (JoinSet::new(), node.plane.ending());
+            loop {
+                tokio::select! {
+                    Some((stream, caller)) = accepted.recv() => {
+                        connections.spawn(connection::serve(Arc::clone(&node), stream, caller, Arc::clone(&for_connections)));
+                    }
+                    Some(_) = connections.join_next() => {}
+                    () = ended(&mut ending) => break,
+                }
+            }
+            drop(accepted);
+            let drained = async { while connections.join_next().await.is_some() {} };
+            drop(timeout(node.config.shutdown_timeout, drained).await);
+            connections.shutdown().await;
+        }]);
+        Self { task, shared }
+    }
+
+    /// Waits until the members that have just received an assignment have fetched their offsets, or learned that their
+    /// coordinator has moved. If the port is closed before, franz-go reports an error to its application.
+    pub async fn wait_for_new_members(&self) {
+        let last_assignment = *self.shared.last_assignment.lock();
+        if let Some(assigned) = last_assignment {
+            sleep_until(assigned + FETCHES_OFFSETS_WITHIN).await;
+        }
+    }
+
+    /// Waits until the accepted requests are answered, after the broker has ended its streams.
+    pub async fn stopped(mut self) {
+        self.task.join_next().await;
+    }
+}

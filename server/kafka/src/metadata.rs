@@ -1,0 +1,115 @@
+//! `Metadata` and `DescribeCluster`.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use tidelog_broker::cluster::describe;
+use tidelog_broker::metadata_calls;
+use tidelog_broker::replicas::Node;
+use tidelog_proto::api::v1;
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::group::COORDINATOR_TOPIC;
+use tidelog_proto::ids::BrokerId;
+
+use super::call::{Call, each, selector, signed, topic_ref};
+use super::codec::{describe_cluster, metadata};
+use super::failure::{Failure, code};
+
+pub(crate) async fn metadata(call: &Call, request: metadata::Request) -> metadata::Response {
+    // In version 0, an empty list stands for all topics.
+    let named = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());
+    let all_topics = named.is_none();
+    let named: BTreeSet<_> = named.into_iter().flatten().map(|topic| (topic.name, topic.topic_id)).collect();
+    let reference = |(name, id): &(Option<String>, [u8; 16])| match name {
+        Some(name) if *id == [0; 16] || !name.is_empty() => topic_ref(name),
+        _ => v1::TopicRef { by: Some(v1::topic_ref::By::Id(Bytes::copy_from_slice(id))) },
+    };
+    let (topics, allow_auto_topic_creation) =
+        (named.iter().map(reference).collect(), request.allow_auto_topic_creation);
+    let asked = v1::MetadataRequest { topics, all_topics, allow_auto_topic_creation };
+    let found = metadata_calls::metadata(&call.node, &call.access, asked).await.map(|response| response.topics);
+    let mut named = named.into_iter();
+    let topics = each(named.len(), found).into_iter().filter_map(|found| {
+        let asked = named.next();
+        match (found.and_then(|topic| topic.error.clone().map_or(Ok(topic), |error| Err(error.into()))), asked) {
+            // Version 0 cannot mark a topic as internal.
+            (Ok(found), None) if found.name == COORDINATOR_TOPIC || found.internal && call.version == 0 => None,
+            (Ok(found), _) => Some(topic(&call.node, found)),
+            (Err(failure), asked) => {
+                let (name, topic_id) = asked?;
+                let invalid = name.as_deref().filter(|_| topic_id == [0; 16]).and_then(|name| selector(name).err());
+                let error_code = invalid.unwrap_or(failure).code;
+                Some(metadata::MetadataResponseTopic { error_code, name, topic_id, ..Default::default() })
+            }
+        }
+    });
+    metadata::Response {
+        topics: topics.collect(),
+        brokers: brokers(&call.node),
+        cluster_id: Some(describe::cluster_id(&call.node.metadata.state().borrow())),
+        controller_id: controller(&call.node),
+        ..Default::default()
+    }
+}
+
+pub(crate) async fn describe_cluster(call: &Call, request: describe_cluster::Request) -> describe_cluster::Response {
+    if request.endpoint_type != 1 {
+        let Failure { code, message } = Failure::new(ErrorCode::InvalidRequest, "there are no separate controllers");
+        return describe_cluster::Response { error_code: code, error_message: message, ..Default::default() };
+    }
+    let broker = |metadata::MetadataResponseBroker { node_id, host, port, rack }| {
+        describe_cluster::DescribeClusterBroker { broker_id: node_id, host, port, rack }
+    };
+    describe_cluster::Response {
+        brokers: brokers(&call.node).into_iter().map(broker).collect(),
+        cluster_id: describe::cluster_id(&call.node.metadata.state().borrow()),
+        controller_id: controller(&call.node),
+        ..Default::default()
+    }
+}
+
+/// Lists the brokers that are online, as Kafka does.
+pub(crate) fn brokers(node: &Node) -> Vec<metadata::MetadataResponseBroker> {
+    let all = describe::brokers(&node.metadata.state().borrow());
+    let online = all.into_iter().filter(|broker| is_up(node, broker.broker_id)).filter_map(|broker| {
+        let (host, port) = broker.address.rsplit_once(':')?;
+        let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?);
+        Some(metadata::MetadataResponseBroker { node_id: signed(broker.broker_id), host, port, rack: broker.rack })
+    });
+    online.collect()
+}
+
+fn is_up(node: &Node, broker_id: u32) -> bool {
+    node.is_up(BrokerId::new(broker_id))
+}
+
+/// Returns the broker to which clients send administrative requests. Any broker serves them.
+fn controller(node: &Node) -> i32 {
+    signed(describe::controller(node).filter(|id| is_up(node, *id)).unwrap_or(node.config.node_id.get()))
+}
+
+fn topic(node: &Node, topic: v1::TopicMetadata) -> metadata::MetadataResponseTopic {
+    let partition = |partition: v1::PartitionMetadata| {
+        let leader = partition.leader_id.filter(|leader| is_up(node, *leader));
+        let replicas = |online: &[bool]| -> Vec<i32> {
+            let ids = partition.replica_ids.iter().copied();
+            ids.filter(|id| online.contains(&is_up(node, *id))).map(signed).collect()
+        };
+        metadata::MetadataResponsePartition {
+            error_code: leader.map_or(code(ErrorCode::LeaderNotAvailable), |_| 0),
+            partition_index: signed(partition.partition),
+            leader_id: leader.map_or(-1, signed),
+            leader_epoch: leader.map_or(-1, |_| signed(partition.leader_epoch)),
+            replica_nodes: replicas(&[true, false]),
+            isr_nodes: replicas(&[true]),
+            offline_replicas: replicas(&[false]),
+        }
+    };
+    metadata::MetadataResponseTopic {
+        topic_id: topic.topic_id[..].try_into().unwrap_or_default(),
+        name: Some(topic.name),
+        is_internal: topic.internal,
+        partitions: topic.partitions.into_iter().map(partition).collect(),
+        ..Default::default()
+    }
+}

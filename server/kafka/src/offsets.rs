@@ -1,0 +1,221 @@
+//! `OffsetCommit`, `OffsetFetch` and `OffsetDelete`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_broker::access::permission::{
+    DeleteGroup, DescribeGroup, DescribeTopic, NamedTopic, Permission, ReadGroup, ReadTopic, SeekGroup,
+};
+use tidelog_broker::clock::now_ms;
+use tidelog_broker::cluster::describe;
+use tidelog_broker::consumer_groups::classic::Refusal;
+use tidelog_log::LogIdentity;
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::ids::{LeaderEpoch, Offset};
+use tidelog_raft::CoordinateError;
+use tidelog_raft::coordinator::{CommittedOffset, GroupChange, GroupError, GroupLimit, GroupOutcome};
+use tokio::time::Instant;
+
+use super::call::{Call, partition_id, selector, signed};
+use super::codec::consumer_protocol::Subscription;
+use super::codec::{offset_commit, offset_delete, offset_fetch, read_embedded};
+use super::failure::{Failure, GROUP_SUBSCRIBED_TO_TOPIC, code};
+use super::groups::{claim, coordinator};
+
+/// The committed offsets of a group by topic and partition, or why one cannot be returned.
+type Fetched = BTreeMap<String, BTreeMap<i32, Result<Option<CommittedOffset>, i16>>>;
+
+/// Authorizes an operation on a topic, and finds one of its partitions.
+fn partition<P: Permission<Target = NamedTopic>>(
+    call: &Call,
+    topic: &str,
+    number: i32,
+) -> Result<LogIdentity, Failure> {
+    let (state, partition) = (call.node.metadata.state().borrow().clone(), partition_id(number));
+    let (topic, _) = describe::topic::<P>(&state, &call.access, &selector(topic)?)?;
+    let found = (partition.get() < topic.partition_count()).then_some(LogIdentity { topic_id: topic.id, partition });
+    found.ok_or_else(|| Failure::new(ErrorCode::UnknownTopicOrPartition, ""))
+}
+
+pub(crate) fn failure(error: &CoordinateError) -> Failure {
+    Failure::new(error.code(), error.to_string())
+}
+
+pub(crate) async fn commit(call: &Call, mut request: offset_commit::Request) -> offset_commit::Response {
+    let (mut offsets, mut topics, time_ms) = (BTreeMap::new(), Vec::new(), now_ms());
+    for offset_commit::OffsetCommitRequestTopic { name, partitions } in std::mem::take(&mut request.topics) {
+        let partitions = partitions.into_iter().map(|asked| {
+            let valid = partition::<ReadTopic>(call, &name, asked.partition_index).and_then(|partition| {
+                let metadata = asked.committed_metadata.unwrap_or_default();
+                if metadata.len() > GroupLimit::OffsetMetadataBytes.max() {
+                    return Err(Failure::new(ErrorCode::OffsetMetadataTooLarge, ""));
+                }
+                let leader_epoch = u32::try_from(asked.committed_leader_epoch).ok().map(LeaderEpoch::new);
+                let committed =
+                    |offset| CommittedOffset { offset: Offset::new(offset), leader_epoch, metadata, time_ms };
+                Ok(offsets.insert(partition, u64::try_from(asked.committed_offset).ok().map(committed)))
+            });
+            let (partition_index, error_code) = (asked.partition_index, Failure::of(valid).code);
+            offset_commit::OffsetCommitResponsePartition { partition_index, error_code }
+        });
+        topics.push(offset_commit::OffsetCommitResponseTopic { partitions: partitions.collect(), name });
+    }
+    if let Err(failure) = store(call, &request, offsets).await {
+        topics.iter_mut().flat_map(|topic| &mut topic.partitions).for_each(|it| it.error_code = failure.code);
+    }
+    offset_commit::Response { topics, throttle_time_ms: 0 }
+}
+
+/// Commits offsets. `None` stands for a negative one, by which a client asks to start at its default position again.
+/// It removes the partition's offset, once the commit of the others has shown that the client may commit.
+async fn store(
+    call: &Call,
+    request: &offset_commit::Request,
+    offsets: BTreeMap<LogIdentity, Option<CommittedOffset>>,
+) -> Result<(), Failure> {
+    let removed =
+        Vec::from_iter(offsets.iter().filter(|(_, offset)| offset.is_none()).map(|(partition, _)| *partition));
+    let offsets = offsets.into_iter().filter_map(|(partition, offset)| Some((partition, offset?))).collect();
+    let claim = claim(&request.member_id, request.group_instance_id.as_deref(), request.generation_id_or_member_epoch);
+    let (groups, group_id, change) = if claim.generation < 0 && claim.member_id.is_none() {
+        let (groups, group_id) = coordinator::<SeekGroup>(call, &request.group_id).await?;
+        call.node.check_not_queue(&groups, &group_id)?;
+        groups.with_classic(false, |classic| classic.get(&group_id).map_or(Ok(()), |_| Err(Refusal::UnknownMember)))?;
+        (groups, group_id, GroupChange::Commit { by: None, offsets })
+    } else {
+        let (groups, group_id) = coordinator::<ReadGroup>(call, &request.group_id).await?;
+        let generation =
+            groups.with_classic(false, |classic| classic.existing(&group_id)?.commit(&claim, Instant::now()))?;
+        (groups, group_id, GroupChange::CommitInGeneration { generation, offsets })
+    };
+    groups.change(&group_id, change).await.map_err(|error| match error {
+        CoordinateError::Refused(GroupError::HasMembers { .. } | GroupError::UnknownGroup { .. }) => {
+            Refusal::UnknownMember.into()
+        }
+        CoordinateError::Refused(GroupError::OtherGeneration) => Refusal::Rebalancing.into(),
+        error => failure(&error),
+    })?;
+    if removed.is_empty() {
+        return Ok(());
+    }
+    match groups.change(&group_id, GroupChange::DeleteOffsets { partitions: removed }).await {
+        // A member of gRPC reads the partition.
+        Ok(GroupOutcome::Committed { refused }) if !refused.is_empty() => Err(Refusal::UnknownMember.into()),
+        Ok(_) | Err(CoordinateError::Refused(GroupError::UnknownGroup { .. })) => Ok(()),
+        Err(error) => Err(failure(&error)),
+    }
+}
+
+/// Builds the topics of a response. Version 8 has its own types with the same fields.
+macro_rules! listed {
+    ($fetched:expr, $topic:ident, $partition:ident) => {{
+        let partition = |(partition_index, found): (i32, Result<Option<CommittedOffset>, i16>)| {
+            let (error_code, committed) = (found.as_ref().err().copied().unwrap_or(0), found.ok().flatten());
+            offset_fetch::$partition {
+                partition_index,
+                committed_offset: committed.as_ref().map_or(-1, |it| signed(it.offset.get())),
+                committed_leader_epoch: committed
+                    .as_ref()
+                    .and_then(|it| it.leader_epoch)
+                    .map_or(-1, |it| signed(it.get())),
+                metadata: Some(committed.map(|it| it.metadata).unwrap_or_default()),
+                error_code,
+            }
+        };
+        let topics = $fetched.into_iter();
+        topics
+            .map(|(name, all)| offset_fetch::$topic { name, partitions: all.into_iter().map(partition).collect() })
+            .collect()
+    }};
+}
+
+pub(crate) async fn fetch(call: &Call, request: offset_fetch::Request) -> offset_fetch::Response {
+    let mut response = offset_fetch::Response::default();
+    if call.version < 8 {
+        let asked = request.topics.map(|topics| topics.into_iter().map(|it| (it.name, it.partition_indexes)).collect());
+        let (fetched, error_code) = committed(call, &request.group_id, asked).await;
+        response.topics = listed!(fetched, OffsetFetchResponseTopic, OffsetFetchResponsePartition);
+        response.error_code = error_code;
+    }
+    // A group is answered once, so that a small request cannot cause a huge response.
+    let groups: BTreeMap<_, _> = request.groups.into_iter().map(|group| (group.group_id, group.topics)).collect();
+    for (group_id, topics) in groups {
+        let asked = topics.map(|topics| topics.into_iter().map(|it| (it.name, it.partition_indexes)).collect());
+        let (fetched, error_code) = committed(call, &group_id, asked).await;
+        let topics = listed!(fetched, OffsetFetchResponseTopics, OffsetFetchResponsePartitions);
+        response.groups.push(offset_fetch::OffsetFetchResponseGroup { group_id, topics, error_code });
+    }
+    response
+}
+
+/// Returns the offsets of some partitions, or of all, and the group's error code. What is unknown has no offset.
+async fn committed(call: &Call, name: &str, asked: Option<Vec<(String, Vec<i32>)>>) -> (Fetched, i16) {
+    let found = coordinator::<DescribeGroup>(call, name).await;
+    let group = found.map(|(groups, group_id)| groups.stored(&group_id)).map_err(|failure| failure.code);
+    let (mut fetched, state) = (Fetched::new(), call.node.metadata.state().borrow().clone());
+    if let (None, Ok(Some(group))) = (&asked, &group) {
+        for (partition, offset) in group.offsets() {
+            if let Some(topic) = state.topic(partition.topic_id).filter(|it| call.access.sees_topic(it.name.as_str())) {
+                let offsets = fetched.entry(topic.name.to_string()).or_default();
+                offsets.insert(signed(partition.partition.get()), Ok(Some(offset.clone())));
+            }
+        }
+    }
+    // Version 1 has no error for the whole group.
+    for (topic, numbers) in asked.into_iter().flatten().filter(|_| group.is_ok() || call.version < 2) {
+        let offset = |number| {
+            let group = group.as_ref().map_err(|code| *code)?;
+            match partition::<DescribeTopic>(call, &topic, number) {
+                Err(failure) if failure.code == code(ErrorCode::TopicAuthorizationFailed) => Err(failure.code),
+                found => Ok(found.ok().and_then(|partition| group.as_ref()?.offset(partition).cloned())),
+            }
+        };
+        let offsets: Vec<_> = BTreeSet::from_iter(numbers).into_iter().map(|number| (number, offset(number))).collect();
+        fetched.entry(topic).or_default().extend(offsets);
+    }
+    (fetched, group.err().unwrap_or(0))
+}
+
+pub(crate) async fn delete(call: &Call, request: offset_delete::Request) -> offset_delete::Response {
+    match deleted(call, request).await {
+        Ok(topics) => offset_delete::Response { topics, ..Default::default() },
+        Err(failure) => offset_delete::Response { error_code: failure.code, ..Default::default() },
+    }
+}
+
+async fn deleted(
+    call: &Call,
+    request: offset_delete::Request,
+) -> Result<Vec<offset_delete::OffsetDeleteResponseTopic>, Failure> {
+    let (groups, group_id) = coordinator::<DeleteGroup>(call, &request.group_id).await?;
+    let (group, mut subscribed) = (groups.stored(&group_id), BTreeSet::new());
+    if let Some(generation) = group.as_ref().and_then(|group| group.generation()) {
+        for member in generation.members.values() {
+            let subscription = read_embedded::<Subscription>(&member.subscription);
+            let subscription = subscription.filter(|_| generation.protocol_type == "consumer");
+            subscribed.extend(subscription.ok_or_else(|| Failure::new(ErrorCode::NonEmptyGroup, ""))?.topics);
+        }
+    }
+    let in_use = || Failure { code: GROUP_SUBSCRIBED_TO_TOPIC, message: None };
+    let find = |topic: &str, number| {
+        partition::<ReadTopic>(call, topic, number)
+            .and_then(|it| if subscribed.contains(topic) { Err(in_use()) } else { Ok(it) })
+    };
+    let asked =
+        request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| find(&topic.name, it.partition_index)));
+    let asked: Vec<_> = asked.collect();
+    let change = GroupChange::DeleteOffsets { partitions: asked.iter().flatten().copied().collect() };
+    let refused = match groups.change(&group_id, change).await.map_err(|error| failure(&error))? {
+        GroupOutcome::Committed { refused } => BTreeSet::from_iter(refused),
+        GroupOutcome::Changed(_) | GroupOutcome::Unchanged => BTreeSet::new(),
+    };
+    let mut asked = asked.into_iter();
+    let topics = request.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.iter().zip(asked.by_ref()).map(|(partition, found)| {
+            let error_code =
+                Failure::of(found.and_then(|it| if refused.contains(&it) { Err(in_use()) } else { Ok(()) })).code;
+            offset_delete::OffsetDeleteResponsePartition { partition_index: partition.partition_index, error_code }
+        });
+        offset_delete::OffsetDeleteResponseTopic { partitions: partitions.collect(), name: topic.name }
+    });
+    Ok(topics.collect())
+}

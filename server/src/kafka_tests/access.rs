@@ -1,0 +1,180 @@
+//! Every API, without a login and without permissions.
+
+use std::os::unix::fs::PermissionsExt as _;
+
+use tempfile::TempDir;
+use tidelog_broker::access::tokens::new_api_token;
+use tidelog_broker::clock::now_ms;
+use tidelog_kafka::apis::APIS;
+use tidelog_kafka::codec::*;
+use tidelog_proto::security::scram::{ClientLogin, Mechanism};
+use tidelog_proto::security::{Name, Secret};
+use tidelog_raft::metadata::MetadataCommand;
+use tidelog_raft::metadata::security::{SecurityCommand, Token};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::admin::{acl, filter};
+use super::client::{Client, batch, create, encoded, errors, fetch, framed, produce, start};
+use super::groups::{commit, find, join};
+use crate::Broker;
+
+pub(super) const PASSWORD: &str = "a password for this test";
+
+/// Logs in by SCRAM, and returns the error code.
+pub(super) async fn log_in(client: &mut Client, user: &str, password: &str) -> i16 {
+    client.call(sasl_handshake::Request { mechanism: "SCRAM-SHA-512".to_owned() }).await;
+    let (login, first) = ClientLogin::start(Mechanism::Sha512, &Name::new(user).unwrap());
+    let challenge = client.call(sasl_authenticate::Request { auth_bytes: first.into() }).await.auth_bytes;
+    let (_, last) = login.answer(&Secret::new(password), str::from_utf8(&challenge).unwrap()).unwrap();
+    client.call(sasl_authenticate::Request { auth_bytes: last.into() }).await.error_code
+}
+
+struct Matrix<'a> {
+    broker: &'a Broker,
+    /// A user without rules.
+    ana: Client,
+    checked: Vec<&'static str>,
+}
+
+impl Matrix<'_> {
+    /// Checks that the request needs a login, and that a user without rules gets these errors and sees no name.
+    async fn check<R: Api<Response: std::fmt::Debug>>(&mut self, expected: &[i16], request: R) {
+        let mut anonymous = Client::of(self.broker).await;
+        anonymous.send(&request).await;
+        assert_eq!(anonymous.frame().await, None, "{}", R::NAME);
+        let response = self.ana.call(request).await;
+        assert_eq!(errors(&response), expected, "{}: {response:?}", R::NAME);
+        assert!(!expected.is_empty() || ["\"t\"", "\"g\""].iter().all(|name| !format!("{response:?}").contains(name)));
+        self.checked.push(R::NAME);
+    }
+
+    async fn topics(&mut self) {
+        let (name, resource_name) = (|| "t".to_owned(), || "t".to_owned());
+        let topics = Some(vec![metadata::MetadataRequestTopic { name: Some(name()), topic_id: [0; 16] }]);
+        self.check(&[29], metadata::Request { topics, ..Default::default() }).await;
+        self.check(&[], metadata::Request::default()).await;
+        self.check(&[], describe_cluster::Request::default()).await;
+        self.check(&[], init_producer_id::Request::default()).await;
+        self.check(&[29], produce("t", 0, batch("a", 1))).await;
+        self.check(&[29], fetch("t", 0, 0)).await;
+        let topics = vec![list_offsets::ListOffsetsTopic { name: name(), partitions: vec![Default::default()] }];
+        self.check(&[29], list_offsets::Request { topics, ..Default::default() }).await;
+        let topics =
+            vec![offset_for_leader_epoch::OffsetForLeaderTopic { topic: name(), partitions: vec![Default::default()] }];
+        self.check(&[29], offset_for_leader_epoch::Request { topics, ..Default::default() }).await;
+        self.check(&[29], create("new", 1)).await;
+        let topics = vec![delete_topics::DeleteTopicState { name: Some(name()), topic_id: [0; 16] }];
+        self.check(&[29], delete_topics::Request { topics, ..Default::default() }).await;
+        let topics = vec![create_partitions::CreatePartitionsTopic { name: name(), count: 2, assignments: None }];
+        self.check(&[29], create_partitions::Request { topics, ..Default::default() }).await;
+        let topics = vec![delete_records::DeleteRecordsTopic { name: name(), partitions: vec![Default::default()] }];
+        self.check(&[29], delete_records::Request { topics, timeout_ms: 0 }).await;
+        let resources = [(2, resource_name()), (4, "1".to_owned())].map(|(resource_type, resource_name)| {
+            describe_configs::DescribeConfigsResource { resource_type, resource_name, configuration_keys: None }
+        });
+        self.check(&[29, 31], describe_configs::Request { resources: resources.into(), ..Default::default() }).await;
+        let resource =
+            alter_configs::AlterConfigsResource { resource_type: 2, resource_name: name(), configs: Vec::new() };
+        self.check(&[29], alter_configs::Request { resources: vec![resource], validate_only: false }).await;
+        let resource = incremental_alter_configs::AlterConfigsResource {
+            resource_type: 2,
+            resource_name: name(),
+            configs: Vec::new(),
+        };
+        self.check(&[29], incremental_alter_configs::Request { resources: vec![resource], validate_only: false }).await;
+    }
+
+    async fn cluster(&mut self) {
+        self.check(&[31], alter_partition_reassignments::Request::default()).await;
+        self.check(&[], list_partition_reassignments::Request::default()).await;
+        self.check(&[31], describe_log_dirs::Request::default()).await;
+        self.check(&[31], create_acls::Request { creations: vec![acl("t", 3)] }).await;
+        self.check(&[31], describe_acls::Request::default()).await;
+        self.check(&[31], delete_acls::Request { filters: vec![filter(None, 1)] }).await;
+    }
+
+    async fn groups(&mut self) {
+        let group_id = || "g".to_owned();
+        self.check(&[30], find_coordinator::Request { coordinator_keys: vec![group_id()], ..Default::default() }).await;
+        self.check(&[30], join("")).await;
+        self.check(&[30], sync_group::Request { group_id: group_id(), ..Default::default() }).await;
+        self.check(&[30], heartbeat::Request { group_id: group_id(), ..Default::default() }).await;
+        self.check(&[30], leave_group::Request { group_id: group_id(), ..Default::default() }).await;
+        self.check(&[30], commit("", -1, "")).await;
+        let groups = vec![offset_fetch::OffsetFetchRequestGroup { group_id: group_id(), topics: None }];
+        self.check(&[30], offset_fetch::Request { groups, ..Default::default() }).await;
+        self.check(&[30], offset_delete::Request { group_id: group_id(), topics: Vec::new() }).await;
+        self.check(&[30], describe_groups::Request { groups: vec![group_id()], ..Default::default() }).await;
+        self.check(&[], list_groups::Request::default()).await;
+        self.check(&[30], delete_groups::Request { groups_names: vec![group_id()] }).await;
+    }
+}
+
+pub(super) async fn secured() -> (Broker, TempDir) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, PASSWORD).unwrap();
+    assert_eq!(file.as_file().metadata().unwrap().permissions().mode() & 0o077, 0);
+    start(&[("admin_password_file", file.path().to_str().unwrap())]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_logs_in_after_a_handshake_of_either_version() {
+    let (broker, _dir) = secured().await;
+    let ((id, hash, valid), (.., unknown)) = (new_api_token(), new_api_token());
+    let (user, description) = (Name::new("admin").unwrap(), String::new());
+    let token = Token { user, hash, roles: [].into(), expires_ms: now_ms() + 3_600_000, description };
+    let create_token = MetadataCommand::Security(SecurityCommand::CreateToken { id, token, now_ms: now_ms() });
+    broker.node().metadata().propose(&create_token).await.unwrap();
+    let handshake = sasl_handshake::Request { mechanism: "OAUTHBEARER".to_owned() };
+    for (token, is_valid) in [(valid, true), (unknown, false)] {
+        let message = format!("n,,\x01auth=Bearer {}\x01\x01", token.expose());
+        let (mut new, mut old) = (Client::of(&broker).await, Client::of(&broker).await);
+        new.call(handshake.clone()).await;
+        let response = new.call(sasl_authenticate::Request { auth_bytes: message.clone().into() }).await;
+        assert_eq!((response.error_code, response.session_lifetime_ms > 0), (if is_valid { 0 } else { 58 }, is_valid));
+        // After version 0, a token and its answer have no header.
+        old.0.write_all(&[framed(&encoded(0, &handshake)), framed(message.as_bytes())].concat()).await.unwrap();
+        assert_eq!(old.receive_in::<sasl_handshake::Request>(0).await.unwrap().error_code, 0);
+        assert_eq!(old.0.read_u32().await.ok(), is_valid.then_some(0));
+        for (name, client) in [("new", &mut new), ("old", &mut old)] {
+            if is_valid {
+                assert_eq!(errors(&client.call(create(name, 1)).await), [0; 0]);
+            } else {
+                assert_eq!(client.frame().await, None);
+            }
+        }
+    }
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_api_needs_a_login_and_its_permission() {
+    let (broker, _dir) = secured().await;
+    let (name, security) = (Name::new("ana").unwrap(), broker.node().metadata().security());
+    let verifiers = security.borrow().users.values().next().unwrap().verifiers.clone();
+    let change = async |command| broker.node().metadata().propose(&MetadataCommand::Security(command)).await.unwrap();
+    change(SecurityCommand::CreateUser { name: name.clone(), roles: [].into(), verifiers }).await;
+
+    let (mut admin, mut ana, mut wrong) =
+        (Client::of(&broker).await, Client::of(&broker).await, Client::of(&broker).await);
+    assert_eq!(admin.call(sasl_handshake::Request { mechanism: "PLAIN".to_owned() }).await.error_code, 33);
+    assert_eq!((log_in(&mut wrong, "admin", "not the right password").await, wrong.frame().await), (58, None));
+    assert_eq!([log_in(&mut admin, "admin", PASSWORD).await, log_in(&mut ana, "ana", PASSWORD).await], [0, 0]);
+    admin.call(create("t", 1)).await;
+    find(&mut admin).await;
+    assert_eq!(errors(&admin.call(commit("", -1, "")).await), [0; 0]);
+
+    let mut matrix = Matrix { broker: &broker, ana, checked: vec!["ApiVersions", "SaslHandshake", "SaslAuthenticate"] };
+    matrix.topics().await;
+    matrix.cluster().await;
+    matrix.groups().await;
+    APIS.iter().for_each(|api| assert!(matrix.checked.contains(&api.name), "{api:?}"));
+    // A login replaces the one before it, also for the batches of a connection.
+    assert_eq!(errors(&admin.call(produce("t", 0, batch("a", 1))).await), [0; 0]);
+    log_in(&mut admin, "ana", PASSWORD).await;
+    assert_eq!(errors(&admin.call(produce("t", 0, batch("a", 1))).await), [29]);
+    change(SecurityCommand::DeleteUser { name }).await;
+    admin.send(&metadata::Request::default()).await;
+    assert_eq!(admin.frame().await, None);
+    broker.stop().await.unwrap();
+}

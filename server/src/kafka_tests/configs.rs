@@ -1,0 +1,173 @@
+//! Kafka's topic configs, as MirrorMaker 2 copies them.
+
+use std::collections::BTreeMap;
+
+use tidelog_kafka::codec::{create_topics, describe_configs, incremental_alter_configs};
+
+use super::client::{Client, create, errors, start};
+
+const LONG_MAX: &str = "9223372036854775807";
+const INT_MAX: &str = "2147483647";
+
+/// Every topic config of Kafka 3.0 to 4.1, with its default and the ends of its range.
+const KAFKA: [(&str, &[&str]); 37] = [
+    ("cleanup.policy", &["delete", "compact", "delete, compact"]),
+    ("compression.gzip.level", &["-1", "1", "9"]),
+    ("compression.lz4.level", &["9", "1", "17"]),
+    ("compression.type", &["producer", "uncompressed", "zstd"]),
+    ("compression.zstd.level", &["3", "-131072", "22"]),
+    ("delete.retention.ms", &["86400000", "0", LONG_MAX]),
+    ("file.delete.delay.ms", &["60000", "0", LONG_MAX]),
+    ("flush.messages", &[LONG_MAX, "0", "1"]),
+    ("flush.ms", &[LONG_MAX, "0"]),
+    ("follower.replication.throttled.replicas", &["", "*", "0:1,1:2"]),
+    ("index.interval.bytes", &["4096", "0", INT_MAX]),
+    ("internal.segment.bytes", &["1024"]),
+    ("leader.replication.throttled.replicas", &["", "*", "0:1,1:2"]),
+    ("local.retention.bytes", &["-2", LONG_MAX]),
+    ("local.retention.ms", &["-2", LONG_MAX]),
+    ("max.compaction.lag.ms", &[LONG_MAX, "1"]),
+    ("max.message.bytes", &["1048588", "0", INT_MAX]),
+    ("message.downconversion.enable", &["true", "false"]),
+    ("message.format.version", &["3.0-IV1", "2.8"]),
+    ("message.timestamp.after.max.ms", &["3600000", "0", LONG_MAX]),
+    ("message.timestamp.before.max.ms", &[LONG_MAX, "0"]),
+    ("message.timestamp.difference.max.ms", &[LONG_MAX, "0"]),
+    ("message.timestamp.type", &["CreateTime", "LogAppendTime"]),
+    ("min.cleanable.dirty.ratio", &["0.5", "0.0", "1.0"]),
+    ("min.compaction.lag.ms", &["0", LONG_MAX]),
+    ("min.insync.replicas", &["1", INT_MAX]),
+    ("preallocate", &["false", "TRUE"]),
+    ("remote.log.copy.disable", &["false", "true"]),
+    ("remote.log.delete.on.disable", &["false", "true"]),
+    ("remote.storage.enable", &["false", "true"]),
+    ("retention.bytes", &["-1", "-9223372036854775808", LONG_MAX]),
+    ("retention.ms", &["604800000", "-1", LONG_MAX]),
+    ("segment.bytes", &["1073741824", "14", INT_MAX]),
+    ("segment.index.bytes", &["10485760", "4", INT_MAX]),
+    ("segment.jitter.ms", &["0", LONG_MAX]),
+    ("segment.ms", &["604800000", "1", LONG_MAX]),
+    ("unclean.leader.election.enable", &["false", "true"]),
+];
+
+fn create_with(topic: &str, configs: &[(&str, &str)]) -> create_topics::Request {
+    let mut request = create(topic, 1);
+    request.topics[0].configs = Vec::from_iter(configs.iter().map(|(name, value)| {
+        create_topics::CreatableTopicConfig { name: (*name).to_owned(), value: Some((*value).to_owned()) }
+    }));
+    request
+}
+
+/// Sets the configs that have a value, and deletes the others.
+pub(super) fn alter(topic: &str, changes: &[(&str, Option<&str>)]) -> incremental_alter_configs::Request {
+    let configs = changes.iter().map(|(name, value)| incremental_alter_configs::AlterableConfig {
+        name: (*name).to_owned(),
+        config_operation: value.is_none().into(),
+        value: value.map(str::to_owned),
+    });
+    let (resource_name, configs) = (topic.to_owned(), configs.collect());
+    let resource = incremental_alter_configs::AlterConfigsResource { resource_type: 2, resource_name, configs };
+    incremental_alter_configs::Request { resources: vec![resource], validate_only: false }
+}
+
+pub(super) fn describe(topics: &[String]) -> describe_configs::Request {
+    let resource = |name: &String| describe_configs::DescribeConfigsResource {
+        resource_type: 2,
+        resource_name: name.clone(),
+        configuration_keys: None,
+    };
+    describe_configs::Request { resources: topics.iter().map(resource).collect(), ..Default::default() }
+}
+
+async fn values(client: &mut Client) -> BTreeMap<String, String> {
+    let configs = client.call(describe(&["t".to_owned()])).await.results.remove(0).configs;
+    configs.into_iter().map(|config| (config.name, config.value.unwrap())).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_topic_config_of_kafka_is_accepted_in_its_whole_range() {
+    let (broker, _dir) = start(&[]).await;
+    let (mut client, mut wrong) = (Client::of(&broker).await, Vec::new());
+    for (name, valid) in KAFKA {
+        let invalid = if name == "message.format.version" { &[][..] } else { &[("banana", &[40][..])] };
+        for (value, expected) in valid.iter().map(|value| (*value, &[][..])).chain(invalid.iter().copied()) {
+            let request = create_topics::Request { validate_only: true, ..create_with("t", &[(name, value)]) };
+            if errors(&client.call(request).await) != expected {
+                wrong.push(format!("{name}={value}"));
+            }
+        }
+    }
+    assert_eq!(wrong, [""; 0]);
+    assert_eq!(errors(&client.call(create_with("t", &KAFKA.map(|(name, valid)| (name, valid[0])))).await), [0; 0]);
+    let described = values(&mut client).await;
+    assert_eq!(Vec::from_iter(KAFKA.iter().filter(|(name, _)| !described.contains_key(*name))).len(), 0);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_value_of_kafka_becomes_the_nearest_valid_one() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    client.call(create("t", 1)).await;
+    for (name, value, expected) in [
+        ("max.message.bytes", "10485760", "8323072"),
+        ("min.cleanable.dirty.ratio", "1.0E-4", "0.0001"),
+        ("min.cleanable.dirty.ratio", ".01", "0.01"),
+        ("min.cleanable.dirty.ratio", "0.33333333", "0.333333"),
+        ("retention.bytes", "-2", "-1"),
+        ("retention.ms", " +5 ", "5"),
+        ("index.interval.bytes", "1", "512"),
+        ("max.compaction.lag.ms", "86400000", "86400000"),
+    ] {
+        assert_eq!(errors(&client.call(alter("t", &[(name, Some(value))])).await), [0; 0], "{name}={value}");
+        assert_eq!(values(&mut client).await[name], expected);
+    }
+    for (name, value) in [
+        ("retention.ms", "-2"),
+        ("segment.ms", "0"),
+        ("max.message.bytes", "-1"),
+        ("min.cleanable.dirty.ratio", "NaN"),
+        ("min.insync.replicas", "0"),
+        ("compression.gzip.level", "99"),
+        ("compression.gzip.level", "0"),
+        ("compression.lz4.level", "18"),
+        ("compression.zstd.level", "23"),
+        ("cleanup.policy", ""),
+        ("no.such.config", "1"),
+    ] {
+        assert_eq!(errors(&client.call(alter("t", &[(name, Some(value))])).await), [40], "{name}={value}");
+    }
+    broker.stop().await.unwrap();
+}
+
+/// MirrorMaker 2 sets the configs that the source overrides, and deletes all others in the same request.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleting_a_config_that_is_not_set_succeeds() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    client.call(create_with("t", &[("segment.ms", "5")])).await;
+    let names = KAFKA.iter().map(|(name, _)| *name).chain(["of.a.later.release"]);
+    let changes = Vec::from_iter(names.map(|name| (name, (name == "retention.ms").then_some("77"))));
+    assert_eq!(errors(&client.call(alter("t", &changes)).await), [0; 0]);
+    let found = values(&mut client).await;
+    let found = ["retention.ms", "segment.ms", "max.compaction.lag.ms"].map(|name| found[name].as_str());
+    assert_eq!(found, ["77", "604800000", LONG_MAX]);
+    assert_eq!(errors(&client.call(alter("absent", &[("of.a.later.release", None)])).await), [3]);
+    broker.stop().await.unwrap();
+}
+
+/// The broker disconnected MirrorMaker 2 if it copied more than about 1,900 topics.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_request_may_name_every_config_of_thousands_of_topics() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    client.call(create_with("t0", &[("segment.ms", "5")])).await;
+    let request = |changes: &[(&str, Option<&str>)]| {
+        let resources = (0..2200).flat_map(|number| alter(&format!("t{number}"), changes).resources).collect();
+        incremental_alter_configs::Request { resources, validate_only: false }
+    };
+    assert_eq!(errors(&client.call(request(&KAFKA.map(|(name, _)| (name, None)))).await), vec![3; 2199]);
+    client.send(&request(&[("", None); 37])).await;
+    assert_eq!(client.frame().await, None, "so few bytes must not become so many elements");
+    broker.stop().await.unwrap();
+}

@@ -1,0 +1,165 @@
+//! Groups on a real coordinator. `consumer_groups::classic::tests` has the rules of rebalances.
+
+use std::time::Instant;
+
+use tidelog_broker::consumer_groups::group_lags::GroupLags;
+use tidelog_broker::consumer_groups::lag::{compute_lags, unknown_count};
+use tidelog_kafka::codec::{
+    delete_groups, describe_groups, find_coordinator, heartbeat, join_group, leave_group, offset_commit, offset_fetch,
+    sync_group,
+};
+
+use super::client::{Client, PATIENCE, batch, create, errors, produce, start};
+
+pub(super) fn join(member_id: &str) -> join_group::Request {
+    join_group::Request {
+        group_id: "g".to_owned(),
+        session_timeout_ms: 60_000,
+        member_id: member_id.to_owned(),
+        protocol_type: "consumer".to_owned(),
+        protocols: vec![join_group::JoinGroupRequestProtocol { name: "range".to_owned(), metadata: "mine".into() }],
+        ..Default::default()
+    }
+}
+
+pub(super) fn commit(member_id: &str, generation: i32, metadata: &str) -> offset_commit::Request {
+    let committed_metadata = Some(metadata.to_owned());
+    let partition =
+        offset_commit::OffsetCommitRequestPartition { committed_offset: 5, committed_metadata, ..Default::default() };
+    offset_commit::Request {
+        group_id: "g".to_owned(),
+        generation_id_or_member_epoch: generation,
+        member_id: member_id.to_owned(),
+        topics: vec![offset_commit::OffsetCommitRequestTopic { name: "t".to_owned(), partitions: vec![partition] }],
+        ..Default::default()
+    }
+}
+
+/// Waits until the broker coordinates the group `g`.
+pub(super) async fn find(client: &mut Client) {
+    client.call(find_coordinator::Request { coordinator_keys: vec!["g".to_owned()], ..Default::default() }).await;
+    let request = describe_groups::Request { groups: vec!["g".to_owned()], ..Default::default() };
+    let deadline = Instant::now() + PATIENCE;
+    while !errors(&client.call(request.clone()).await).is_empty() {
+        assert!(Instant::now() < deadline, "the broker does not coordinate the group");
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_keeps_its_generation_and_offsets_through_a_restart() {
+    let (broker, dir) = start(&[]).await;
+    let (mut client, group_id) = (Client::of(&broker).await, || "g".to_owned());
+    client.call(create("t", 1)).await;
+    find(&mut client).await;
+    let invited = client.call(join("")).await;
+    let (joined, member_id) = (client.call(join(&invited.member_id)).await, || invited.member_id.clone());
+    assert_eq!((invited.error_code, joined.generation_id, &joined.leader), (79, 1, &member_id()));
+    assert_eq!(errors(&client.call(commit(&member_id(), 1, "")).await), [27]);
+    let assignments = vec![sync_group::SyncGroupRequestAssignment { member_id: member_id(), assignment: "all".into() }];
+    let sync = sync_group::Request {
+        group_id: group_id(),
+        generation_id: 1,
+        member_id: member_id(),
+        assignments,
+        ..Default::default()
+    };
+    let assigned = Instant::now();
+    assert_eq!(client.call(sync.clone()).await.assignment, "all");
+    for (id, generation, expected) in [(member_id(), 2, &[22][..]), (String::new(), -1, &[25]), (member_id(), 1, &[])] {
+        assert_eq!(errors(&client.call(commit(&id, generation, "note")).await), expected);
+    }
+    broker.stop().await.unwrap();
+    // Regression: the port was closed before a new member had fetched its offsets.
+    assert!(assigned.elapsed() >= tidelog_kafka::FETCHES_OFFSETS_WITHIN);
+
+    let (broker, _unused) = start(&[("data_dir", dir.path().to_str().unwrap())]).await;
+    let mut client = Client::of(&broker).await;
+    find(&mut client).await;
+    let heartbeat =
+        heartbeat::Request { group_id: group_id(), generation_id: 1, member_id: member_id(), group_instance_id: None };
+    assert_eq!(client.call(heartbeat).await.error_code, 0);
+    assert_eq!(client.call(sync_group::Request { assignments: Vec::new(), ..sync }).await.assignment, "all");
+    let groups = vec![offset_fetch::OffsetFetchRequestGroup { group_id: group_id(), topics: None }];
+    let fetched = client.call(offset_fetch::Request { groups, ..Default::default() }).await;
+    let offset = &fetched.groups[0].topics[0].partitions[0];
+    assert_eq!((offset.committed_offset, offset.metadata.as_deref()), (5, Some("note")));
+    let delete = delete_groups::Request { groups_names: vec![group_id()] };
+    assert_eq!(errors(&client.call(delete.clone()).await), [68]);
+    let members = vec![leave_group::MemberIdentity { member_id: member_id(), group_instance_id: None }];
+    client.call(leave_group::Request { group_id: group_id(), members, ..Default::default() }).await;
+    assert_eq!(errors(&client.call(delete.clone()).await), [0; 0]);
+    assert_eq!(errors(&client.call(delete).await), [69]);
+    broker.stop().await.unwrap();
+}
+
+async fn committed(client: &mut Client) -> Vec<i64> {
+    let groups = vec![offset_fetch::OffsetFetchRequestGroup { group_id: "g".to_owned(), topics: None }];
+    let topics = client.call(offset_fetch::Request { groups, ..Default::default() }).await.groups.remove(0).topics;
+    topics.into_iter().flat_map(|topic| topic.partitions).map(|partition| partition.committed_offset).collect()
+}
+
+/// After OFFSET_OUT_OF_RANGE, kafkajs commits -2 or -1, and then expects that the group has no offset.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_negative_commit_removes_the_offset() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    client.call(create("t", 1)).await;
+    find(&mut client).await;
+    let at = |member_id: &str, generation, offset| {
+        let mut request = commit(member_id, generation, "");
+        request.topics[0].partitions[0].committed_offset = offset;
+        request
+    };
+    for (offset, expected) in [(-2, &[][..]), (5, &[5]), (-1, &[]), (6, &[6])] {
+        assert_eq!(errors(&client.call(at("", -1, offset)).await), [0; 0]);
+        assert_eq!(committed(&mut client).await, expected);
+    }
+    let member_id = client.call(join("")).await.member_id;
+    let generation_id = client.call(join(&member_id)).await.generation_id;
+    let (group_id, id) = ("g".to_owned(), member_id.clone());
+    client.call(sync_group::Request { group_id, generation_id, member_id: id, ..Default::default() }).await;
+    assert_eq!(errors(&client.call(at(&member_id, generation_id + 1, -2)).await), [22]);
+    assert_eq!(committed(&mut client).await, [6]);
+    assert_eq!(errors(&client.call(at(&member_id, generation_id, -2)).await), [0; 0]);
+    assert_eq!(committed(&mut client).await, [0; 0]);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_measurement_finds_the_lag_of_thousands_of_offsets() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    client.call(create("t", 40)).await;
+    find(&mut client).await;
+    for partition in [0, 0, 0, 39] {
+        assert_eq!(errors(&client.call(produce("t", partition, batch("a", 1))).await), [0; 0]);
+    }
+    let deadline = Instant::now() + PATIENCE;
+    for number in 0..105 {
+        let mut request = offset_commit::Request { group_id: format!("g{number}"), ..commit("", -1, "") };
+        request.topics[0].partitions = Vec::from_iter((0..40).map(|partition_index| {
+            let committed_offset = if partition_index == 0 { number % 4 } else { 0 };
+            offset_commit::OffsetCommitRequestPartition { partition_index, committed_offset, ..Default::default() }
+        }));
+        while !errors(&client.call(request.clone()).await).is_empty() {
+            assert!(Instant::now() < deadline + PATIENCE, "the broker does not coordinate the group");
+        }
+    }
+    // After a restart, the groups are not measured yet. The periodic measurement may come between these two steps.
+    let is_unknown = || {
+        *broker.node().lags() = GroupLags::default();
+        unknown_count(broker.node()) == 105
+    };
+    assert!(is_unknown() || is_unknown());
+    // The second measurement takes the append times from the first.
+    for _ in 0..2 {
+        compute_lags(broker.node()).await;
+        let lags = Vec::from_iter(broker.node().lags().known().map(|(id, lag)| (id.to_string(), *lag)));
+        assert_eq!((lags.len(), unknown_count(broker.node())), (105, 0));
+        for (id, lag) in lags {
+            assert!(lag.records == 4 - id[1..].parse::<u64>().unwrap() % 4 && lag.age_ms > 0, "{id}: {lag:?}");
+        }
+    }
+    broker.stop().await.unwrap();
+}

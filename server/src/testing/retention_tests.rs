@@ -1,0 +1,53 @@
+//! Tests the end of holds on a real broker, with the clock of retention set ahead.
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::time::{Duration, Instant};
+
+use tidelog_broker::clock::{after, now_ms};
+use tidelog_broker::queues::retention::hold;
+use tidelog_broker::replicas::append::write;
+use tidelog_log::{LogConfig, LogIdentity};
+use tidelog_proto::api::v1::admin_client::AdminClient;
+use tidelog_proto::api::v1::queues_client::QueuesClient;
+use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord};
+use tidelog_proto::ids::{Offset, PartitionId, TopicName};
+use tonic::transport::Endpoint;
+
+use crate::testing::cluster::TestCluster;
+use crate::testing::server::PATIENCE;
+
+/// A reader made its dead-letter topic refuse all records, and so stopped the retention of a topic forever.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hold_ends_an_hour_after_it_is_found_overdue_even_if_dead_letters_fail() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = TestCluster::start_in(dir.path(), 1, &[("cleanup_interval_ms", "3600000")]).await.unwrap();
+    let broker = cluster.broker(1).unwrap();
+    let channel = Endpoint::from_shared(format!("http://{}", broker.address())).unwrap().connect().await.unwrap();
+    let configs = vec![v1::NewConfig { key: "headers_max".to_owned(), value: "0".to_owned() }];
+    let topic = |name: &str| v1::NewTopic { name: name.to_owned(), configs: configs.clone(), ..Default::default() };
+    let request = v1::CreateTopicsRequest { topics: vec![topic("t"), topic("q.dlq")], validate_only: false };
+    AdminClient::new(channel.clone()).create_topics(request).await.unwrap();
+    let (node, selector) = (broker.node(), TopicSelector::Name(TopicName::new("t").unwrap()));
+    let request = v1::PutQueueRequest { name: "q".to_owned(), topic: Some((&selector).into()), ..Default::default() };
+    QueuesClient::new(channel).put_queue(request).await.unwrap();
+    let (topic_id, partition) = (node.metadata.state().borrow().select(&selector).unwrap().id, PartitionId::new(0));
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder.push(&NewRecord { timestamp: now_ms(), value: Some(b"held"), ..NewRecord::default() }).unwrap();
+    write(node, topic_id, partition, vec![builder.finish().unwrap()], &mut 0).await.unwrap();
+    let deadline = Instant::now() + PATIENCE;
+    while node.queues().running.borrow().len() < 2 {
+        assert!(Instant::now() < deadline, "the queues do not start");
+        tokio::task::yield_now().await;
+    }
+
+    let open = node.partitions().get(&LogIdentity { topic_id, partition }).cloned().unwrap();
+    let config = LogConfig { retention_ms: Some(1000), ..LogConfig::default() };
+    // The broker was down from the 6th to the 30th day, so the queue had no time to write dead letters.
+    for (day, minute, start) in [(6, 0, 0), (6, 61, 0), (30, 0, 0), (30, 59, 0), (30, 61, 1)] {
+        let now_ms = after(now_ms(), Duration::from_secs((day * 24 * 60 + minute) * 60));
+        let held = hold(node, &open.group, &config, now_ms).await;
+        assert_eq!(held.offset, Some(Offset::new(start)), "day {day}, minute {minute}");
+    }
+    cluster.stop().await.unwrap();
+}

@@ -1,0 +1,21 @@
+//! Runs brokers and other programs as child processes, for tests and benchmarks.
+//!
+//! With the feature `unify`, the crate enables each feature of a dependency that any member of the workspace enables.
+//! Members enable it in their dev-dependencies, so `cargo test -p X` reuses what `cargo test --workspace` has built.
+
+#![forbid(unsafe_code)]
+
+mod broker;
+mod process;
+
+pub use broker::{BrokerProcess, configure, serve, tidelog};
+pub use process::{Lines, PATIENCE, Process, pass, poll, within};
+
+/// Reports that a check lacks a tool.
+///
+/// # Panics
+/// If the environment variable `CI` is set: there, every check must run.
+pub fn not_run(reason: &str) {
+    assert!(std::env::var_os("CI").is_none(), "NOT RUN: {reason}");
+    eprintln!("NOT RUN: {reason}");
+}

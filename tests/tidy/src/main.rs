@@ -1,0 +1,65 @@
+//! Rules of the source tree that no other tool checks.
+//!
+//! Each rule is a pure function from file contents to violations.
+
+#![forbid(unsafe_code)]
+
+mod circles;
+mod documents;
+mod layers;
+mod messages;
+mod size;
+mod source;
+mod surroundings;
+mod tree;
+mod unsafety;
+
+use tree::TREE;
+
+/// Fails if there are complaints, and prints one per line.
+#[track_caller]
+fn assert_tidy(complaints: &[String]) {
+    assert!(complaints.is_empty(), "{} complaints:\n{}", complaints.len(), complaints.join("\n"));
+}
+
+#[test]
+fn layers_depend_only_downwards() {
+    assert_tidy(&layers::complaints(&TREE.manifests()));
+}
+
+#[test]
+fn modules_do_not_import_each_other_in_circles() {
+    assert_tidy(&circles::complaints(&TREE.sources));
+}
+
+#[test]
+fn every_message_is_fuzzed() {
+    let protos = TREE.texts.iter().filter(|(path, _)| path.ends_with(".proto")).map(|(_, text)| text.as_str());
+    assert_tidy(&messages::not_fuzzed(protos, TREE.text("tests/fuzz/src/messages.rs")));
+}
+
+#[test]
+fn unsafe_stays_in_one_file() {
+    assert_tidy(&unsafety::complaints(&TREE.sources));
+}
+
+#[test]
+fn the_log_reaches_the_machine_only_through_its_environment() {
+    assert_tidy(&surroundings::complaints(&TREE.sources));
+}
+
+#[test]
+fn files_are_short() {
+    assert_tidy(&size::complaints(&TREE.sources));
+}
+
+#[test]
+fn documents_name_only_files_that_exist() {
+    let documents = TREE.texts.iter().filter(|(path, _)| path.ends_with(".md"));
+    assert_tidy(&documents::dead_paths(documents, &TREE.paths));
+}
+
+#[test]
+fn every_invariant_names_the_code_that_keeps_it() {
+    assert_tidy(&documents::unkept(TREE.text("docs/ARCHITECTURE.md"), &TREE.sources));
+}
