@@ -50,6 +50,10 @@ struct SimulatedMachine {
     /// The broker's simulated disk and clocks. If the broker is down, it uses them at its next start.
     life: RefCell<SimulatedEnvironment>,
     slowness: Rc<Cell<Duration>>,
+    /// Whether the cluster has ever accepted the broker.
+    has_joined: Cell<bool>,
+    /// Whether a sync is to fail before the next restart.
+    fails_a_sync: Cell<bool>,
 }
 
 pub(crate) fn host(id: u32) -> String {
@@ -70,8 +74,12 @@ impl Cluster {
             if is_traced {
                 environment.start_trace();
             }
-            let slowness = Rc::default();
-            let machine = Rc::new(SimulatedMachine { life: RefCell::new(environment), slowness });
+            let machine = Rc::new(SimulatedMachine {
+                life: RefCell::new(environment),
+                slowness: Rc::default(),
+                has_joined: Cell::new(false),
+                fails_a_sync: Cell::new(false),
+            });
             machines.push(Rc::clone(&machine));
             let settings = settings(id)?;
             sim.host(host(id), move || serve(Rc::clone(&machine), settings.clone()));
@@ -95,6 +103,10 @@ impl Cluster {
 
     fn machine(&self, id: u32) -> &SimulatedMachine {
         &self.machines[id as usize - 1]
+    }
+
+    pub(crate) fn has_joined(&self, id: u32) -> bool {
+        self.machine(id).has_joined.get()
     }
 
     /// Kills the process of a broker. Its machine keeps running.
@@ -128,6 +140,7 @@ impl Cluster {
         // are dropped here.
         sim.crash(host(id));
         *life = next;
+        self.machine(id).fails_a_sync.set(false);
     }
 
     /// Starts a stopped broker.
@@ -158,6 +171,7 @@ impl Cluster {
     pub(crate) fn fail_sync(&self, id: u32) {
         let which = fastrand::u64(..10);
         self.machine(id).life.borrow().fail(FaultTarget::Sync, which..which + 1);
+        self.machine(id).fails_a_sync.set(true);
     }
 
     /// Moves the wall clock of a machine by up to ten seconds, forwards or backwards.
@@ -202,16 +216,19 @@ async fn serve(machine: Rc<SimulatedMachine>, settings: Settings) -> Result<(), 
     tokio::task::spawn_local(disk::keep_time(environment.clone()));
     let broker = loop {
         let (disk, connector) = (std::sync::Arc::new(environment.clone()), network::connector());
-        let machine = Platform { environment: disk, listen: network::listen, connector };
-        match Broker::start_on(machine, &settings).await {
+        let platform = Platform { environment: disk, listen: network::listen, connector };
+        match Broker::start_on(platform, &settings).await {
             Ok(broker) => break broker,
             // A new broker cannot start on a full disk. Try again later, as a process supervisor would.
             Err(_) if environment.free_bytes(Path::new(DATA_DIR)).is_ok_and(|free| free <= LEFT_BYTES_MAX) => {
                 sleep(RESTART_AFTER).await;
             }
+            // A failed sync may end a start. The end of that fault restarts the broker.
+            Err(error) if machine.fails_a_sync.get() && error.to_string().contains("(os error 5)") => pending().await,
             Err(error) => return Err(error.into()),
         }
     };
+    machine.has_joined.set(true);
     pending::<()>().await;
     drop(broker);
     Ok(())

@@ -201,6 +201,8 @@ impl Fault {
             Self::Rot(id) => return cluster.rot(*id),
             Self::Unreachable(id) => sim.partition(CLIENTS, host(*id)),
             Self::ClockJump(id) => cluster.jump_clock(*id),
+            // The cluster refuses to replace a broker that it does not know.
+            Self::Replaced(id) if !cluster.has_joined(*id) => return false,
             Self::Replaced(id) => cluster.take_disk(sim, *id),
             Self::Missing(_) => {}
         }
