@@ -7,17 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_broker::access::Access;
-use tidelog_broker::access::permission::{AlterSecurity, DescribeSecurity};
-use tidelog_broker::access::permit::Permit;
+use tidelog_broker::access::permission::AlterSecurity;
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::{CallError, invalid_request};
 use tidelog_proto::api::v1;
 use tidelog_proto::security::scram::Verifier;
 use tidelog_proto::security::{Name, ResourcePattern, Rule};
-use tidelog_raft::metadata::security::{
-    Role, Roles, Security, SecurityCommand, SecurityError, User, UserChange, built_in_roles,
-};
+use tidelog_raft::metadata::security::{Role, Roles, SecurityCommand, SecurityError, User, UserChange, built_in_roles};
 
 use super::change;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::{FutureExt as _, FutureExt};
+use futures_util::FutureExt as _;
 use http::Request;
 use http_body_util::Full;
 use hyper::client::conn::http2;

@@ -12,7 +12,7 @@ use tidelog_broker::cluster::describe;
 use tidelog_broker::open_files;
 use tidelog_broker::replicas::health::{Trouble, troubles};
 use tidelog_broker::replicas::{Node, disk_check, status};
-use tidelog_broker::reply_error::{self, CallError};
+use tidelog_broker::reply_error::CallError;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::METADATA_GROUP_NAME;
