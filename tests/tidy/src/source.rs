@@ -2,8 +2,6 @@
 
 use std::ops::Range;
 
-use proc_macro2::{Delimiter, Span, TokenStream, TokenTree};
-
 /// A Rust file.
 pub(crate) struct Source {
     pub(crate) path: String,
@@ -14,25 +12,13 @@ pub(crate) struct Source {
     in_test: Vec<bool>,
 }
 
-/// Walks the tokens of a source file. Copies everything but comments and literals to `code`, and collects the byte
-/// ranges of test items in `tests`.
-struct Reader<'a> {
-    text: &'a str,
-    code: Vec<u8>,
-    tests: Vec<Range<usize>>,
-}
-
 impl Source {
     pub(crate) fn parse(path: &str, text: &str) -> Self {
-        let blank = text.bytes().map(|byte| if byte == b'\n' { byte } else { b' ' });
-        let mut reader = Reader { text, code: blank.collect(), tests: Vec::new() };
-        reader.read(text.parse().unwrap_or_else(|error| panic!("{path}: {error}")));
-        let Reader { code, tests, .. } = reader;
-        let code = String::from_utf8(code).expect("whole characters are blanked");
+        let code = without_comments_and_literals(text);
         let is_test_file = path.ends_with("tests.rs") || path.split('/').any(|folder| folder == "tests");
         let line_of = |at: usize| code[..at].matches('\n').count();
         let mut in_test = vec![false; code.lines().count()];
-        tests.into_iter().for_each(|test| in_test[line_of(test.start)..=line_of(test.end - 1)].fill(true));
+        test_items(&code).for_each(|test| in_test[line_of(test.start)..=line_of(test.end - 1)].fill(true));
         Self { path: path.to_owned(), code, is_test_file, in_test }
     }
 
@@ -53,52 +39,53 @@ impl Source {
     }
 }
 
-impl Reader<'_> {
-    fn read(&mut self, tokens: TokenStream) {
-        // The start of the current test item.
-        let mut test: Option<usize> = None;
-        for token in tokens {
-            let range = token.span().byte_range();
-            let ends_item = match token {
-                TokenTree::Group(group) => {
-                    let (open, close) = match group.delimiter() {
-                        Delimiter::Parenthesis => ("(", ")"),
-                        Delimiter::Brace => ("{", "}"),
-                        Delimiter::Bracket => ("[", "]"),
-                        Delimiter::None => ("", ""),
-                    };
-                    self.keep(group.span_open(), open);
-                    self.keep(group.span_close(), close);
-                    if &self.text[range.clone()] == "[cfg(test)]" {
-                        test = Some(range.start);
-                    }
-                    self.read(group.stream());
-                    group.delimiter() == Delimiter::Brace
-                }
-                TokenTree::Punct(punct) => {
-                    self.keep(punct.span(), &punct.to_string());
-                    punct.as_char() == ';'
-                }
-                TokenTree::Ident(ident) => {
-                    self.keep(ident.span(), &ident.to_string());
-                    false
-                }
-                TokenTree::Literal(_) => false,
-            };
-            if let Some(start) = test.take_if(|_| ends_item) {
-                self.tests.push(start..range.end);
-            }
+/// Replaces comments and literals by spaces, and keeps line breaks.
+fn without_comments_and_literals(text: &str) -> String {
+    let (bytes, mut code, mut at) = (text.as_bytes(), text.as_bytes().to_vec(), 0);
+    while at < bytes.len() {
+        let len = if matches!(bytes[at], b'/' | b'"' | b'\'' | b'r') { skipped_len(&text[at..]) } else { None };
+        for byte in &mut code[at..at + len.unwrap_or(0)] {
+            *byte = if *byte == b'\n' { b'\n' } else { b' ' };
         }
+        at += len.unwrap_or(1);
     }
+    String::from_utf8(code).expect("whole characters are blanked")
+}
 
-    /// Copies a token to `code` if it matches the source text. This skips doc comments, which the lexer turns into
-    /// `#[doc]` tokens that are not in the source.
-    fn keep(&mut self, span: Span, token: &str) {
-        let range = span.byte_range();
-        if self.text[range.clone()] == *token {
-            self.code[range].copy_from_slice(token.as_bytes());
+/// Returns the length of the comment or literal with which `rest` starts.
+fn skipped_len(rest: &str) -> Option<usize> {
+    let through = |from: usize, end: &str| Some(from + rest[from..].find(end)? + end.len());
+    match rest.as_bytes() {
+        [b'/', b'/', ..] => through(2, "\n"),
+        [b'/', b'*', ..] => through(2, "*/"),
+        [b'r', after @ ..] => {
+            let hashes = after.iter().take_while(|byte| **byte == b'#').count();
+            (after.get(hashes) == Some(&b'"')).then(|| through(hashes + 2, &format!("\"{}", "#".repeat(hashes))))?
         }
+        bytes @ [b'"', ..] => {
+            let mut at = 1;
+            while *bytes.get(at)? != b'"' {
+                at += if bytes[at] == b'\\' { 2 } else { 1 };
+            }
+            Some(at + 1)
+        }
+        [b'\'', b'\\', ..] => through(3, "'"),
+        // Without a closing quote after one character, this is a lifetime.
+        [b'\'', ..] => rest.char_indices().nth(2).filter(|(_, third)| *third == '\'').map(|(at, _)| at + 1),
+        _ => None,
     }
+}
+
+/// Returns the byte ranges of the items that are marked `#[cfg(test)]`.
+fn test_items(code: &str) -> impl Iterator<Item = Range<usize>> {
+    code.match_indices("#[cfg(test)]").filter_map(|(start, _)| {
+        let mut depth = 0;
+        let ends_item = |byte| {
+            depth += i32::from(matches!(byte, b'(' | b'[' | b'{')) - i32::from(matches!(byte, b')' | b']' | b'}'));
+            depth < 0 || depth == 0 && matches!(byte, b';' | b'}')
+        };
+        Some(start..start + code[start..].bytes().position(ends_item)? + 1)
+    })
 }
 
 /// Returns whether a line contains `words` as whole words.
