@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tidelog_proto::api::{self, FieldError, v1};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName};
-use tidelog_proto::small_map::SmallMap;
+use tidelog_proto::sorted_map::SortedMap;
 
 use crate::{BrokerError, CallError, Leader};
 
@@ -20,9 +20,9 @@ pub(crate) struct Metadata {
     version: u64,
     /// The cluster's id; empty before the first answer.
     cluster_id: String,
-    brokers: SmallMap<BrokerId, Arc<str>>,
+    brokers: SortedMap<BrokerId, Arc<str>>,
     /// The racks of the brokers that have one.
-    racks: SmallMap<BrokerId, Arc<str>>,
+    racks: SortedMap<BrokerId, Arc<str>>,
     topics: BTreeMap<TopicName, Arc<Topic>>,
     /// The error to report once all known brokers turn out to belong to another cluster; `None` otherwise.
     replaced: Option<CallError>,

@@ -10,7 +10,7 @@
 //! - [`queue`]: the record headers and limits of queues
 //! - [`security`]: secrets, rules and logins
 //! - [`text`]: times, durations and sizes as users write them
-//! - [`small_map`]: a map and a set that are cheap to compile, for all crates
+//! - [`sorted_map`]: a map and a set that are cheap to compile, for all crates
 //! - [`api`]: the messages of the network API and, with the features `client` and `server`, its stubs
 //!
 //! Every decoder accepts any input: it returns a typed error, and its time and memory are bounded by the input and its
@@ -63,5 +63,5 @@ pub mod key_hash;
 pub mod queue;
 pub mod security;
 pub mod segment_header;
-pub mod small_map;
+pub mod sorted_map;
 pub mod text;

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tidelog_proto::api::peer;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, RaftIndex};
-use tidelog_proto::small_map::{SmallMap, filled};
+use tidelog_proto::sorted_map::{SortedMap, filled};
 use tidelog_state::ReplicaId;
 use tidelog_state::metadata::security::Security;
 use tidelog_state::metadata::{
@@ -57,7 +57,7 @@ pub struct MetadataGroup {
     local: LocalMetadata,
     peers: Peers,
     /// While this replica leads: since when each member has been offline or behind.
-    absences: Mutex<SmallMap<ReplicaId, Instant>>,
+    absences: Mutex<SortedMap<ReplicaId, Instant>>,
 }
 
 /// The part of the metadata replica that serves requests from other brokers. Clones share the same replica.

@@ -47,7 +47,7 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::peer_client::PeerClient;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch};
-use tidelog_proto::small_map::SmallMap;
+use tidelog_proto::sorted_map::SortedMap;
 use tidelog_state::ReplicaId;
 use tidelog_state::metadata::METADATA_LOG;
 use tidelog_state::metadata::MetadataState;
@@ -95,7 +95,7 @@ struct Shared {
     addresses: AddressBook,
     connector: Connector,
     /// The link to each other broker. A link is opened on first use and then kept.
-    links: Mutex<SmallMap<BrokerId, Arc<Link>>>,
+    links: Mutex<SortedMap<BrokerId, Arc<Link>>>,
     groups: Groups,
     cuts: Cuts,
     pace: Pace,

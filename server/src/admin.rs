@@ -1,6 +1,7 @@
 //! The gRPC service `tidelog.v1.Admin`. Each call is delegated to the module that implements it.
 
 pub(crate) mod brokers;
+pub(crate) mod kafka;
 pub(crate) mod queues;
 pub(crate) mod replicas;
 pub(crate) mod topics;
@@ -16,13 +17,9 @@ use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::CallError;
 use tidelog_grpc::access_layer::access_of;
 use tidelog_grpc::status::respond;
-use tidelog_kafka::administration::Administration;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_server::{Admin, AdminServer};
 use tonic::{Request, Response, Status};
-
-use self::topics::create_partitions::create_assigned_partitions;
-use crate::security::change;
 
 /// Implements `tidelog.v1.Admin`.
 #[derive(Clone, Debug)]
@@ -97,24 +94,6 @@ admin_calls! {
     // Served before the broker has joined its cluster, because an isolated broker must be able to restore its links.
     set_link_cuts(SetLinkCutsRequest) -> SetLinkCutsResponse = joining, whole, brokers::set_link_cuts::set_link_cuts;
 }
-
-/// The administration for Kafka clients.
-pub(crate) const FOR_KAFKA: Administration = Administration {
-    create_topics: |node, access, (request, assigned)| {
-        Box::pin(async move { create_topics::create_assigned_topics(node, &access, request, &assigned).await })
-    },
-    create_partitions: |node, access, (request, assigned)| {
-        Box::pin(async move { create_assigned_partitions(node, &access, request, &assigned).await })
-    },
-    delete_topics: |node, access, request| Box::pin(delete_topics(node, access, request)),
-    delete_records: |node, access, request| Box::pin(delete_records(node, access, request)),
-    describe_configs: |node, access, request| Box::pin(describe_configs(node, access, request)),
-    alter_topic_configs: |node, access, request| Box::pin(alter_topic_configs(node, access, request)),
-    assign_replicas: |node, access, request| Box::pin(assign_replicas(node, access, request)),
-    describe_broker: |node, access, request| Box::pin(describe_broker(node, access, request)),
-    change_security: |node, permit, command| Box::pin(change::apply(node, permit, command)),
-    cluster_secret: |node| Box::pin(async { change::secret(node).await.cloned() }),
-};
 
 async fn joined(node: &Node) {
     node.joined().await;

@@ -28,7 +28,8 @@ use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{Address, AddressError, RackError};
 use tidelog_raft::{DirectoryIdentity, Host, HostConfig, HostError, blocking};
 
-use crate::admin::{AdminService, FOR_KAFKA, queues};
+use crate::admin::kafka::FOR_KAFKA;
+use crate::admin::{AdminService, queues};
 use crate::alerts::{AlertGauges, rules};
 use crate::broker::advertised_address::advertised;
 use crate::broker::local_link::LocalLink;

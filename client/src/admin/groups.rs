@@ -8,7 +8,7 @@ use tidelog_proto::api::{self, Assignor, FieldError, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
-use tidelog_proto::small_map::{SmallMap, SmallSet};
+use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 
 use super::{Admin, AdminError, CheckedOffset, Refusal, Subject, topic_name, topic_ref};
 use crate::cluster::Target;
@@ -114,7 +114,7 @@ impl Admin {
         let mut coordinators = self.coordinators().await?;
         loop {
             let mut listed = BTreeMap::new();
-            for broker in coordinators.values().copied().collect::<SmallSet<_>>() {
+            for broker in coordinators.values().copied().collect::<SortedSet<_>>() {
                 let (subject, target) = (Subject::Broker(broker), Target::Broker(broker));
                 let request = v1::ListGroupsRequest {};
                 let answer = self.about(subject, target, groups_client::LIST_GROUPS, request, Ok).await?;
@@ -137,16 +137,16 @@ impl Admin {
 
     /// Returns the leader of each partition of `__coordinator`, keyed by partition and leader epoch. These leaders are
     /// the group coordinators.
-    async fn coordinators(&self) -> Result<SmallMap<(PartitionId, LeaderEpoch), BrokerId>, AdminError> {
+    async fn coordinators(&self) -> Result<SortedMap<(PartitionId, LeaderEpoch), BrokerId>, AdminError> {
         let described = match self.describe_topic(COORDINATOR_TOPIC).await {
             Ok(described) => described,
             // `__coordinator` is created on first use. If it does not exist, there are no groups.
             Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::UnknownTopicOrPartition) => {
-                return Ok(SmallMap::new());
+                return Ok(SortedMap::new());
             }
             Err(error) => return Err(error),
         };
-        let mut coordinators = SmallMap::new();
+        let mut coordinators = SortedMap::new();
         for partition in described.partitions {
             let leader = partition.leader.ok_or(AdminError::Call(CallError::NoLeader))?;
             coordinators.insert((partition.partition, partition.leader_epoch), leader);

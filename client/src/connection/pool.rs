@@ -10,7 +10,7 @@ use tidelog_proto::api::grpc::CLIENT_HEADER;
 use tidelog_proto::api::v1::broker_client::{self, BrokerClient};
 use tidelog_proto::api::{Messages, produce_body, v1};
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::small_map::SmallMap;
+use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tonic::body::Body;
@@ -58,12 +58,12 @@ pub(crate) struct Connections {
     connector: Connector,
     /// The connection to each address, and when it was last handed out. All tasks of the client share the map, and hold
     /// the lock only for a lookup.
-    by_address: Mutex<SmallMap<String, (Channel, Instant)>>,
+    by_address: Mutex<SortedMap<String, (Channel, Instant)>>,
     /// Maps advertised addresses to broker ids, for error messages. Bootstrap addresses are left out.
-    advertised: Mutex<SmallMap<Arc<str>, BrokerId>>,
+    advertised: Mutex<SortedMap<Arc<str>, BrokerId>>,
     /// For each address, the connection on which queue consumers open new streams. The references are weak, so that a
     /// connection closes when its last stream ends.
-    for_members: Mutex<SmallMap<String, Weak<Channel>>>,
+    for_members: Mutex<SortedMap<String, Weak<Channel>>>,
 }
 
 impl Connections {
@@ -71,9 +71,9 @@ impl Connections {
         Self {
             settings,
             connector,
-            by_address: Mutex::new(SmallMap::new()),
-            advertised: Mutex::new(SmallMap::new()),
-            for_members: Mutex::new(SmallMap::new()),
+            by_address: Mutex::new(SortedMap::new()),
+            advertised: Mutex::new(SortedMap::new()),
+            for_members: Mutex::new(SortedMap::new()),
         }
     }
 
@@ -182,7 +182,7 @@ impl Connections {
 
     /// Sets the map from advertised addresses to broker ids, for error messages. The caller leaves out bootstrap
     /// addresses.
-    pub(crate) fn set_advertised(&self, advertised: SmallMap<Arc<str>, BrokerId>) {
+    pub(crate) fn set_advertised(&self, advertised: SortedMap<Arc<str>, BrokerId>) {
         *self.advertised.lock() = advertised;
     }
 

@@ -486,6 +486,6 @@ fn a_stream_without_open_partitions_is_closed() {
         world.apply(&Op::Pause(partition, false));
     }
     let step = world.fetcher.step(world.moment(), &mut world.cluster);
-    assert_eq!(*step.idle, [StreamId(0)]);
+    assert_eq!(Vec::from_iter(step.idle), [StreamId(0)]);
     assert!(step.requests.is_empty());
 }

@@ -1,8 +1,7 @@
 //! The round-robin partitioner.
 
-use std::collections::BTreeMap;
-
 use tidelog_proto::ids::{PartitionId, TopicName};
+use tidelog_proto::sorted_map::SortedMap;
 
 use super::{PartitionRequest, Partitioner, at_place};
 
@@ -10,14 +9,14 @@ use super::{PartitionRequest, Partitioner, at_place};
 #[derive(Clone, Debug, Default)]
 pub struct RoundRobin {
     /// The number of records sent to each topic.
-    counts: BTreeMap<TopicName, u64>,
+    counts: SortedMap<TopicName, u64>,
 }
 
 impl RoundRobin {
     /// Creates a partitioner that starts each topic at its first partition.
     #[must_use]
     pub const fn new() -> Self {
-        Self { counts: BTreeMap::new() }
+        Self { counts: SortedMap::new() }
     }
 }
 
@@ -25,7 +24,7 @@ impl Partitioner for RoundRobin {
     fn partition(&mut self, request: &PartitionRequest<'_>) -> PartitionId {
         let count = match self.counts.get_mut(request.topic) {
             Some(count) => count,
-            None => self.counts.entry(request.topic.clone()).or_default(),
+            None => self.counts.get_or_default(request.topic.clone()),
         };
         let place = *count;
         *count = count.wrapping_add(1);

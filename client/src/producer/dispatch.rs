@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidelog_proto::api::{Acks, TopicSelector, v1};
 use tidelog_proto::ids::{PartitionId, ProducerEpoch, ProducerId, TopicName};
-use tidelog_proto::small_map::{SmallMap, SmallSet, filled};
+use tidelog_proto::sorted_map::{SortedMap, SortedSet, filled};
 
 use super::accumulator::{Accumulator, GatheredBatch};
 use super::batch::{Appended, BatchNumber, Completion, Encoded, Slot};
@@ -39,14 +39,14 @@ pub(super) struct Round<'a, T> {
     now: Duration,
     metadata: &'a Metadata,
     /// For each stream, the batches to send in its next request.
-    pub(super) requests: SmallMap<StreamId, Vec<v1::ProduceBatch>>,
+    pub(super) requests: SortedMap<StreamId, Vec<v1::ProduceBatch>>,
     pub(super) completions: Vec<Completion<T>>,
     /// The topics with an unknown leader.
     pub(super) unrouted: BTreeSet<TopicName>,
     /// Whether a producer id must be requested.
     pub(super) wants_identity: bool,
     /// The streams on which a batch has waited longer than `ack_timeout` for its ack.
-    pub(super) stuck: SmallSet<StreamId>,
+    pub(super) stuck: SortedSet<StreamId>,
 }
 
 impl<'a, T> Round<'a, T> {
@@ -54,11 +54,11 @@ impl<'a, T> Round<'a, T> {
         Self {
             now,
             metadata,
-            requests: SmallMap::new(),
+            requests: SortedMap::new(),
             completions: Vec::new(),
             unrouted: BTreeSet::new(),
             wants_identity: false,
-            stuck: SmallSet::new(),
+            stuck: SortedSet::new(),
         }
     }
 }

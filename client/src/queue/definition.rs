@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tidelog_proto::api::v1::queues_client;
 use tidelog_proto::api::{FieldError, v1};
 use tidelog_proto::ids::{PartitionId, TopicName};
-use tidelog_proto::small_map::filled;
+use tidelog_proto::sorted_map::filled;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 

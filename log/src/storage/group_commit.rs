@@ -3,8 +3,10 @@
 //! `GroupCommit` has no threads or locks of its own. One storage task holds it at a time. That task passes in requests
 //! and finished syncs, and runs the resulting disk jobs and completion callbacks.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
+
+use tidelog_proto::sorted_map::SortedMap;
 
 use super::config::StorageConfig;
 use super::owned_log::OwnedLog;
@@ -43,7 +45,7 @@ const PREFILL_INTERVAL: Duration = Duration::from_millis(20);
 /// current or the next group commit.
 pub(super) struct GroupCommit {
     config: StorageConfig,
-    logs: BTreeMap<LogKey, OwnedLog>,
+    logs: SortedMap<LogKey, OwnedLog>,
     /// The logs that the next group commit will sync. They stay here until they are moved into a `SyncJob`. No log is
     /// listed twice.
     round: Vec<LogKey>,
@@ -85,7 +87,7 @@ impl GroupCommit {
     pub(super) fn new(config: StorageConfig) -> Self {
         Self {
             config,
-            logs: BTreeMap::new(),
+            logs: SortedMap::new(),
             round: Vec::new(),
             round_bytes: 0,
             written_before_round: 0,

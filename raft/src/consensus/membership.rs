@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
-use tidelog_proto::small_map::filled;
+use tidelog_proto::sorted_map::filled;
 use tidelog_state::ReplicaId;
 
 /// The members of a group.

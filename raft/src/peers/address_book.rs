@@ -11,7 +11,7 @@ use prost::Message;
 use tidelog_log::environment::Environment;
 use tidelog_log::small_file::{self, SmallFileError, SmallFileKind};
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::small_map::filled;
+use tidelog_proto::sorted_map::filled;
 use tidelog_state::metadata::{Address, MetadataState};
 use tokio::sync::watch;
 

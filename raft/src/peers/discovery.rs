@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_proto::api::peer;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::small_map::{SmallMap, SmallSet};
+use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_state::metadata::Address;
 
 use super::{Found, Peers};
@@ -29,10 +29,10 @@ impl Peers {
     /// Probes `addresses` and the last known broker addresses, and updates the address of each peer that it finds.
     /// Announces `me` as the address of this broker. Returns any brokers of other clusters found at `addresses`.
     pub async fn discover(&self, addresses: &[Address], me: &Address) -> Vec<Stranger> {
-        let mut next: SmallSet<Address> =
+        let mut next: SortedSet<Address> =
             addresses.iter().cloned().chain(self.addresses().all().into_values()).collect();
-        let (mut asked, mut strangers) = (SmallSet::from_iter([me.clone()]), Vec::new());
-        let mut found_at: SmallMap<BrokerId, Vec<Address>> = SmallMap::new();
+        let (mut asked, mut strangers) = (SortedSet::from_iter([me.clone()]), Vec::new());
+        let mut found_at: SortedMap<BrokerId, Vec<Address>> = SortedMap::new();
         while !next.is_empty() && asked.len() < ADDRESSES_MAX {
             let answers = join_all(next.iter().map(|address| self.introduce(address, me))).await;
             let here: Vec<Address> = std::mem::take(&mut next).into_iter().collect();

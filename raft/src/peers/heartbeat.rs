@@ -13,7 +13,7 @@ use tidelog_log::environment::Environment;
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::answer::Message as Reply;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::small_map::{SmallMap, filled};
+use tidelog_proto::sorted_map::{SortedMap, filled};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -40,7 +40,7 @@ pub(crate) struct Heartbeats {
 /// The state behind the lock of [`Heartbeats`].
 #[derive(Debug, Default)]
 pub(crate) struct PeerHeartbeats {
-    brokers: SmallMap<BrokerId, Broker>,
+    brokers: SortedMap<BrokerId, Broker>,
     /// What the failure detector has not seen yet.
     news: PeerNews,
     /// The groups whose leader may have changed since [`PeerHeartbeats::take_rerouted`].

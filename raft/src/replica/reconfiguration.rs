@@ -10,7 +10,7 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
-use tidelog_proto::small_map::filled;
+use tidelog_proto::sorted_map::filled;
 use tidelog_state::ReplicaId;
 use tokio::time::{Instant, timeout};
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tidelog_proto::group::{GroupId, InstanceId, MemberId};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, ProducerId, RaftIndex, TopicId, TopicName};
-use tidelog_proto::small_map::filled;
+use tidelog_proto::sorted_map::{SortedMap, filled};
 
 use crate::replica_id::ReplicaId;
 
@@ -178,6 +178,16 @@ impl<K: Ord, V: StoredEntry<K, S>, S> Stored<Vec<S>> for BTreeMap<K, V> {
             map.insert(key, value);
         }
         Ok(map)
+    }
+}
+
+impl<K: Ord, V: StoredEntry<K, S>, S> Stored<Vec<S>> for SortedMap<K, V> {
+    fn stored(&self) -> Vec<S> {
+        self.iter().map(|(key, value)| value.stored_entry(key)).collect()
+    }
+
+    fn restored(stored: Vec<S>, _: &'static str) -> Result<Self, StoredError> {
+        stored.into_iter().map(V::restored_entry).collect()
     }
 }
 

@@ -32,7 +32,7 @@ mod sessions;
 mod tests;
 
 use std::cell::LazyCell;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,6 +44,7 @@ use prometheus_client::metrics::counter::Counter;
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::TopicId;
 use tidelog_proto::security::{Operation, Resource};
+use tidelog_proto::sorted_map::SortedSet;
 use tidelog_raft::coordinator::{
     ConsumerGroup, CoordinatorCommand, CoordinatorState, GroupChange, GroupError, GroupOutcome,
 };
@@ -213,10 +214,10 @@ impl Groups {
         let (mut metadata, mut ticks) = (self.metadata.clone(), interval(TICK));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut planned_for = metadata.borrow().clone();
-        let (mut balancing, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+        let (mut balancing, mut busy) = (FuturesUnordered::new(), SortedSet::new());
         loop {
             let changed = self.sessions.lock().as_mut().map(Sessions::take_changed).unwrap_or_default();
-            let (later, now): (BTreeSet<_>, BTreeSet<_>) =
+            let (later, now): (SortedSet<_>, SortedSet<_>) =
                 changed.into_iter().partition(|group_id| busy.contains(group_id));
             for group_id in now {
                 busy.insert(group_id.clone());
@@ -315,7 +316,7 @@ impl Groups {
         let mut patterns = self.patterns.lock();
         let assigned = LazyCell::new(|| {
             let topics = group.owners().filter_map(|(partition, _)| metadata.topic(partition.topic_id));
-            topics.map(|topic| topic.name.as_str()).collect::<BTreeSet<_>>()
+            topics.map(|topic| topic.name.as_str()).collect::<SortedSet<_>>()
         });
         // Until a member has connected to this coordinator, its pattern adds no topic to the group.
         let may_read = |member_id: &MemberId, topic: &str| match callers.get(member_id) {
@@ -350,7 +351,7 @@ impl Groups {
 
     /// Periodically deletes the offsets of deleted topics, and groups that have been empty for too long.
     async fn tidy(&self) {
-        let (mut missing, mut idle_groups) = (BTreeSet::new(), IdleGroups::default());
+        let (mut missing, mut idle_groups) = (SortedSet::new(), IdleGroups::default());
         self.earlier.lock().clear();
         loop {
             let now = (now_ms(), self.coordinator.look(CoordinatorState::clone));
@@ -364,7 +365,7 @@ impl Groups {
             sleep(TIDY_INTERVAL).await;
             let metadata = self.metadata.borrow().clone();
             let is_missing = |topic_id: &TopicId| metadata.topic(*topic_id).is_none();
-            let mut still_missing = BTreeSet::new();
+            let mut still_missing = SortedSet::new();
             let changes: Vec<(GroupId, GroupChange)> = self.coordinator.look(|groups| {
                 let idle = groups.groups().filter(|(_, group)| group.member_count() == 0);
                 let idle = idle.map(|(group_id, group)| (group_id.clone(), group.last_active_ms()));

@@ -7,9 +7,9 @@ pub(crate) mod process;
 
 use parking_lot::Mutex;
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::AtomicU64;
+use tidelog_proto::sorted_map::SortedSet;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
@@ -44,7 +44,7 @@ macro_rules! metrics {
             /// Totals over all topics.
             traffic: Traffic,
             /// The topics whose metrics are labelled with their name, at most `NAMES_MAX`.
-            topics: Mutex<BTreeSet<TopicName>>,
+            topics: Mutex<SortedSet<TopicName>>,
             $(#[doc = $help] $visibility $field: $type,)*
         }
 
@@ -321,7 +321,8 @@ impl Metrics {
     /// Removes the metrics of deleted topics, those for which `is_there` is false.
     pub(crate) fn keep_topics(&self, is_there: impl Fn(&TopicName) -> bool) {
         let mut topics = self.topics.lock();
-        for name in topics.extract_if(.., |name| !is_there(name)) {
+        for name in Vec::from_iter(topics.iter().filter(|name| !is_there(name)).cloned()) {
+            topics.remove(&name);
             let label = Label("topic", name.as_str().to_owned());
             for family in [&self.produced_records, &self.produced_bytes, &self.fetched_records, &self.fetched_bytes] {
                 family.remove(&label);

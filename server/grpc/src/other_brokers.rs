@@ -4,8 +4,6 @@
 //! forwarded at most once: the receiving broker rejects records of partitions that it does not lead. The records count
 //! against the forwarding broker's in-flight limits until the leader answers or the client's deadline passes.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
@@ -19,6 +17,7 @@ use tidelog_proto::api::{decode_status_details, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::BrokerId;
+use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::metadata::Address;
 use tidelog_raft::peers::{Connector, Peers};
 use tokio::time::{Instant, timeout_at};
@@ -34,7 +33,7 @@ const FORWARDED: &str = "tidelog-forwarded";
 pub struct Forwarder {
     connector: Connector,
     /// The address of each broker, and the connection to it. A broken connection reopens by itself.
-    channels: Mutex<BTreeMap<u32, (String, Channel)>>,
+    channels: Mutex<SortedMap<u32, (String, Channel)>>,
 }
 
 /// Returns whether another broker has forwarded the call.

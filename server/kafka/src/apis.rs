@@ -14,7 +14,7 @@ use super::call::Call;
 use super::codec::{self, Api, Writer, api_versions};
 use super::failure::code;
 use super::frames::{Closing, Header};
-use super::{acls, configs, group_admin, groups, list_offsets, metadata, offsets, produce, replicas, topics};
+use super::{groups, list_offsets, metadata, offsets, produce};
 
 /// A row of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +31,8 @@ pub struct KafkaApi {
     pub needs: &'static str,
 }
 
-/// Builds the table. A row without a handler is served by the connection, because it uses the connection's state.
+/// Builds the table. A row without a handler is served by the connection, because it uses the connection's state, or by
+/// the broker's administration.
 macro_rules! apis {
     ($($module:ident: $usage:ident, $($serve:path,)? => $needs:literal;)*) => {
         /// All APIs of Kafka that a broker serves.
@@ -53,7 +54,7 @@ macro_rules! apis {
                 let response = $serve(call, header.request(rest)?);
                 return Ok(response.map(|response| header.response::<codec::$module::Request>(&response)).boxed());
             })?)*
-            Err(Closing::Unsupported { key: header.key, version: header.version })
+            (call.shared.admin.serve)(call, header, rest)
         }
     };
 }
@@ -77,22 +78,22 @@ apis! {
     offset_commit: Essential, offsets::commit, => "`read` on the group and on each topic";
     offset_fetch: Essential, offsets::fetch, => "`describe` on each group and topic";
     offset_delete: Request, offsets::delete, => "`delete` on the group, and `read` on each topic";
-    describe_groups: Request, group_admin::describe, => "`describe` on each group";
-    list_groups: Request, group_admin::list, => "lists the groups with `describe`";
-    delete_groups: Request, group_admin::delete, => "`delete` on each group";
-    create_topics: Request, topics::create, => "`create` on each topic, or on `cluster`";
-    delete_topics: Request, topics::delete, => "`delete` on each topic";
-    create_partitions: Request, topics::create_partitions, => "`alter` on each topic";
-    delete_records: Request, topics::delete_records, => "`delete` on each topic";
-    describe_configs: Request, configs::describe, => "`describe-configs` on each topic, or on `cluster` for a broker";
-    alter_configs: Request, configs::replace, => "`alter-configs` on each topic";
-    incremental_alter_configs: Request, configs::alter, => "`alter-configs` on each topic";
-    alter_partition_reassignments: Request, replicas::reassign, => "`alter` on `cluster`";
-    list_partition_reassignments: Request, replicas::list_reassignments, => "lists the topics with `describe`";
-    describe_log_dirs: Request, replicas::describe_log_dirs, => "`describe` on `cluster` and on the topics to list";
-    create_acls: Request, acls::create, => "`alter` on `security`";
-    describe_acls: Request, acls::describe, => "`describe` on `security`";
-    delete_acls: Request, acls::delete, => "`alter` on `security`";
+    describe_groups: Request, => "`describe` on each group";
+    list_groups: Request, => "lists the groups with `describe`";
+    delete_groups: Request, => "`delete` on each group";
+    create_topics: Request, => "`create` on each topic, or on `cluster`";
+    delete_topics: Request, => "`delete` on each topic";
+    create_partitions: Request, => "`alter` on each topic";
+    delete_records: Request, => "`delete` on each topic";
+    describe_configs: Request, => "`describe-configs` on each topic, or on `cluster` for a broker";
+    alter_configs: Request, => "`alter-configs` on each topic";
+    incremental_alter_configs: Request, => "`alter-configs` on each topic";
+    alter_partition_reassignments: Request, => "`alter` on `cluster`";
+    list_partition_reassignments: Request, => "lists the topics with `describe`";
+    describe_log_dirs: Request, => "`describe` on `cluster` and on the topics to list";
+    create_acls: Request, => "`alter` on `security`";
+    describe_acls: Request, => "`describe` on `security`";
+    delete_acls: Request, => "`alter` on `security`";
 }
 
 /// Answers `ApiVersions`. An unknown version gets the list in version 0, so that the client can choose another.

@@ -15,18 +15,18 @@ use super::Shared;
 use super::failure::Failure;
 
 /// A request that is being served.
-pub(crate) struct Call {
-    pub(crate) node: Arc<Node>,
+pub struct Call {
+    pub node: Arc<Node>,
     pub(crate) shared: Arc<Shared>,
     pub access: Access,
-    pub(crate) version: i16,
-    pub(crate) client_id: String,
-    pub(crate) address: IpAddr,
+    pub version: i16,
+    pub client_id: String,
+    pub address: IpAddr,
 }
 
 impl Call {
     /// Waits until the broker has joined its cluster. Returns the caller's access, which audits `request`.
-    pub(crate) async fn access_for(&self, request: &(impl Debug + Sync)) -> Access {
+    pub async fn access_for(&self, request: &(impl Debug + Sync)) -> Access {
         self.node.joined().await;
         self.access.clone().about(request)
     }
@@ -42,28 +42,28 @@ pub fn topic_ref(name: &str) -> v1::TopicRef {
     v1::TopicRef { by: Some(v1::topic_ref::By::Name(shortened(name).to_owned())) }
 }
 
-pub(crate) fn selector(name: &str) -> Result<TopicSelector, Failure> {
+pub fn selector(name: &str) -> Result<TopicSelector, Failure> {
     let invalid = |error| Failure::new(ErrorCode::InvalidTopic, format!("{error}"));
     TopicName::new(shortened(name)).map(TopicSelector::Name).map_err(invalid)
 }
 
 /// Converts a partition number. A negative one becomes one that no topic has.
-pub(crate) fn partition_id(number: i32) -> PartitionId {
+pub fn partition_id(number: i32) -> PartitionId {
     PartitionId::new(u32::try_from(number).unwrap_or(i32::MAX.unsigned_abs()))
 }
 
 /// Converts a broker ID. A negative one becomes one that no broker has.
-pub(crate) fn broker_id(number: i32) -> BrokerId {
+pub fn broker_id(number: i32) -> BrokerId {
     BrokerId::new(u32::try_from(number).unwrap_or(u32::MAX))
 }
 
 /// Converts an offset, ID or count to Kafka's signed type. Valid ones fit.
-pub(crate) fn signed<T: From<i8>>(number: impl TryInto<T>) -> T {
+pub fn signed<T: From<i8>>(number: impl TryInto<T>) -> T {
     number.try_into().unwrap_or_else(|_| T::from(-1))
 }
 
 /// Returns one result for each of `count` items. If the whole call has failed, each item gets that error.
-pub(crate) fn each<T>(count: usize, results: Result<Vec<T>, CallError>) -> Vec<Result<T, Failure>> {
+pub fn each<T>(count: usize, results: Result<Vec<T>, CallError>) -> Vec<Result<T, Failure>> {
     match results.map_err(Failure::from) {
         Ok(results) => results.into_iter().map(Ok).collect(),
         Err(failure) => (0..count).map(|_| Err(failure.clone())).collect(),

@@ -12,12 +12,12 @@ use super::codec::{self, Api};
 const UNKNOWN_SERVER_ERROR: i16 = -1;
 
 /// An API with a row in the table.
-pub(crate) trait Answered: Api {
+pub trait Answered: Api {
     const CODES: ErrorCodes;
 }
 
 /// The error codes of an API, by their numbers in Kafka.
-pub(crate) struct ErrorCodes {
+pub struct ErrorCodes {
     /// Replaces every retriable error that is not listed. All clients retry it, at the right broker.
     retry: i16,
     listed: &'static [i16],

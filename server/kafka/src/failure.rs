@@ -7,32 +7,32 @@ use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 
 const NOT_COORDINATOR: i16 = 16;
-pub(crate) const INVALID_REQUIRED_ACKS: i16 = 21;
-pub(crate) const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
-pub(crate) const ILLEGAL_SASL_STATE: i16 = 34;
-pub(crate) const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
-pub(crate) const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
-pub(crate) const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
+pub const INVALID_REQUIRED_ACKS: i16 = 21;
+pub const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
+pub const ILLEGAL_SASL_STATE: i16 = 34;
+pub const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
+pub const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
+pub const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
 
 /// One of Kafka's error codes, with a message for the responses that have room for one. The default is no error.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Failure {
-    pub(crate) code: i16,
-    pub(crate) message: Option<String>,
+pub struct Failure {
+    pub code: i16,
+    pub message: Option<String>,
 }
 
 impl Failure {
-    pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         v1::Error::new(code, message).into()
     }
 
-    pub(crate) fn of<T>(result: Result<T, impl Into<Self>>) -> Self {
+    pub fn of<T>(result: Result<T, impl Into<Self>>) -> Self {
         result.err().map(Into::into).unwrap_or_default()
     }
 }
 
 /// Returns Kafka's number of an error. Codes below 1000 are the same in both protocols.
-pub(crate) fn code(code: ErrorCode) -> i16 {
+pub fn code(code: ErrorCode) -> i16 {
     let known = match code {
         ErrorCode::DiskFull | ErrorCode::CorruptLog => ErrorCode::StorageError,
         ErrorCode::Overloaded | ErrorCode::QueueStateFull => ErrorCode::RequestTimedOut,

@@ -3,7 +3,6 @@
 //! If a response cannot hold the records of all partitions, they take turns. Clients that rely on sessions do not vary
 //! the order in their requests, so the broker reads first what the connection has waited for the longest.
 
-use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +19,7 @@ use tidelog_broker::partitions::hosted::HostedPartition;
 use tidelog_log::{LogIdentity, ReadPlace};
 use tidelog_proto::api::{Position, v1};
 use tidelog_proto::ids::Offset;
+use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::ProduceError;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -35,7 +35,7 @@ const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 const THROTTLED_WAIT_MIN: Duration = Duration::from_millis(100);
 
 /// Where the previous request of a connection has stopped reading. It saves a lookup in the index.
-type Places = BTreeMap<LogIdentity, ReadPlace>;
+type Places = SortedMap<LogIdentity, ReadPlace>;
 
 /// What a connection remembers of its fetches.
 #[derive(Default)]
@@ -43,7 +43,7 @@ pub(crate) struct Fetching {
     places: Places,
     /// The number of the request in which each partition last had its turn. It outlasts requests without the partition,
     /// because Java's consumer leaves out those whose records it is still processing.
-    served: BTreeMap<LogIdentity, u64>,
+    served: SortedMap<LogIdentity, u64>,
     requests: u64,
 }
 

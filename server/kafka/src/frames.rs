@@ -43,16 +43,16 @@ pub(crate) struct Frame {
 
 /// The header of a request.
 #[derive(Clone, Debug)]
-pub(crate) struct Header {
-    pub(crate) key: i16,
-    pub(crate) version: i16,
+pub struct Header {
+    pub key: i16,
+    pub version: i16,
     correlation_id: i32,
     pub(crate) client_id: String,
 }
 
 /// Why the broker closes a connection. Kafka's protocol has no response for these errors.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Closing {
+pub enum Closing {
     /// The client has disconnected or is idle, or the broker stops.
     #[error("the connection has ended")]
     Ended,
@@ -124,7 +124,7 @@ impl Header {
     }
 
     /// Decodes the rest of a request. Like Kafka, ignores bytes after its end.
-    pub(crate) fn request<R: Api>(&self, rest: Bytes) -> Result<R, Closing> {
+    pub fn request<R: Api>(&self, rest: Bytes) -> Result<R, Closing> {
         if !R::VERSIONS.contains(&self.version) {
             return Err(Closing::Unsupported { key: self.key, version: self.version });
         }
@@ -140,7 +140,7 @@ impl Header {
     }
 
     /// Encodes the response, with the error codes of its API.
-    pub(crate) fn response<R: Answered>(&self, response: &R::Response) -> Writer {
+    pub fn response<R: Answered>(&self, response: &R::Response) -> Writer {
         let mut to = Writer::new(self.version, self.version >= R::FLEXIBLE);
         to.error_code = |code| R::CODES.sent(code);
         self.correlation_id.write(&mut to);

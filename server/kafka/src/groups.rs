@@ -29,7 +29,7 @@ const SESSION_TIMEOUTS_MS: RangeInclusive<u32> = 1000..=30 * 60 * 1000;
 const PREFIX_CHARACTERS: usize = 50;
 
 /// Authorizes an operation on a group, and returns its coordinator once a quorum has confirmed that this broker is it.
-pub(crate) async fn coordinator<P>(call: &Call, name: &str) -> Result<(Arc<Groups>, GroupId), Failure>
+pub async fn coordinator<P>(call: &Call, name: &str) -> Result<(Arc<Groups>, GroupId), Failure>
 where
     P: Permission<Target = GroupId>,
 {

@@ -1,48 +1,40 @@
 //! Kafka's protocol, on the same port as gRPC.
 //!
-//! This crate only translates. Records pass through the sessions of `produce` and the reads of `fetch`, administration
-//! calls the handlers in `administration`, and groups are those of `consumer_groups`. So both protocols have the same permits,
-//! limits and metrics.
+//! This crate only translates. Records pass through the sessions of `produce` and the reads of `fetch`, and groups are
+//! those of `consumer_groups`. So both protocols have the same permits, limits and metrics. The APIs for administration
+//! are served by `tidelog-server`, through `administration`.
 //!
 //! - `codec`: the types of the wire format, and the generated messages
 //! - `listener`, `frames`, `connection`: requests and responses on a connection, in order
 //! - [`apis`]: the table of all APIs, with their versions and permissions
-//! - `call`, `items`, `quota`: the context of a request, its lists of items, and its quotas
+//! - `call`, `quota`: the context of a request, and its quotas
 //! - `failure`, `error_codes`: Kafka's errors, and those that each API may return
 //! - `sasl`: logins
 //! - `metadata`, `produce`, `fetch`, `list_offsets`: records
-//! - `groups`, `offsets`, `group_admin`: consumer groups
-//! - `topics`, `configs`, `topic_configs`, `replicas`, `acls`: administration
+//! - `groups`, `offsets`: consumer groups
 //!
 //! This crate is internal. Programs use `tidelog-server`, whose paths are stable.
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "an internal crate")]
 
-mod acls;
 pub mod administration;
 pub mod apis;
 pub mod call;
 pub mod codec;
-mod configs;
 mod connection;
-mod error_codes;
-mod failure;
+pub mod error_codes;
+pub mod failure;
 mod fetch;
-mod frames;
-mod group_admin;
-mod groups;
-mod items;
+pub mod frames;
+pub mod groups;
 mod list_offsets;
 mod listener;
 mod metadata;
-mod offsets;
+pub mod offsets;
 mod produce;
 mod quota;
-mod replicas;
 mod sasl;
-mod topic_configs;
-mod topics;
 
 use std::sync::Arc;
 use std::time::Duration;

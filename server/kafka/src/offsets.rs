@@ -1,7 +1,5 @@
 //! `OffsetCommit`, `OffsetFetch` and `OffsetDelete`.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use tidelog_broker::access::permission::{
     DeleteGroup, DescribeGroup, DescribeTopic, NamedTopic, Permission, ReadGroup, ReadTopic, SeekGroup,
 };
@@ -11,6 +9,7 @@ use tidelog_broker::consumer_groups::classic::Refusal;
 use tidelog_log::LogIdentity;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{LeaderEpoch, Offset};
+use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::CoordinateError;
 use tidelog_raft::coordinator::{CommittedOffset, GroupChange, GroupError, GroupLimit, GroupOutcome};
 use tokio::time::Instant;
@@ -22,7 +21,7 @@ use super::failure::{Failure, GROUP_SUBSCRIBED_TO_TOPIC, code};
 use super::groups::{claim, coordinator};
 
 /// The committed offsets of a group by topic and partition, or why one cannot be returned.
-type Fetched = BTreeMap<String, BTreeMap<i32, Result<Option<CommittedOffset>, i16>>>;
+type Fetched = SortedMap<String, SortedMap<i32, Result<Option<CommittedOffset>, i16>>>;
 
 /// Authorizes an operation on a topic, and finds one of its partitions.
 fn partition<P: Permission<Target = NamedTopic>>(
@@ -36,12 +35,12 @@ fn partition<P: Permission<Target = NamedTopic>>(
     found.ok_or_else(|| Failure::new(ErrorCode::UnknownTopicOrPartition, ""))
 }
 
-pub(crate) fn failure(error: &CoordinateError) -> Failure {
+pub fn failure(error: &CoordinateError) -> Failure {
     Failure::new(error.code(), error.to_string())
 }
 
 pub(crate) async fn commit(call: &Call, mut request: offset_commit::Request) -> offset_commit::Response {
-    let (mut offsets, mut topics, time_ms) = (BTreeMap::new(), Vec::new(), now_ms());
+    let (mut offsets, mut topics, time_ms) = (SortedMap::new(), Vec::new(), now_ms());
     for offset_commit::OffsetCommitRequestTopic { name, partitions } in std::mem::take(&mut request.topics) {
         let partitions = partitions.into_iter().map(|asked| {
             let valid = partition::<ReadTopic>(call, &name, asked.partition_index).and_then(|partition| {
@@ -70,7 +69,7 @@ pub(crate) async fn commit(call: &Call, mut request: offset_commit::Request) -> 
 async fn store(
     call: &Call,
     request: &offset_commit::Request,
-    offsets: BTreeMap<LogIdentity, Option<CommittedOffset>>,
+    offsets: SortedMap<LogIdentity, Option<CommittedOffset>>,
 ) -> Result<(), Failure> {
     let removed =
         Vec::from_iter(offsets.iter().filter(|(_, offset)| offset.is_none()).map(|(partition, _)| *partition));
@@ -137,7 +136,7 @@ pub(crate) async fn fetch(call: &Call, request: offset_fetch::Request) -> offset
         response.error_code = error_code;
     }
     // A group is answered once, so that a small request cannot cause a huge response.
-    let groups: BTreeMap<_, _> = request.groups.into_iter().map(|group| (group.group_id, group.topics)).collect();
+    let groups: SortedMap<_, _> = request.groups.into_iter().map(|group| (group.group_id, group.topics)).collect();
     for (group_id, topics) in groups {
         let asked = topics.map(|topics| topics.into_iter().map(|it| (it.name, it.partition_indexes)).collect());
         let (fetched, error_code) = committed(call, &group_id, asked).await;
@@ -155,7 +154,7 @@ async fn committed(call: &Call, name: &str, asked: Option<Vec<(String, Vec<i32>)
     if let (None, Ok(Some(group))) = (&asked, &group) {
         for (partition, offset) in group.offsets() {
             if let Some(topic) = state.topic(partition.topic_id).filter(|it| call.access.sees_topic(it.name.as_str())) {
-                let offsets = fetched.entry(topic.name.to_string()).or_default();
+                let offsets = fetched.get_or_default(topic.name.to_string());
                 offsets.insert(signed(partition.partition.get()), Ok(Some(offset.clone())));
             }
         }
@@ -169,8 +168,9 @@ async fn committed(call: &Call, name: &str, asked: Option<Vec<(String, Vec<i32>)
                 found => Ok(found.ok().and_then(|partition| group.as_ref()?.offset(partition).cloned())),
             }
         };
-        let offsets: Vec<_> = BTreeSet::from_iter(numbers).into_iter().map(|number| (number, offset(number))).collect();
-        fetched.entry(topic).or_default().extend(offsets);
+        let offsets: Vec<_> =
+            SortedSet::from_iter(numbers).into_iter().map(|number| (number, offset(number))).collect();
+        fetched.get_or_default(topic).extend(offsets);
     }
     (fetched, group.err().unwrap_or(0))
 }
@@ -187,7 +187,7 @@ async fn deleted(
     request: offset_delete::Request,
 ) -> Result<Vec<offset_delete::OffsetDeleteResponseTopic>, Failure> {
     let (groups, group_id) = coordinator::<DeleteGroup>(call, &request.group_id).await?;
-    let (group, mut subscribed) = (groups.stored(&group_id), BTreeSet::new());
+    let (group, mut subscribed) = (groups.stored(&group_id), SortedSet::new());
     if let Some(generation) = group.as_ref().and_then(|group| group.generation()) {
         for member in generation.members.values() {
             let subscription = read_embedded::<Subscription>(&member.subscription);
@@ -205,8 +205,8 @@ async fn deleted(
     let asked: Vec<_> = asked.collect();
     let change = GroupChange::DeleteOffsets { partitions: asked.iter().flatten().copied().collect() };
     let refused = match groups.change(&group_id, change).await.map_err(|error| failure(&error))? {
-        GroupOutcome::Committed { refused } => BTreeSet::from_iter(refused),
-        GroupOutcome::Changed(_) | GroupOutcome::Unchanged => BTreeSet::new(),
+        GroupOutcome::Committed { refused } => SortedSet::from_iter(refused),
+        GroupOutcome::Changed(_) | GroupOutcome::Unchanged => SortedSet::new(),
     };
     let mut asked = asked.into_iter();
     let topics = request.topics.into_iter().map(|topic| {

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use tidelog_proto::small_map::SmallMap;
+use tidelog_proto::sorted_map::SortedMap;
 
 use super::schedule::Schedule;
 
@@ -35,7 +35,7 @@ struct State {
     /// The results of each second from the start, up to the last one that has any.
     seconds: Vec<Second>,
     /// A latency histogram for each second of the run that has not been printed yet.
-    open: SmallMap<u64, Histogram<u32>>,
+    open: SortedMap<u64, Histogram<u32>>,
     failed: u64,
     first_failure: Option<String>,
     /// When the benchmark was stopped, if before its scheduled end.
@@ -114,7 +114,7 @@ impl Measured {
         let state = State {
             latencies: Histogram::new_with_max(LATENCY_MAX, 3).expect("the bounds are allowed"),
             seconds: Vec::new(),
-            open: SmallMap::new(),
+            open: SortedMap::new(),
             failed: 0,
             first_failure: None,
             stopped_at: None,

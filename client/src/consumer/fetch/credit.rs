@@ -4,7 +4,7 @@
 //! Each stream has an equal share of the buffer, because credit cannot be taken back: an idle stream that held all the
 //! credit would starve the others.
 
-use tidelog_proto::small_map::SmallMap;
+use tidelog_proto::sorted_map::SortedMap;
 
 pub(crate) use crate::connection::broker_streams::StreamId;
 
@@ -21,7 +21,7 @@ pub(crate) struct Credit {
     shares: i64,
     /// The total bytes in the buffer, including batches that arrived on streams that have since been lost.
     pub(crate) buffered_bytes: i64,
-    streams: SmallMap<StreamId, Balance>,
+    streams: SortedMap<StreamId, Balance>,
 }
 
 /// The credit of one stream.
@@ -39,7 +39,7 @@ const GRANT_PART: i64 = 4;
 
 impl Credit {
     pub(crate) fn new(buffer_bytes: u32) -> Self {
-        Self { buffer_bytes: buffer_bytes.into(), shares: 1, buffered_bytes: 0, streams: SmallMap::new() }
+        Self { buffer_bytes: buffer_bytes.into(), shares: 1, buffered_bytes: 0, streams: SortedMap::new() }
     }
 
     /// Sets the maximum number of concurrent streams.

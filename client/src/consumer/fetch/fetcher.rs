@@ -10,7 +10,7 @@ use tidelog_proto::batch::{BatchError, DecodeLimits, RecordBatch};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::filter::Filter;
 use tidelog_proto::ids::{Offset, TopicName};
-use tidelog_proto::small_map::SmallSet;
+use tidelog_proto::sorted_map::SortedSet;
 
 use super::credit::{Credit, StreamId};
 use super::partition::{Assignment, Phase, Ready, Slot, offset_of};
@@ -140,7 +140,7 @@ impl Fetcher {
             Phase::Open { stream, .. } => Some(stream),
             Phase::Closed | Phase::Finished | Phase::Failed | Phase::Revoked => None,
         };
-        let used: SmallSet<StreamId> = self.assignments.iter().filter_map(read_on).collect();
+        let used: SortedSet<StreamId> = self.assignments.iter().filter_map(read_on).collect();
         step.idle = self.credit.streams().filter(|stream| !used.contains(stream)).collect();
         for stream in &step.idle {
             self.credit.close(*stream);

@@ -7,7 +7,7 @@ use tidelog_proto::api::{IsolationLevel, TopicSelector, v1};
 use tidelog_proto::batch::{BatchError, RecordBatch};
 use tidelog_proto::filter::Filter;
 use tidelog_proto::ids::{Offset, PartitionId, TopicName};
-use tidelog_proto::small_map::{SmallMap, SmallSet};
+use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 
 use super::credit::StreamId;
 use super::partition::Assignment;
@@ -60,13 +60,13 @@ pub(crate) enum CloseReason {
 #[derive(Debug, Default)]
 pub(crate) struct FetchStep {
     /// One request for each stream.
-    pub(crate) requests: SmallMap<StreamId, v1::FetchRequest>,
+    pub(crate) requests: SortedMap<StreamId, v1::FetchRequest>,
     /// The topics with an unknown leader.
     pub(crate) unrouted: BTreeSet<TopicName>,
     /// The streams whose broker has not answered an `open` or `seek` command in time.
-    pub(crate) stuck: SmallSet<StreamId>,
+    pub(crate) stuck: SortedSet<StreamId>,
     /// The streams to close, because they have no open partitions.
-    pub(crate) idle: SmallSet<StreamId>,
+    pub(crate) idle: SortedSet<StreamId>,
     /// When the next step is due. An event may trigger it earlier.
     pub(crate) wakes_at: Option<Duration>,
 }

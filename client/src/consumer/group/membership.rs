@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tidelog_proto::api::{self, FieldError, v1};
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, TopicId, TopicName};
-use tidelog_proto::small_map::SmallMap;
+use tidelog_proto::sorted_map::SortedMap;
 
 use super::commit_position::{CommitPosition, LostPosition};
 use super::rebalance_events::AssignedPartition;
@@ -304,7 +304,7 @@ impl Held {
 
 /// Groups partitions by topic. The keys are in ascending order.
 fn topic_partitions(keys: impl Iterator<Item = Key>) -> Vec<v1::TopicPartitions> {
-    let mut by_topic: SmallMap<TopicId, Vec<u32>> = SmallMap::new();
+    let mut by_topic: SortedMap<TopicId, Vec<u32>> = SortedMap::new();
     keys.for_each(|(topic_id, partition)| by_topic.get_or_default(topic_id).push(partition.get()));
     let named = by_topic.into_iter().map(|(topic_id, partitions)| v1::TopicPartitions {
         topic_id: Bytes::copy_from_slice(topic_id.as_bytes()),

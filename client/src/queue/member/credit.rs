@@ -8,12 +8,12 @@
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::consume_request::Step;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::small_map::SmallMap;
+use tidelog_proto::sorted_map::SortedMap;
 
 /// The flow control credit of a queue consumer: how many records each broker may still push.
 #[derive(Debug, Default)]
 pub(super) struct Credits {
-    streams: SmallMap<BrokerId, Credit>,
+    streams: SortedMap<BrokerId, Credit>,
     last_turn: u64,
 }
 

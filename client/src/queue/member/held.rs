@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::settlement::Outcome;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::small_map::SmallMap;
+use tidelog_proto::sorted_map::SortedMap;
 
 use super::command::{Reply, Settlement};
 use crate::BrokerError;
@@ -178,12 +178,12 @@ impl Held {
     }
 
     /// Handles the answer of a broker. Returns the partitions with a retriable error; their settlements are sent again.
-    pub(super) fn answered(&mut self, broker: BrokerId, result: v1::SettlementResult) -> SmallMap<u32, BrokerError> {
+    pub(super) fn answered(&mut self, broker: BrokerId, result: v1::SettlementResult) -> SortedMap<u32, BrokerError> {
         let refused = result.refused.into_iter();
         let mut refused: HashMap<(u32, u64), BrokerError> =
             refused.map(|item| ((item.partition, item.offset), item.error.unwrap_or_default().into())).collect();
         // A message is sorted by partition, so each insertion appends.
-        let mut retried = SmallMap::new();
+        let mut retried = SortedMap::new();
         let place = self.sent.iter().position(|(message, _)| *message == (broker, result.sequence));
         let Some((_, settlements)) = place.and_then(|place| self.sent.remove(place)) else { return retried };
         for settlement in settlements {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::consume_request::Step;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
-use tidelog_proto::small_map::{SmallMap, SmallSet};
+use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -80,12 +80,12 @@ pub(crate) struct MemberTask {
     /// The last known leader of each partition.
     routes: Vec<Option<(BrokerId, LeaderEpoch)>>,
     /// The brokers in `routes`.
-    leaders: SmallSet<BrokerId>,
+    leaders: SortedSet<BrokerId>,
     /// The partitions whose settlements are held back after a retriable error.
     paused: HashSet<u32>,
-    timers: SmallMap<Timer, Instant>,
+    timers: SortedMap<Timer, Instant>,
     /// For each timer, the number of consecutive retries and the time of the last retry.
-    retries: SmallMap<Timer, (u32, Instant)>,
+    retries: SortedMap<Timer, (u32, Instant)>,
     is_stopped: bool,
     is_closing: bool,
 }
@@ -108,10 +108,10 @@ impl MemberTask {
             suspects: Suspects::default(),
             topic_id: None,
             routes: Vec::new(),
-            leaders: SmallSet::new(),
+            leaders: SortedSet::new(),
             paused: HashSet::new(),
-            timers: SmallMap::new(),
-            retries: SmallMap::new(),
+            timers: SortedMap::new(),
+            retries: SortedMap::new(),
             is_stopped: false,
             is_closing: false,
         }
@@ -242,7 +242,7 @@ impl MemberTask {
                 self.back_off(Timer::Retry);
             }
         }
-        let leaders: SmallSet<BrokerId> = self.routes.iter().flatten().map(|(leader, _)| *leader).collect();
+        let leaders: SortedSet<BrokerId> = self.routes.iter().flatten().map(|(leader, _)| *leader).collect();
         for &former in self.leaders.iter().filter(|broker| !leaders.contains(broker)) {
             self.timers.insert(Timer::FormerLeader(former), Instant::now() + FORMER_LEADER_TIMEOUT);
         }

@@ -9,7 +9,7 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::Assignor;
 use tidelog_proto::group::{InstanceId, MemberId};
 use tidelog_proto::ids::{LeaderEpoch, Offset, RaftIndex, TopicId, TopicName};
-use tidelog_proto::small_map::filled;
+use tidelog_proto::sorted_map::{SortedMap, filled};
 
 use super::classic::Generation;
 use crate::metadata::Rack;
@@ -47,9 +47,9 @@ const ENTRY_BYTES: usize = 64;
 pub struct ConsumerGroup {
     pub(super) epoch: GroupEpoch,
     pub(super) last_active_ms: i64,
-    pub(super) members: BTreeMap<MemberId, Member>,
+    pub(super) members: SortedMap<MemberId, Member>,
     /// The owner of each assigned partition. Every owner is a current member of the group.
-    pub(super) owners: BTreeMap<LogIdentity, Owner>,
+    pub(super) owners: SortedMap<LogIdentity, Owner>,
     pub(super) offsets: BTreeMap<LogIdentity, CommittedOffset>,
     /// How many partitions each topic had when it was first assigned in this group. The count is 0 for a topic that was
     /// added after the group's first assignment.
@@ -136,8 +136,8 @@ impl ConsumerGroup {
         Self {
             epoch,
             last_active_ms,
-            members: BTreeMap::new(),
-            owners: BTreeMap::new(),
+            members: SortedMap::new(),
+            owners: SortedMap::new(),
             offsets: BTreeMap::new(),
             partition_counts: BTreeMap::new(),
             generation: None,

@@ -1,9 +1,9 @@
 //! All groups of a coordinator.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_proto::group::GroupId;
+use tidelog_proto::sorted_map::SortedMap;
 
 use super::{ConsumerGroup, CoordinatorCommand, GroupChange};
 
@@ -13,7 +13,7 @@ use super::{ConsumerGroup, CoordinatorCommand, GroupChange};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CoordinatorState {
     /// The consumer groups by ID. A group with neither members nor offsets is removed.
-    pub(super) groups: BTreeMap<GroupId, Arc<ConsumerGroup>>,
+    pub(super) groups: SortedMap<GroupId, Arc<ConsumerGroup>>,
     /// Estimated encoded size of all groups, including their names.
     pub(super) bytes: usize,
 }

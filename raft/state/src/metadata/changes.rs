@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidelog_proto::ids::{BrokerId, TopicId};
-use tidelog_proto::small_map::SmallMap;
+use tidelog_proto::sorted_map::SortedMap;
 
 use super::shared_map::SharedMap;
 use super::{MetadataState, Queue, Topic};
@@ -19,7 +19,7 @@ type Topics = SharedMap<TopicId, Arc<Topic>>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
     /// The assigned replicas and the preferred leaderships of each broker that has replicas.
-    pub(super) loads: SmallMap<BrokerId, (usize, usize)>,
+    pub(super) loads: SortedMap<BrokerId, (usize, usize)>,
     /// See [`MetadataState::unsettled_topics`].
     unsettled: BTreeSet<TopicId>,
 }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::scram::{Mechanism, Verifier};
 use tidelog_proto::security::{AccessMode, Effect, Grantee, Name, Operation, Quota, Resource, Rule};
-use tidelog_proto::small_map::filled;
+use tidelog_proto::sorted_map::{SortedMap, filled};
 
 pub use self::built_in::{admin, built_in_roles, monitor};
 pub use self::command::{SecurityCommand, SecurityError, UserChange};
@@ -45,7 +45,7 @@ pub struct Security {
     /// When a password was last reset with the cluster secret.
     pub recovered_ms: Option<i64>,
     /// The user of each certificate name. Follows from `users`.
-    pub(in crate::metadata) certificates: BTreeMap<String, Name>,
+    pub(in crate::metadata) certificates: SortedMap<String, Name>,
     /// The users for which a JWT stands by their name alone. Follows from `users` and `tokens`.
     pub(in crate::metadata) jwt_namesakes: BTreeSet<Name>,
 }

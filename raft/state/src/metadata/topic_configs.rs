@@ -28,7 +28,7 @@ pub use settings::{FlushMode, TopicSettings};
 pub use spelling::canonical_config;
 pub use value::{ConfigKind, ConfigValue};
 
-use tidelog_proto::small_map::SmallMap;
+use tidelog_proto::sorted_map::SortedMap;
 
 use super::ClusterVersion;
 use super::command::ConfigChange;
@@ -38,7 +38,7 @@ use super::command::ConfigChange;
 /// Every value is valid for its key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicConfigs {
-    set: SmallMap<TopicConfigKey, ConfigValue>,
+    set: SortedMap<TopicConfigKey, ConfigValue>,
 }
 
 /// Effective value of a config.

@@ -12,12 +12,12 @@ mod messages;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tidelog_proto::group::GroupId;
+use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::CoordinateError;
 use tidelog_raft::coordinator::{CoordinatorState, GroupChange, GroupError};
 use tokio::time::{Instant, sleep};
@@ -37,7 +37,7 @@ const BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The groups of one coordinator that have members, or expect some.
 #[derive(Debug)]
 pub struct ClassicGroups {
-    groups: BTreeMap<GroupId, ClassicGroup>,
+    groups: SortedMap<GroupId, ClassicGroup>,
     /// The size of all groups at the last tick, and of the joins since then.
     bytes: usize,
 }
@@ -68,7 +68,7 @@ impl ClassicGroups {
             return Err(Refusal::Full);
         }
         self.bytes += join.bytes();
-        Ok(self.groups.entry(group_id.clone()).or_default())
+        Ok(self.groups.get_or_default(group_id.clone()))
     }
 }
 

@@ -1,7 +1,6 @@
 //! The topic `__coordinator`, which stores consumer groups. It is created on first use, and gets more replicas as
 //! brokers join.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidelog_log::LogIdentity;
@@ -9,6 +8,7 @@ use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, TopicName};
+use tidelog_proto::sorted_map::SortedSet;
 use tidelog_raft::metadata::{Assignment, MetadataCommand, MetadataState, Topic};
 use tidelog_raft::{Leadership, ProduceError, ReplicatedLog as _};
 
@@ -55,7 +55,7 @@ pub(crate) async fn grow(node: &Node) {
         return;
     }
     let state = node.metadata.state().borrow().clone();
-    let brokers: BTreeSet<BrokerId> = state.brokers().map(|(broker_id, _)| broker_id).collect();
+    let brokers: SortedSet<BrokerId> = state.brokers().map(|(broker_id, _)| broker_id).collect();
     let wanted = brokers.len().min(REPLICAS as usize);
     let Some(topic) = topic(&state) else { return };
     for (identity, partition) in topic.partitions().filter(|(_, partition)| !partition.is_moving) {

@@ -1,9 +1,9 @@
 //! Decides when groups without members expire. The caller passes the current time.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidelog_proto::group::GroupId;
+use tidelog_proto::sorted_map::SortedMap;
 use tokio::time::Instant;
 
 /// A coordinator must see a group idle for this long before it also counts idle time from before it took over. That
@@ -16,7 +16,7 @@ const WATCHED_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 /// only the idle time that this coordinator has measured on the monotonic clock counts. Once that reaches a day, the
 /// idle time under earlier coordinators or before a restart counts too.
 #[derive(Debug, Default)]
-pub(crate) struct IdleGroups(BTreeMap<GroupId, Idle>);
+pub(crate) struct IdleGroups(SortedMap<GroupId, Idle>);
 
 #[derive(Clone, Copy, Debug)]
 struct Idle {
@@ -35,7 +35,7 @@ impl IdleGroups {
         retention: Duration,
         wall_ms: i64,
         now: Instant,
-    ) -> BTreeMap<GroupId, i64> {
+    ) -> SortedMap<GroupId, i64> {
         let before = std::mem::take(&mut self.0);
         let known = |(group_id, last_active_ms): (GroupId, i64)| {
             let known = before.get(&group_id).copied().filter(|known| known.last_active_ms == last_active_ms);

@@ -2,7 +2,6 @@
 //!
 //! Only leaders answer, because a follower may not have all acknowledged records and deletions yet.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -10,6 +9,7 @@ use futures_util::{StreamExt, stream};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{FieldError, IsolationLevel, Position, TopicSelector, offset, v1};
 use tidelog_proto::ids::{Offset, PartitionId};
+use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::OnceCell;
 
 use crate::access::Access;
@@ -54,7 +54,7 @@ pub fn list_offsets<'a>(
 
 /// The high watermark of each partition, confirmed by a quorum: all records acknowledged before the request lie below
 /// it. A confirmation costs a round trip to the other replicas, so all queries of a partition share one.
-type Confirmed = BTreeMap<LogIdentity, OnceCell<Result<Offset, Box<v1::Error>>>>;
+type Confirmed = SortedMap<LogIdentity, OnceCell<Result<Offset, Box<v1::Error>>>>;
 
 /// A validated query. This broker has a replica of its partition.
 struct Asked {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tidelog_log::environment::Environment;
 use tidelog_proto::ids::BrokerId;
+use tidelog_proto::sorted_map::filled;
 use tidelog_raft::metadata::Address;
 use tidelog_raft::peers::{Connector, Found, Stranger};
 use tidelog_raft::{DirectoryIdentity, Host, HostConfig, HostError, blocking, lone_founder};
@@ -81,7 +82,7 @@ pub(crate) async fn find_cluster(
     let (address, found) = wait_for_cluster(&host_config.connector, &others).await;
     check_id(config.node_id, &address, &found)?;
     let mut known_brokers: BTreeMap<_, _> =
-        found.brokers.into_iter().map(|known| (known.broker_id, known.address)).collect();
+        filled(found.brokers.into_iter().map(|known| (known.broker_id, known.address)));
     known_brokers.insert(found.broker_id, address);
     known_brokers.remove(&config.node_id);
     Ok(HostConfig { cluster_id: Some(found.cluster_id), known_brokers, ..host_config })

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_proto::ids::{LeaderEpoch, Offset};
+use tidelog_proto::sorted_map::SortedSet;
 use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::{
     DeadLetterWriter, Delay, Ending, Failure, FailureCause, Forget, QueueNumber, QueueState, QueueSummary, RecordOrder,
@@ -108,7 +109,7 @@ pub(crate) struct Dispatcher {
     last_lock: u64,
     /// The newest locks whose records were delivered again. A settled record keeps no lock ID, so only this tells a
     /// late outcome from a repeated one.
-    superseded: BTreeSet<u64>,
+    superseded: SortedSet<u64>,
     /// The locks that are not committed yet, as (delivery time, offset, lock ID), oldest first. Entries are removed
     /// lazily, so some of these locks have already ended.
     volatile: VecDeque<(Instant, Offset, u64)>,
@@ -167,7 +168,7 @@ impl Dispatcher {
             notices: Vec::new(),
             earlier_locks,
             last_lock,
-            superseded: BTreeSet::new(),
+            superseded: SortedSet::new(),
             volatile: VecDeque::new(),
             steps: VecDeque::new(),
             done: Ticket::default(),

@@ -1,11 +1,12 @@
 //! The queue members connected to this broker, with their outgoing messages and their credit. A member's credit is the
 //! number of further records that it has asked for.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use prost::Message as _;
 use tidelog_proto::api::v1;
+use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
@@ -41,20 +42,20 @@ pub(super) type Answers = mpsc::UnboundedSender<Result<(v1::ConsumeResponse, Own
 /// are cleaned lazily, so they may contain streams that have ended.
 #[derive(Debug, Default)]
 pub(super) struct Members {
-    by_stream: BTreeMap<StreamId, Member>,
-    by_id: BTreeMap<Arc<str>, StreamId>,
+    by_stream: SortedMap<StreamId, Member>,
+    by_id: SortedMap<Arc<str>, StreamId>,
     /// The members that have asked for more records, in the round-robin order in which they are served.
     turns: VecDeque<StreamId>,
     /// The members that have asked for more records, but already hold their maximum number of bytes.
     laden: Vec<StreamId>,
     /// The members that are not asking for records. When records become available, each is sent `has_available` once.
-    uninformed: BTreeSet<StreamId>,
+    uninformed: SortedSet<StreamId>,
     /// The members that sent `drain_records`. Their unused credit is cancelled as soon as no record is available.
-    draining: BTreeSet<StreamId>,
+    draining: SortedSet<StreamId>,
     /// The members that have a response waiting for the next `flush`.
-    touched: BTreeSet<StreamId>,
+    touched: SortedSet<StreamId>,
     /// The disconnected members, each with a deadline. A member that reconnects by then keeps its records.
-    lost: BTreeSet<(Instant, StreamId)>,
+    lost: SortedSet<(Instant, StreamId)>,
 }
 
 #[derive(Debug)]
@@ -232,7 +233,7 @@ impl Members {
     /// Informs all members that partition leaders have changed.
     pub(super) fn announce_leadership(&mut self) {
         self.by_stream.values_mut().for_each(|member| member.outgoing.leadership_changed = true);
-        self.touched.extend(self.by_stream.keys());
+        self.touched.extend(self.by_stream.keys().copied());
     }
 
     /// Lets `change` add content to the next response on a stream. Does nothing if the stream has ended.
@@ -257,7 +258,7 @@ impl Members {
     /// Sends every member its pending response.
     pub(super) fn flush(&mut self) {
         while let Some(stream) = self.touched.pop_first() {
-            self.by_stream.entry(stream).and_modify(Member::send);
+            self.by_stream.get_mut(&stream).map(Member::send);
         }
     }
 

@@ -1,7 +1,7 @@
 //! The task that runs one queue on this broker. It delivers records from the partitions that the broker leads to the
 //! queue's members.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use tidelog_log::ReadError;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::{LeaderEpoch, PartitionId, RaftIndex};
+use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::metadata::{MetadataState, Queue, QueuePolicy};
 use tidelog_raft::queues::QueueChange;
 use tidelog_raft::{ProduceError, TransferDelay};
@@ -93,10 +94,10 @@ struct QueueTask {
     policy: Arc<QueuePolicy>,
     metadata: watch::Receiver<MetadataState>,
     partition_count: u32,
-    led: BTreeMap<PartitionId, LedPartition>,
+    led: SortedMap<PartitionId, LedPartition>,
     last_generation: u64,
     /// Replicas on this broker whose leadership is watched.
-    watched: BTreeSet<PartitionId>,
+    watched: SortedSet<PartitionId>,
     /// Whether a replica that is assigned to this broker may be missing from `watched`, because it is not open yet.
     lacks_replica: bool,
     /// The topic's `retention_ms`, if retention deletes its records.
@@ -104,14 +105,14 @@ struct QueueTask {
     members: Members,
     /// When the task last had a member. Taking over a partition also resets it, as the earlier members are unknown.
     last_member: Instant,
-    unanswered: BTreeMap<MessageNumber, Unanswered>,
+    unanswered: SortedMap<MessageNumber, Unanswered>,
     last_message: MessageNumber,
     events: FuturesUnordered<BoxFuture<'static, Event>>,
     /// The last lock ID that each partition's previous dispatcher issued, so that the next one does not reuse IDs.
-    last_locks: BTreeMap<PartitionId, u64>,
+    last_locks: SortedMap<PartitionId, u64>,
     /// For each partition, the leader epoch of its last leadership transfer, and the end of the resulting delivery
     /// pause. Kept here so that the pause survives a replacement of the dispatcher.
-    handed_over: BTreeMap<PartitionId, (LeaderEpoch, Instant)>,
+    handed_over: SortedMap<PartitionId, (LeaderEpoch, Instant)>,
     /// The partition at which the next round-robin pass of deliveries starts.
     turn: PartitionId,
     rate: RateLimit,
@@ -128,18 +129,18 @@ impl QueueTask {
             node,
             queue,
             partition_count: 0,
-            led: BTreeMap::new(),
+            led: SortedMap::new(),
             last_generation: 0,
-            watched: BTreeSet::new(),
+            watched: SortedSet::new(),
             lacks_replica: false,
             retention: None,
             members: Members::default(),
             last_member: Instant::now(),
-            unanswered: BTreeMap::new(),
+            unanswered: SortedMap::new(),
             last_message: MessageNumber::default(),
             events: FuturesUnordered::new(),
-            last_locks: BTreeMap::new(),
-            handed_over: BTreeMap::new(),
+            last_locks: SortedMap::new(),
+            handed_over: SortedMap::new(),
             turn: PartitionId::new(0),
             rate: RateLimit::new(Instant::now()),
             counters: Counters::default(),

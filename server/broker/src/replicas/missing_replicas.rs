@@ -7,11 +7,12 @@
 use std::collections::BTreeMap;
 
 use tidelog_proto::ids::TopicId;
+use tidelog_proto::sorted_map::{SortedMap, filled};
 use tidelog_raft::metadata::{MetadataState, Topic};
 
 /// The topics that still need more replicas. The list is kept only in memory, so a restart loses it.
 #[derive(Debug, Default)]
-pub struct GrowingTopics(BTreeMap<TopicId, Growing>);
+pub struct GrowingTopics(SortedMap<TopicId, Growing>);
 
 #[derive(Clone, Copy, Debug)]
 struct Growing {
@@ -35,7 +36,7 @@ impl GrowingTopics {
             let held_before = std::mem::replace(&mut growing.replicas_held, replicas_held(topic));
             topic.replicas_each() < growing.replicas_wanted && growing.replicas_held >= held_before
         });
-        self.0.iter().map(|(topic_id, growing)| (*topic_id, growing.replicas_wanted)).collect()
+        filled(self.0.iter().map(|(topic_id, growing)| (*topic_id, growing.replicas_wanted)))
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! A round visits only the topics that have changed, or for which something has failed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +15,7 @@ use tidelog_log::storage::Durability;
 use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::ids::{PartitionId, TopicId, TopicName};
+use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::metadata::{self, FlushMode, MetadataCommand, MetadataState, TopicSettings};
 use tidelog_raft::{Bootstrap, GroupKind, ReplicaId, ReplicatedLog as _};
 use tokio::time::{Instant, sleep_until};
@@ -47,10 +48,10 @@ impl BackOff {
 }
 
 /// The topics that a round visits.
-type Topics = BTreeSet<TopicId>;
+type Topics = SortedSet<TopicId>;
 
 /// The replicas assigned to this broker.
-type Wanted = BTreeMap<LogIdentity, WantedReplica>;
+type Wanted = SortedMap<LogIdentity, WantedReplica>;
 
 /// A replica assigned to this broker, with its group membership and configs.
 #[derive(Clone)]
@@ -73,9 +74,9 @@ pub(crate) async fn run(node: Arc<Node>) {
         let now = state.borrow_and_update().clone();
         let mut topics = changed_topics(&known, &now);
         if retry_at.take_if(|retry_at| *retry_at <= Instant::now()).is_some() {
-            topics.append(&mut failed);
+            topics.extend(std::mem::take(&mut failed));
         }
-        failed.append(&mut reconcile(&node, &now, &topics).await);
+        failed.extend(reconcile(&node, &now, &topics).await);
         if failed.is_empty() {
             node.lacks_descriptors.store(false, Ordering::Relaxed);
         }
@@ -94,7 +95,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 () = node.reconcile_again.notified() => None,
             };
             replace_lost(&node).await;
-            failed.append(&mut close_stopped(&node, &known, stopped.unwrap_or_default()).await);
+            failed.extend(close_stopped(&node, &known, stopped.unwrap_or_default()).await);
         }
     }
 }
@@ -357,7 +358,7 @@ async fn apply_settings(node: &Node, wanted: &Wanted) -> Topics {
 async fn remove_deleted(node: &Node, state: &MetadataState) -> Topics {
     let me = node.config.node_id;
     let mut failed = Topics::new();
-    let pending: BTreeSet<TopicId> = state.deletions_pending_on(me).collect();
+    let pending: SortedSet<TopicId> = state.deletions_pending_on(me).collect();
     for topic_id in pending {
         if let Err(error) = node.host.remove_topic(topic_id).await {
             failed.insert(topic_id);

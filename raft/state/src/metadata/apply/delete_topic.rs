@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidelog_proto::ids::{BrokerId, TopicId};
-use tidelog_proto::small_map::filled;
+use tidelog_proto::sorted_map::filled;
 
 use super::{Applied, MetadataError, MetadataLimit, MetadataOutcome, MetadataState};
 use crate::metadata::DeletedTopic;

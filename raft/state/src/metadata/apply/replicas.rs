@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidelog_proto::ids::{BrokerId, PartitionId};
-use tidelog_proto::small_map::SmallMap;
+use tidelog_proto::sorted_map::SortedMap;
 
 use super::{MetadataError, MetadataLimit, MetadataState};
 use crate::metadata::command::Assignment;
@@ -14,7 +14,7 @@ use crate::replica_id::ReplicaId;
 pub(super) struct NewPartitions {
     pub(super) partitions: Vec<Partition>,
     /// The next unused incarnation number of each broker that gets a replica.
-    next_incarnations: SmallMap<BrokerId, u32>,
+    next_incarnations: SortedMap<BrokerId, u32>,
 }
 
 impl MetadataState {
@@ -27,7 +27,7 @@ impl MetadataState {
         assignments: &[Assignment],
     ) -> Result<NewPartitions, MetadataError> {
         let mut new =
-            NewPartitions { partitions: Vec::with_capacity(assignments.len()), next_incarnations: SmallMap::new() };
+            NewPartitions { partitions: Vec::with_capacity(assignments.len()), next_incarnations: SortedMap::new() };
         for (number, assignment) in (first_partition.get()..).zip(assignments) {
             let partition = PartitionId::new(number);
             let refused = |error| MetadataError::Assignment { partition, error };

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::small_map::filled;
+use tidelog_proto::sorted_map::filled;
 
 use super::layout::{Layout, Scope};
 use super::sort_positions;

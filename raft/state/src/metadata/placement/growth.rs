@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tidelog_proto::ids::{BrokerId, TopicId};
-use tidelog_proto::small_map::filled;
+use tidelog_proto::sorted_map::filled;
 
 use crate::metadata::placement::rack_mates;
 use crate::metadata::{Assignment, MetadataState, Move};

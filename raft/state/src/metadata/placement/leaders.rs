@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use tidelog_proto::small_map::SmallMap;
+use tidelog_proto::sorted_map::SortedMap;
 
 use super::layout::{Layout, Scope};
 
 /// The brokers that a search has reached, each with the broker and the partition through which it was reached.
-type Reached = SmallMap<usize, Option<(usize, usize)>>;
+type Reached = SortedMap<usize, Option<(usize, usize)>>;
 
 impl Layout {
     /// Evens out the number of leaderships in `scope`. Returns whether any has moved.

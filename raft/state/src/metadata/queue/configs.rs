@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::filter::{Filter, FilterError};
-use tidelog_proto::small_map::SmallMap;
+use tidelog_proto::sorted_map::SortedMap;
 use tidelog_proto::text::Clock;
 
 use crate::metadata::command::ConfigChange;
@@ -115,7 +115,7 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
 /// Configs set for a queue. Every value is valid for its key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueConfigs {
-    set: SmallMap<&'static str, String>,
+    set: SortedMap<&'static str, String>,
 }
 
 /// The effective configs of a queue.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::scram::Verifier;
 use tidelog_proto::security::{AccessMode, Grantee, JWT_PREFIX, Name, Rule, is_jwt_subject};
-use tidelog_proto::small_map::{SmallMap, filled};
+use tidelog_proto::sorted_map::{SortedMap, filled};
 
 use super::{
     JoinToken, Role, Security, SecurityCommand, SecurityError, Token, User, UserChange, admin, built_in_roles,
@@ -24,7 +24,7 @@ impl Security {
     pub(in crate::metadata) fn changed(
         &self,
         command: &SecurityCommand,
-        brokers: &SmallMap<BrokerId, Broker>,
+        brokers: &SortedMap<BrokerId, Broker>,
     ) -> Result<Self, SecurityError> {
         let mut next = self.clone();
         next.change(command.clone(), brokers)?;
@@ -37,7 +37,7 @@ impl Security {
         Ok(next)
     }
 
-    fn change(&mut self, command: SecurityCommand, brokers: &SmallMap<BrokerId, Broker>) -> Result<(), SecurityError> {
+    fn change(&mut self, command: SecurityCommand, brokers: &SortedMap<BrokerId, Broker>) -> Result<(), SecurityError> {
         match command {
             SecurityCommand::Initialize { verifiers } if brokers.is_empty() => {
                 self.put_admin(admin(), verifiers);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use tidelog_proto::security::{Effect, Name, Rule};
-use tidelog_proto::small_map::filled;
+use tidelog_proto::sorted_map::filled;
 
 use super::Role;
 

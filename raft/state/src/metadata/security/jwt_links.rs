@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidelog_proto::security::{JWT_PREFIX, Name};
-use tidelog_proto::small_map::filled;
+use tidelog_proto::sorted_map::filled;
 
 use super::{Security, SecurityCommand};
 

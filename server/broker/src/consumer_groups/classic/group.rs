@@ -1,11 +1,11 @@
 //! The rules of one classic group. No I/O: the caller passes the time, and stores what [`ClassicGroup::take_write`]
 //! returns.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_proto::group::{InstanceId, MemberId};
+use tidelog_proto::sorted_map::{SortedMap, SortedSet, filled};
 use tidelog_raft::coordinator::{ClassicMember, Generation};
 use tokio::sync::oneshot::{self, Receiver, Sender};
 use tokio::time::Instant;
@@ -39,9 +39,9 @@ pub struct ClassicGroup {
     protocol_type: String,
     protocol: String,
     leader: Option<MemberId>,
-    members: BTreeMap<MemberId, Member>,
+    members: SortedMap<MemberId, Member>,
     /// The IDs that were given out and have not joined yet, each with its expiry.
-    invited: BTreeMap<MemberId, Instant>,
+    invited: SortedMap<MemberId, Instant>,
     /// Whether the leader has sent the assignment of this generation.
     is_assigned: bool,
     /// The generation in the replicated state.
@@ -164,7 +164,7 @@ impl ClassicGroup {
         &mut self,
         claim: &Claim,
         (protocol_type, protocol): (Option<&str>, Option<&str>),
-        mut assignments: BTreeMap<String, Bytes>,
+        mut assignments: SortedMap<String, Bytes>,
         now: Instant,
     ) -> Result<Answer<Synced>, Refusal> {
         let member_id = self.hear(claim, now)?;
@@ -230,7 +230,9 @@ impl ClassicGroup {
         if u32::try_from(claim.generation) != Ok(self.generation) {
             return Err(Refusal::IllegalGeneration);
         }
-        self.members.entry(member_id.clone()).and_modify(|member| member.heard_at = now);
+        if let Some(member) = self.members.get_mut(&member_id) {
+            member.heard_at = now;
+        }
         Ok(member_id)
     }
 
@@ -341,7 +343,7 @@ impl ClassicGroup {
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
             leader: self.leader.as_ref().or(self.members.keys().next())?.clone(),
-            members: members.collect(),
+            members: filled(members),
         })
     }
 
@@ -351,8 +353,15 @@ impl ClassicGroup {
     }
 
     fn remove(&mut self, now: Instant, is_removed: impl Fn(&MemberId, &Member) -> bool) {
-        let removed = self.members.extract_if(.., |member_id, member| is_removed(member_id, member));
-        if removed.map(|(_, mut member)| member.refuse(Refusal::UnknownMember)).count() == 0 {
+        let count = self.members.len();
+        self.members.retain(|member_id, member| {
+            let is_removed = is_removed(member_id, member);
+            if is_removed {
+                member.refuse(Refusal::UnknownMember);
+            }
+            !is_removed
+        });
+        if self.members.len() == count {
             return;
         }
         self.leader.take_if(|leader| !self.members.contains_key(leader));
@@ -387,16 +396,15 @@ impl ClassicGroup {
             return;
         };
         // Each member votes for the first of its strategies that all support.
-        let mut supporters = BTreeMap::<&str, usize>::new();
+        let mut supporters = SortedMap::<&str, usize>::new();
         for member in self.members.values() {
-            let names: std::collections::BTreeSet<&str> =
-                member.protocols.iter().map(|(name, _)| name.as_str()).collect();
-            names.into_iter().for_each(|name| *supporters.entry(name).or_default() += 1);
+            let names: SortedSet<&str> = member.protocols.iter().map(|(name, _)| name.as_str()).collect();
+            names.into_iter().for_each(|name| *supporters.get_or_default(name) += 1);
         }
-        let mut votes = BTreeMap::<&str, usize>::new();
+        let mut votes = SortedMap::<&str, usize>::new();
         for member in self.members.values() {
             let shared = member.protocols.iter().find(|(name, _)| supporters[name.as_str()] == self.members.len());
-            shared.into_iter().for_each(|(name, _)| *votes.entry(name).or_default() += 1);
+            shared.into_iter().for_each(|(name, _)| *votes.get_or_default(name) += 1);
         }
         self.protocol =
             votes.into_iter().max_by_key(|(_, votes)| *votes).map(|(name, _)| name.to_owned()).unwrap_or_default();

@@ -63,8 +63,7 @@ impl QueueTask {
         let free = led.share.records_free();
         led.place = records.get(free).map_or(place, |excess| ReadPlace::at(Offset::new(excess.content.offset)));
         records.truncate(free);
-        *self.counters.settled.entry("skipped").or_default() +=
-            led.dispatcher.admit(records, led.place.offset(), now());
+        *self.counters.settled.get_or_default("skipped") += led.dispatcher.admit(records, led.place.offset(), now());
         if self.members.is_empty() {
             led.dispatcher.unload();
         }
@@ -82,7 +81,9 @@ impl QueueTask {
     }
 
     fn read_in_pool(&mut self, number: PartitionId, read: impl FnOnce() -> Result<Done, ReadError> + Send + 'static) {
-        self.led.entry(number).and_modify(|led| led.activity.is_reading = true);
+        if let Some(led) = self.led.get_mut(&number) {
+            led.activity.is_reading = true;
+        }
         let pool = self.node.plane.blocking.clone();
         self.start(number, async move { pool.run(move || read().unwrap_or_else(Done::ReadFailed)).await });
     }

@@ -1,9 +1,8 @@
 //! Describes a queue for `DescribeQueue`, metrics and alerts.
 
-use std::collections::BTreeMap;
-
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::PartitionId;
+use tidelog_proto::sorted_map::SortedMap;
 
 use super::{Done, QueueTask};
 use crate::finding::{AlertRule, Finding};
@@ -27,7 +26,7 @@ impl QueueTask {
             let (member_id, client_id) = (holder.member_id.to_string(), holder.client_id.clone());
             (holder.member_id.clone(), v1::QueueMember { member_id, client_id, ..v1::QueueMember::default() })
         });
-        let mut members: BTreeMap<_, _> = members.collect();
+        let mut members: SortedMap<_, _> = members.collect();
         for (number, led) in &mut self.led {
             led.follow_log_start();
             let mut counts = v1::QueuePartition { partition: number.get(), ..led.dispatcher.describe(led.end()) };

@@ -1,6 +1,6 @@
 //! Settles records for members, and answers once the outcomes are committed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, PartitionId};
 use tidelog_proto::queue::{RESULT_BYTES_MAX, RETRY_DELAY_MAX};
+use tidelog_proto::sorted_map::SortedMap;
 
 use super::{QueueTask, Unanswered};
 use crate::queues::dispatcher::{Now, Outcome, Settled};
@@ -29,13 +30,13 @@ impl QueueTask {
     pub(super) fn join(&mut self, stream: StreamId, open: &v1::ConsumeOpen, answers: Answers) {
         let is_back = self.members.stream_of(&open.member_id).is_some();
         let Some(holder) = self.members.join(stream, open, answers) else { return };
-        let (now, mut kept) = (now(), BTreeMap::<u32, BTreeSet<Offset>>::new());
+        let (now, mut kept) = (now(), SortedMap::<u32, BTreeSet<Offset>>::new());
         for &v1::AcquiredRecords { partition, offset: first, count, lock_id } in &open.acquired {
             let led = self.led.get_mut(&PartitionId::new(partition));
             let Some(led) = led.filter(|led| !led.is_of_later_leader(lock_id)) else { continue };
             for (offset, lock_id) in deliveries(first, count, lock_id) {
                 if led.dispatcher.renew(Offset::new(offset), lock_id, &holder, now) {
-                    kept.entry(partition).or_default().insert(Offset::new(offset));
+                    kept.get_or_default(partition).insert(Offset::new(offset));
                 } else {
                     self.members.tell(stream, |outgoing| {
                         outgoing.revoked.push(v1::RevokedRecord { partition, offset, lock_id });

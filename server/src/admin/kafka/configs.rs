@@ -4,17 +4,18 @@ use std::collections::BTreeSet;
 
 use tidelog_broker::access::permission::AlterTopicConfigs;
 use tidelog_broker::cluster::describe;
+use tidelog_kafka::call::{Call, selector, topic_ref};
+use tidelog_kafka::codec::describe_configs::{self, DescribeConfigsResourceResult, DescribeConfigsSynonym};
+use tidelog_kafka::codec::{alter_configs, create_topics, incremental_alter_configs};
+use tidelog_kafka::failure::Failure;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::ClusterVersion;
 
-use super::call::{Call, selector, topic_ref};
-use super::codec::describe_configs::{self, DescribeConfigsResourceResult, DescribeConfigsSynonym};
-use super::codec::{alter_configs, create_topics, incremental_alter_configs};
-use super::failure::Failure;
 use super::items::{distinct, serve_each};
 use super::topic_configs::{self, list};
+use crate::admin;
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
@@ -32,7 +33,7 @@ const NAMES: [(&str, &str); 5] = [
 type Changes = Result<Vec<v1::ConfigChange>, Failure>;
 
 /// Converts a change of a topic's config. Returns `None` if it changes nothing.
-pub(crate) fn change(
+pub(super) fn change(
     call: &Call,
     topic: &str,
     name: &str,
@@ -83,7 +84,7 @@ fn current(call: &Call, topic: &str) -> Vec<v1::Config> {
     topic.into_iter().flat_map(|topic| topic.configs.describe(&call.node.config.topic)).map(v1::Config::from).collect()
 }
 
-pub(crate) fn of_new_topic(call: &Call, topic: &str) -> Vec<create_topics::CreatableTopicConfigs> {
+pub(super) fn of_new_topic(call: &Call, topic: &str) -> Vec<create_topics::CreatableTopicConfigs> {
     let may_see = call.access.may(Operation::DescribeConfigs, Resource::Topic(topic));
     let configs = current(call, topic).into_iter().filter(|_| may_see).map(described);
     let shortened = |DescribeConfigsResourceResult { name, value, read_only, config_source, is_sensitive, .. }| {
@@ -92,7 +93,7 @@ pub(crate) fn of_new_topic(call: &Call, topic: &str) -> Vec<create_topics::Creat
     configs.map(shortened).collect()
 }
 
-pub(crate) async fn describe(call: &Call, mut request: describe_configs::Request) -> describe_configs::Response {
+pub(super) async fn describe(call: &Call, mut request: describe_configs::Request) -> describe_configs::Response {
     use v1::config_resource::Resource;
     // A resource is answered once, and a broker has one name, so that a small request cannot cause a huge response.
     let mut seen = BTreeSet::new();
@@ -108,12 +109,8 @@ pub(crate) async fn describe(call: &Call, mut request: describe_configs::Request
         Ok(v1::ConfigResource { resource })
     }));
     let describe = |resources| async move {
-        let found = (call.shared.admin.describe_configs)(
-            &call.node,
-            call.access.clone(),
-            v1::DescribeConfigsRequest { resources },
-        )
-        .await;
+        let found =
+            admin::describe_configs(&call.node, call.access.clone(), v1::DescribeConfigsRequest { resources }).await;
         found.map(|response| response.results)
     };
     let found = serve_each(resources, describe).await;
@@ -141,7 +138,7 @@ pub(crate) async fn describe(call: &Call, mut request: describe_configs::Request
 }
 
 /// Replaces all configs of each topic.
-pub(crate) async fn replace(call: &Call, request: alter_configs::Request) -> alter_configs::Response {
+pub(super) async fn replace(call: &Call, request: alter_configs::Request) -> alter_configs::Response {
     use alter_configs::{AlterConfigsResource, AlterConfigsResourceResponse};
     let asked = Vec::from_iter(request.resources.iter().map(|asked| {
         let (name, changes) = (&asked.resource_name, replacement(call, asked));
@@ -170,7 +167,7 @@ fn replacement(call: &Call, asked: &alter_configs::AlterConfigsResource) -> Chan
     Ok(changes)
 }
 
-pub(crate) async fn alter(
+pub(super) async fn alter(
     call: &Call,
     request: incremental_alter_configs::Request,
 ) -> incremental_alter_configs::Response {
@@ -233,9 +230,7 @@ fn topic_changes(
 async fn apply(call: &Call, topics: Vec<Result<v1::TopicConfigChanges, Failure>>, validate_only: bool) -> Vec<Failure> {
     let alter = |topics| async move {
         let asked = v1::AlterTopicConfigsRequest { topics, validate_only };
-        (call.shared.admin.alter_topic_configs)(&call.node, call.access.clone(), asked)
-            .await
-            .map(|response| response.results)
+        admin::alter_topic_configs(&call.node, call.access.clone(), asked).await.map(|response| response.results)
     };
     let results = serve_each(topics, alter).await;
     results.into_iter().map(|result| result.map_or_else(Failure::from, |result| result.error.into())).collect()

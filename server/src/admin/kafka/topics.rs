@@ -1,15 +1,18 @@
 //! `CreateTopics`, `DeleteTopics`, `CreatePartitions` and `DeleteRecords`.
 
 use bytes::Bytes;
+use tidelog_broker::cluster::create_topics::create_assigned_topics;
 use tidelog_broker::cluster::describe;
+use tidelog_kafka::call::{Call, broker_id, partition_id, shortened, signed, topic_ref};
+use tidelog_kafka::codec::{create_partitions, create_topics, delete_records, delete_topics};
+use tidelog_kafka::failure::Failure;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_raft::metadata::Assignment;
 
-use super::call::{Call, broker_id, partition_id, shortened, signed, topic_ref};
-use super::codec::{create_partitions, create_topics, delete_records, delete_topics};
 use super::configs;
-use super::failure::Failure;
 use super::items::{distinct, serve_each};
+use crate::admin;
+use crate::admin::topics::create_partitions::create_assigned_partitions;
 
 fn assignment(broker_ids: &[i32]) -> Assignment {
     Assignment { brokers: broker_ids.iter().copied().map(broker_id).collect() }
@@ -47,14 +50,14 @@ fn new_topic(call: &Call, topic: &create_topics::CreatableTopic) -> Result<(v1::
     Ok((new, assigned))
 }
 
-pub(crate) async fn create(call: &Call, request: create_topics::Request) -> create_topics::Response {
+pub(super) async fn create(call: &Call, request: create_topics::Request) -> create_topics::Response {
     let new = distinct(request.topics.iter().map(|topic| (&topic.name, new_topic(call, topic))).collect());
     let validate_only = request.validate_only;
     let create = |new: Vec<(v1::NewTopic, Vec<Assignment>)>| async move {
         let (topics, assigned): (_, Vec<_>) = new.into_iter().unzip();
         let asked = v1::CreateTopicsRequest { topics, validate_only };
         let access = call.access_for(&asked).await;
-        (call.shared.admin.create_topics)(&call.node, access, (asked, assigned)).await.map(|response| response.results)
+        create_assigned_topics(&call.node, &access, asked, &assigned).await.map(|response| response.results)
     };
     let results = serve_each(new, create).await;
     let topics = request.topics.into_iter().zip(results).map(|(topic, result)| {
@@ -78,7 +81,7 @@ pub(crate) async fn create(call: &Call, request: create_topics::Request) -> crea
     create_topics::Response { topics: topics.collect(), throttle_time_ms: 0 }
 }
 
-pub(crate) async fn delete(call: &Call, request: delete_topics::Request) -> delete_topics::Response {
+pub(super) async fn delete(call: &Call, request: delete_topics::Request) -> delete_topics::Response {
     let by_name = request.topic_names.into_iter().map(|name| (Some(name), [0; 16]));
     let (mut topics, mut responses) = (Vec::new(), Vec::new());
     for (name, id) in by_name.chain(request.topics.into_iter().map(|topic| (topic.name, topic.topic_id))) {
@@ -91,9 +94,7 @@ pub(crate) async fn delete(call: &Call, request: delete_topics::Request) -> dele
         topics.push(Ok(topic));
     }
     let delete = |topics| async move {
-        let deleted =
-            (call.shared.admin.delete_topics)(&call.node, call.access.clone(), v1::DeleteTopicsRequest { topics })
-                .await;
+        let deleted = admin::delete_topics(&call.node, call.access.clone(), v1::DeleteTopicsRequest { topics }).await;
         deleted.map(|response| response.results)
     };
     let results = serve_each(topics, delete).await;
@@ -104,7 +105,7 @@ pub(crate) async fn delete(call: &Call, request: delete_topics::Request) -> dele
     delete_topics::Response { responses, throttle_time_ms: 0 }
 }
 
-pub(crate) async fn create_partitions(call: &Call, request: create_partitions::Request) -> create_partitions::Response {
+pub(super) async fn create_partitions(call: &Call, request: create_partitions::Request) -> create_partitions::Response {
     let topics = distinct(Vec::from_iter(request.topics.iter().map(|topic| {
         let partition_count = count(topic.count).unwrap_or(0);
         let assigned = Vec::from_iter(topic.assignments.iter().flatten().map(|it| assignment(&it.broker_ids)));
@@ -115,9 +116,7 @@ pub(crate) async fn create_partitions(call: &Call, request: create_partitions::R
         let (topics, assigned): (_, Vec<_>) = topics.into_iter().unzip();
         let asked = v1::CreatePartitionsRequest { topics, validate_only };
         let access = call.access_for(&asked).await;
-        (call.shared.admin.create_partitions)(&call.node, access, (asked, assigned))
-            .await
-            .map(|response| response.results)
+        create_assigned_partitions(&call.node, &access, asked, &assigned).await.map(|response| response.results)
     };
     let results = serve_each(topics, create).await;
     let results = request.topics.into_iter().zip(results).map(|(topic, result)| {
@@ -127,7 +126,7 @@ pub(crate) async fn create_partitions(call: &Call, request: create_partitions::R
     create_partitions::Response { results: results.collect(), throttle_time_ms: 0 }
 }
 
-pub(crate) async fn delete_records(call: &Call, request: delete_records::Request) -> delete_records::Response {
+pub(super) async fn delete_records(call: &Call, request: delete_records::Request) -> delete_records::Response {
     use v1::delete_records_partition::End;
     let mut partitions = Vec::new();
     for topic in &request.topics {
@@ -143,12 +142,8 @@ pub(crate) async fn delete_records(call: &Call, request: delete_records::Request
         }));
     }
     let delete = |partitions| async move {
-        let deleted = (call.shared.admin.delete_records)(
-            &call.node,
-            call.access.clone(),
-            v1::DeleteRecordsRequest { partitions },
-        )
-        .await;
+        let deleted =
+            admin::delete_records(&call.node, call.access.clone(), v1::DeleteRecordsRequest { partitions }).await;
         deleted.map(|response| response.results)
     };
     let mut results = serve_each(distinct(partitions), delete).await.into_iter();

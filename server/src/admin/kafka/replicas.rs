@@ -3,18 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_broker::access::permission::AlterCluster;
+use tidelog_kafka::call::{Call, broker_id, partition_id, shortened, signed, topic_ref};
+use tidelog_kafka::codec::{
+    alter_partition_reassignments as alter, describe_log_dirs as log_dirs, list_partition_reassignments as list,
+};
+use tidelog_kafka::failure::Failure;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::ReplicaId;
 use tidelog_raft::metadata::Topic;
 
-use super::call::{Call, broker_id, partition_id, shortened, signed, topic_ref};
-use super::codec::{
-    alter_partition_reassignments as alter, describe_log_dirs as log_dirs, list_partition_reassignments as list,
-};
-use super::failure::Failure;
 use super::items::{distinct, serve_each};
+use crate::admin;
 
 /// The partitions that a request names, by topic; `None` stands for all.
 struct Selection(Option<BTreeMap<String, BTreeSet<i32>>>);
@@ -33,7 +34,7 @@ impl Selection {
     }
 }
 
-pub(crate) async fn reassign(call: &Call, request: alter::Request) -> alter::Response {
+pub(super) async fn reassign(call: &Call, request: alter::Request) -> alter::Response {
     // Kafka refuses the request as a whole, also an empty one.
     if !call.access.may(Operation::Alter, Resource::Cluster)
         && let Err(denied) = call.access.permit::<AlterCluster>(())
@@ -55,12 +56,8 @@ pub(crate) async fn reassign(call: &Call, request: alter::Request) -> alter::Res
         }));
     }
     let assign = |assignments| async move {
-        let assigned = (call.shared.admin.assign_replicas)(
-            &call.node,
-            call.access.clone(),
-            v1::AssignReplicasRequest { assignments },
-        )
-        .await;
+        let assigned =
+            admin::assign_replicas(&call.node, call.access.clone(), v1::AssignReplicasRequest { assignments }).await;
         assigned.map(|response| response.results)
     };
     let mut results = serve_each(distinct(assignments), assign).await.into_iter();
@@ -75,7 +72,7 @@ pub(crate) async fn reassign(call: &Call, request: alter::Request) -> alter::Res
     alter::Response { responses: responses.collect(), ..Default::default() }
 }
 
-pub(crate) async fn list_reassignments(call: &Call, request: list::Request) -> list::Response {
+pub(super) async fn list_reassignments(call: &Call, request: list::Request) -> list::Response {
     let state = call.node.metadata.state().borrow().clone();
     let selection = Selection::of(request.topics.map(|all| all.into_iter().map(|it| (it.name, it.partition_indexes))));
     let ids = |replicas: &[ReplicaId]| Vec::from_iter(replicas.iter().map(|it| signed::<i32>(it.broker().get())));
@@ -93,17 +90,12 @@ pub(crate) async fn list_reassignments(call: &Call, request: list::Request) -> l
     list::Response { topics: topics.filter(|topic| !topic.partitions.is_empty()).collect(), ..Default::default() }
 }
 
-pub(crate) async fn describe_log_dirs(call: &Call, request: log_dirs::Request) -> log_dirs::Response {
-    let data_dir = match (call.shared.admin.describe_broker)(
-        &call.node,
-        call.access.clone(),
-        v1::DescribeBrokerRequest::default(),
-    )
-    .await
-    {
-        Ok(broker) => broker.data_dir.unwrap_or_default(),
-        Err(error) => return log_dirs::Response { error_code: Failure::from(error).code, ..Default::default() },
-    };
+pub(super) async fn describe_log_dirs(call: &Call, request: log_dirs::Request) -> log_dirs::Response {
+    let data_dir =
+        match admin::describe_broker(&call.node, call.access.clone(), v1::DescribeBrokerRequest::default()).await {
+            Ok(broker) => broker.data_dir.unwrap_or_default(),
+            Err(error) => return log_dirs::Response { error_code: Failure::from(error).code, ..Default::default() },
+        };
     let state = call.node.metadata.state().borrow().clone();
     let selection = Selection::of(request.topics.map(|all| all.into_iter().map(|it| (it.topic, it.partitions))));
     let topics = state.topics().filter(|topic| call.access.sees_topic(topic.name.as_str())).map(|topic| {

@@ -5,18 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidelog_broker::access::permission::{DeleteGroup, DescribeGroup};
 use tidelog_broker::consumer_groups::Groups;
 use tidelog_broker::consumer_groups::classic::Phase;
+use tidelog_kafka::call::{Call, signed};
+use tidelog_kafka::codec::consumer_protocol::{Assignment, Subscription, TopicPartition};
+use tidelog_kafka::codec::describe_groups::{self, DescribedGroup, DescribedGroupMember};
+use tidelog_kafka::codec::{delete_groups, embedded, list_groups};
+use tidelog_kafka::failure::Failure;
+use tidelog_kafka::groups::coordinator;
+use tidelog_kafka::offsets::failure;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::TopicName;
 use tidelog_raft::coordinator::{ClassicMember, ConsumerGroup, Generation, GroupChange, Member};
-
-use super::call::{Call, signed};
-use super::codec::consumer_protocol::{Assignment, Subscription, TopicPartition};
-use super::codec::describe_groups::{self, DescribedGroup, DescribedGroupMember};
-use super::codec::{delete_groups, embedded, list_groups};
-use super::failure::Failure;
-use super::groups::coordinator;
-use super::offsets::failure;
 
 /// Returns the members of a classic group as they are now, and the name of its state.
 fn classic(groups: &Groups, group_id: &GroupId) -> Option<(Generation, &'static str)> {
@@ -36,7 +35,7 @@ fn state(group: &ConsumerGroup) -> &'static str {
     if group.members().len() == 0 { "Empty" } else { "Stable" }
 }
 
-pub(crate) async fn describe(call: &Call, request: describe_groups::Request) -> describe_groups::Response {
+pub(super) async fn describe(call: &Call, request: describe_groups::Request) -> describe_groups::Response {
     let (mut described, mut seen) = (Vec::new(), BTreeSet::new());
     for group_id in request.groups.into_iter().filter(|group_id| seen.insert(group_id.clone())) {
         let group = match coordinator::<DescribeGroup>(call, &group_id).await {
@@ -101,7 +100,7 @@ fn as_classic(call: &Call, group: &ConsumerGroup, member_id: &MemberId, member: 
     }
 }
 
-pub(crate) async fn list(call: &Call, request: list_groups::Request) -> list_groups::Response {
+pub(super) async fn list(call: &Call, request: list_groups::Request) -> list_groups::Response {
     let mut listed = Vec::new();
     for groups in call.node.all_groups() {
         if !groups.is_active().await {
@@ -126,7 +125,7 @@ pub(crate) async fn list(call: &Call, request: list_groups::Request) -> list_gro
     list_groups::Response { groups: listed, ..Default::default() }
 }
 
-pub(crate) async fn delete(call: &Call, request: delete_groups::Request) -> delete_groups::Response {
+pub(super) async fn delete(call: &Call, request: delete_groups::Request) -> delete_groups::Response {
     let mut results = Vec::new();
     for group_id in request.groups_names {
         let deleted = async {

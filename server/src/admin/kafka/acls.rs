@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_broker::access::permission::AlterSecurity;
 use tidelog_broker::cluster::checks::check_count;
+use tidelog_kafka::call::Call;
+use tidelog_kafka::codec::{create_acls, delete_acls, describe_acls};
+use tidelog_kafka::failure::Failure;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::{Effect, Grantee, Name, Operation, Pattern, ResourcePattern, Rule};
 use tidelog_raft::metadata::security::SecurityCommand;
-
-use super::call::Call;
-use super::codec::{create_acls, delete_acls, describe_acls};
-use super::failure::Failure;
 
 /// In a filter, the value that every resource type, pattern type, operation or permission matches.
 const ANY: i8 = 1;
@@ -153,12 +152,12 @@ async fn change(call: &Call, acls: Vec<&Acl>, adds: bool) -> Result<BTreeMap<Gra
     for (grantee, rules) in rules {
         let (add, remove) = if adds { (rules, BTreeSet::new()) } else { (BTreeSet::new(), rules) };
         let command = SecurityCommand::ChangeRules { grantee: grantee.clone(), add, remove };
-        results.insert(grantee, Failure::of((call.shared.admin.change_security)(&call.node, &permit, command).await));
+        results.insert(grantee, Failure::of(crate::security::change::apply(&call.node, &permit, command).await));
     }
     Ok(results)
 }
 
-pub(crate) async fn create(call: &Call, request: create_acls::Request) -> create_acls::Response {
+pub(super) async fn create(call: &Call, request: create_acls::Request) -> create_acls::Response {
     let created = async {
         let acls = Vec::from_iter(request.creations.iter().map(Acl::parse));
         let changed = change(call, acls.iter().flatten().collect(), true).await?;
@@ -171,7 +170,7 @@ pub(crate) async fn create(call: &Call, request: create_acls::Request) -> create
     create_acls::Response { results: failures.into_iter().map(result).collect(), throttle_time_ms: 0 }
 }
 
-pub(crate) async fn describe(call: &Call, request: describe_acls::Request) -> describe_acls::Response {
+pub(super) async fn describe(call: &Call, request: describe_acls::Request) -> describe_acls::Response {
     let acls = match all(call) {
         Ok(acls) => acls,
         Err(Failure { code, message }) => {
@@ -199,7 +198,7 @@ pub(crate) async fn describe(call: &Call, request: describe_acls::Request) -> de
     describe_acls::Response { resources: resources.collect(), ..Default::default() }
 }
 
-pub(crate) async fn delete(call: &Call, request: delete_acls::Request) -> delete_acls::Response {
+pub(super) async fn delete(call: &Call, request: delete_acls::Request) -> delete_acls::Response {
     let filter_results = delete_matching(call, &request).await.unwrap_or_else(|Failure { code, message }| {
         let failed =
             delete_acls::DeleteAclsFilterResult { error_code: code, error_message: message, ..Default::default() };

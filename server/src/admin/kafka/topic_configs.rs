@@ -5,12 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_kafka::call::shortened;
+use tidelog_kafka::failure::Failure;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_raft::metadata::{ClusterVersion, ConfigKind, TopicConfigKey, canonical_config};
-
-use super::call::shortened;
-use super::failure::Failure;
 
 const LONG_MAX: &str = "9223372036854775807";
 
@@ -74,7 +73,7 @@ impl Values {
 }
 
 /// Lists the configs without effect, as they are described.
-pub(crate) fn without_effect() -> impl Iterator<Item = v1::Config> {
+pub(super) fn without_effect() -> impl Iterator<Item = v1::Config> {
     WITHOUT_EFFECT.iter().map(|(name, value, _)| v1::Config {
         key: (*name).to_owned(),
         value: Some((*value).to_owned()),
@@ -84,18 +83,18 @@ pub(crate) fn without_effect() -> impl Iterator<Item = v1::Config> {
 }
 
 /// Checks whether a config is a list without effect.
-pub(crate) fn lists_replicas(name: &str) -> bool {
+pub(super) fn lists_replicas(name: &str) -> bool {
     WITHOUT_EFFECT.iter().any(|(known, _, values)| *known == name && matches!(values, Values::Replicas))
 }
 
 /// Returns the items of a config that is a list.
-pub(crate) fn list(text: &str) -> BTreeSet<&str> {
+pub(super) fn list(text: &str) -> BTreeSet<&str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
 }
 
 /// Converts a change of a topic's config, where no value stands for the default. Returns `None` if it changes nothing.
 /// What is invalid for a config of Tidelog is passed on, and refused there.
-pub(crate) fn change(
+pub(super) fn change(
     cluster_version: ClusterVersion,
     topic: &str,
     name: &str,

@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 
 use tidelog_broker::cluster::checks::ITEMS_MAX;
 use tidelog_broker::reply_error::CallError;
+use tidelog_kafka::failure::Failure;
 use tidelog_proto::error_code::ErrorCode;
 
-use super::failure::Failure;
-
 /// Fails all items that share their key with another one.
-pub(crate) fn distinct<K: Ord, I>(items: Vec<(K, Result<I, Failure>)>) -> Vec<Result<I, Failure>> {
+pub(super) fn distinct<K: Ord, I>(items: Vec<(K, Result<I, Failure>)>) -> Vec<Result<I, Failure>> {
     let mut counts = BTreeMap::<&K, usize>::new();
     items.iter().for_each(|(key, _)| *counts.entry(key).or_default() += 1);
     let repeated = Vec::from_iter(items.iter().map(|(key, _)| counts[key] > 1));
@@ -23,7 +22,7 @@ pub(crate) fn distinct<K: Ord, I>(items: Vec<(K, Result<I, Failure>)>) -> Vec<Re
 
 /// Passes the items to `serve` in portions, and returns their results in order. An item that is `Err` has its result
 /// already. If a call fails as a whole, each of its items gets that error.
-pub(crate) async fn serve_each<I, T, F>(
+pub(super) async fn serve_each<I, T, F>(
     items: Vec<Result<I, Failure>>,
     serve: impl Fn(Vec<I>) -> F,
 ) -> Vec<Result<T, Failure>>

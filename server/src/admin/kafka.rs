@@ -1,0 +1,52 @@
+//! Kafka's APIs for administration. They are translated to the calls of `tidelog.v1.Admin`.
+
+mod acls;
+mod configs;
+mod group_admin;
+mod items;
+mod replicas;
+mod topic_configs;
+mod topics;
+
+use bytes::Bytes;
+use tidelog_kafka::administration::{Administration, Served};
+use tidelog_kafka::call::Call;
+use tidelog_kafka::codec::{self, Api as _};
+use tidelog_kafka::frames::{Closing, Header};
+
+use crate::security::change;
+
+pub(crate) const FOR_KAFKA: Administration =
+    Administration { serve, cluster_secret: |node| Box::pin(async { change::secret(node).await.cloned() }) };
+
+/// Builds `serve` from the handler of each API.
+macro_rules! handlers {
+    ($($module:ident => $serve:path,)*) => {
+        fn serve<'a>(call: &'a Call, header: &'a Header, rest: Bytes) -> Served<'a> {
+            $(if header.key == codec::$module::Request::KEY {
+                let response = $serve(call, header.request(rest)?);
+                return Ok(Box::pin(async { header.response::<codec::$module::Request>(&response.await) }));
+            })*
+            Err(Closing::Unsupported { key: header.key, version: header.version })
+        }
+    };
+}
+
+handlers! {
+    describe_groups => group_admin::describe,
+    list_groups => group_admin::list,
+    delete_groups => group_admin::delete,
+    create_topics => topics::create,
+    delete_topics => topics::delete,
+    create_partitions => topics::create_partitions,
+    delete_records => topics::delete_records,
+    describe_configs => configs::describe,
+    alter_configs => configs::replace,
+    incremental_alter_configs => configs::alter,
+    alter_partition_reassignments => replicas::reassign,
+    list_partition_reassignments => replicas::list_reassignments,
+    describe_log_dirs => replicas::describe_log_dirs,
+    create_acls => acls::create,
+    describe_acls => acls::describe,
+    delete_acls => acls::delete,
+}
