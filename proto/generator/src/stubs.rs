@@ -68,7 +68,7 @@ fn client_method(service: &Service, method: &Method) -> String {
             "client::ready(&mut self.inner).await?;
             let mut request = request.{conversion}();
             let path = client::named({path:?}, request.extensions_mut());
-            self.inner.{kind}(request, path, tonic_prost::ProstCodec::default()).await"
+            self.inner.{kind}(request, path, client::Typed::default()).await"
         ),
     };
     let response = received(output_type, method.server_streaming);

@@ -581,7 +581,7 @@ pub mod peer_client {
                 "/tidelog.peer.v1.Peer/Link",
                 request.extensions_mut(),
             );
-            self.inner.streaming(request, path, tonic_prost::ProstCodec::default()).await
+            self.inner.streaming(request, path, client::Typed::default()).await
         }
         /// Installs a snapshot of a group. Used when the leader's log no longer has the entries that the receiver lacks.
         pub async fn install_state(
@@ -595,7 +595,7 @@ pub mod peer_client {
                 request.extensions_mut(),
             );
             self.inner
-                .client_streaming(request, path, tonic_prost::ProstCodec::default())
+                .client_streaming(request, path, client::Typed::default())
                 .await
         }
         /// Streams committed entries of a partition's log as they are stored, for replicas that cannot get them by
@@ -611,7 +611,7 @@ pub mod peer_client {
                 request.extensions_mut(),
             );
             self.inner
-                .server_streaming(request, path, tonic_prost::ProstCodec::default())
+                .server_streaming(request, path, client::Typed::default())
                 .await
         }
         /// Proposes a command to the metadata group. The receiver must be the leader of the group.

@@ -2877,7 +2877,7 @@ pub mod broker_client {
                 "/tidelog.v1.Broker/Produce",
                 request.extensions_mut(),
             );
-            self.inner.streaming(request, path, tonic_prost::ProstCodec::default()).await
+            self.inner.streaming(request, path, client::Typed::default()).await
         }
         /// Streams committed record batches, for clients that decode batches themselves.
         ///
@@ -2895,7 +2895,7 @@ pub mod broker_client {
                 "/tidelog.v1.Broker/Fetch",
                 request.extensions_mut(),
             );
-            self.inner.streaming(request, path, tonic_prost::ProstCodec::default()).await
+            self.inner.streaming(request, path, client::Typed::default()).await
         }
         /// Returns offsets of partitions: the earliest, the latest, or the first at or after a timestamp.
         pub async fn list_offsets(
@@ -2942,7 +2942,7 @@ pub mod broker_client {
                 request.extensions_mut(),
             );
             self.inner
-                .server_streaming(request, path, tonic_prost::ProstCodec::default())
+                .server_streaming(request, path, client::Typed::default())
                 .await
         }
     }
@@ -3625,7 +3625,7 @@ pub mod groups_client {
                 "/tidelog.v1.Groups/Join",
                 request.extensions_mut(),
             );
-            self.inner.streaming(request, path, tonic_prost::ProstCodec::default()).await
+            self.inner.streaming(request, path, client::Typed::default()).await
         }
         /// Commits offsets for a group without members. Fails with NON_EMPTY_GROUP otherwise: members commit on their stream.
         pub async fn commit_offsets(
@@ -4656,7 +4656,7 @@ pub mod queues_client {
                 "/tidelog.v1.Queues/Consume",
                 request.extensions_mut(),
             );
-            self.inner.streaming(request, path, tonic_prost::ProstCodec::default()).await
+            self.inner.streaming(request, path, client::Typed::default()).await
         }
         /// Creates a queue, or changes the configs of an existing one. Idempotent.
         pub async fn put_queue(
@@ -5455,7 +5455,7 @@ pub mod security_client {
                 "/tidelog.v1.Security/Login",
                 request.extensions_mut(),
             );
-            self.inner.streaming(request, path, tonic_prost::ProstCodec::default()).await
+            self.inner.streaming(request, path, client::Typed::default()).await
         }
         /// Describes the caller.
         pub async fn describe_caller(

@@ -12,6 +12,7 @@ use tonic::codegen::StdError;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Extensions, GrpcMethod, Request, Response, Status};
 
+pub(crate) use super::codec::Typed;
 use super::codec::{Payload, Untyped, decode};
 
 /// A unary method with requests of type `Q` and responses of type `R`. The module of each client has a constant for

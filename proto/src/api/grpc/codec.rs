@@ -1,6 +1,7 @@
-//! The codec of all unary calls. It copies no more than a typed codec: messages are encoded straight into tonic's
-//! buffer, and decoded from a slice of it.
+//! The codecs of all calls. Messages are encoded straight into tonic's buffer, and decoded from a slice of it, which
+//! takes fewer instructions than to advance that buffer field by field.
 
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
@@ -64,5 +65,48 @@ impl Decoder for Untyped {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
         Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}
+
+/// Sends messages of type `S`, and receives those of type `R`.
+pub(crate) struct Typed<S, R>(PhantomData<(S, R)>);
+
+impl<S, R> Default for Typed<S, R> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
+impl<S: Message + 'static, R: Message + Default + 'static> Codec for Typed<S, R> {
+    type Encode = S;
+    type Decode = R;
+    type Encoder = Typed<S, ()>;
+    type Decoder = Typed<(), R>;
+
+    fn encoder(&mut self) -> Self::Encoder {
+        Typed::default()
+    }
+
+    fn decoder(&mut self) -> Self::Decoder {
+        Typed::default()
+    }
+}
+
+impl<S: Message + 'static> Encoder for Typed<S, ()> {
+    type Item = S;
+    type Error = Status;
+
+    fn encode(&mut self, message: S, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        message.encode_into(buffer);
+        Ok(())
+    }
+}
+
+impl<R: Message + Default> Decoder for Typed<(), R> {
+    type Item = R;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<R>, Status> {
+        decode(buffer.copy_to_bytes(buffer.remaining())).map(Some)
     }
 }

@@ -14,9 +14,8 @@ use tonic::codegen::tokio_stream::Stream;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::Grpc;
 use tonic::{Request, Response, Status, Streaming};
-use tonic_prost::ProstCodec;
 
-use super::codec::{Payload, Untyped, decode};
+use super::codec::{Payload, Typed, Untyped, decode};
 
 /// The HTTP response to a call.
 pub(crate) type Answer = BoxFuture<http::Response<Body>, Infallible>;
@@ -68,7 +67,7 @@ impl<T: Send + Sync + 'static> Call<T> {
         Q: Message + Default + 'static,
         R: Message + 'static,
     {
-        let (mut grpc, handler) = (self.settings.grpc(ProstCodec::<R, Q>::new()), Handler::new(self.service, method));
+        let (mut grpc, handler) = (self.settings.grpc(Typed::<R, Q>::default()), Handler::new(self.service, method));
         Box::pin(async move { Ok(grpc.client_streaming(handler, self.request).await) })
     }
 
@@ -78,7 +77,7 @@ impl<T: Send + Sync + 'static> Call<T> {
         R: Message + 'static,
         S: Stream<Item = Result<R, Status>> + Send + 'static,
     {
-        let (mut grpc, handler) = (self.settings.grpc(ProstCodec::<R, Q>::new()), Handler::new(self.service, method));
+        let (mut grpc, handler) = (self.settings.grpc(Typed::<R, Q>::default()), Handler::new(self.service, method));
         Box::pin(async move { Ok(grpc.server_streaming(handler, self.request).await) })
     }
 
@@ -88,7 +87,7 @@ impl<T: Send + Sync + 'static> Call<T> {
         R: Message + 'static,
         S: Stream<Item = Result<R, Status>> + Send + 'static,
     {
-        let (mut grpc, handler) = (self.settings.grpc(ProstCodec::<R, Q>::new()), Handler::new(self.service, method));
+        let (mut grpc, handler) = (self.settings.grpc(Typed::<R, Q>::default()), Handler::new(self.service, method));
         Box::pin(async move { Ok(grpc.streaming(handler, self.request).await) })
     }
 }
