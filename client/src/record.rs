@@ -156,11 +156,16 @@ impl Record {
     }
 
     /// Returns the headers in the form that [`Record::borrowed`] takes.
+    #[inline]
     pub(crate) fn borrowed_headers(&self) -> Vec<RecordHeader<'_>> {
+        if self.headers.is_empty() {
+            return Vec::new();
+        }
         self.headers.iter().map(|(key, value)| RecordHeader { key, value: value.as_deref() }).collect()
     }
 
     /// Borrows the fields that are stored in a batch.
+    #[inline]
     pub(crate) fn borrowed<'a>(&'a self, headers: &'a [RecordHeader<'a>]) -> RecordRef<'a> {
         let (key, value) = (self.key.as_deref(), self.value.as_deref());
         RecordRef { partition: self.partition, key, value, headers, timestamp_ms: self.timestamp_ms }

@@ -15,6 +15,9 @@ use crate::runtime::Interrupt;
 /// The maximum number of records that are printed before standard output is flushed.
 pub const WRITTEN_TOGETHER: usize = 1_000;
 
+/// The number of printed records after which the command looks for signals again.
+const WRITTEN_UNINTERRUPTED: usize = 32;
+
 /// How far the rate limiter may catch up after falling behind. Some catching up is needed, because timers fire too late
 /// to sustain a high rate. The cap prevents a burst after an idle period.
 const CATCH_UP_MAX: Duration = Duration::from_millis(10);
@@ -88,6 +91,19 @@ impl Intake {
         Ok(job.transpose()?)
     }
 
+    /// Returns a record that has already arrived, unless a rate limit applies. Does not look for signals.
+    fn prefetched(&mut self) -> Option<Result<Option<Job>, RunError>> {
+        if self.left == Some(0) || !self.interval.is_zero() {
+            return None;
+        }
+        let job = self.consumer.next().now_or_never()??;
+        if matches!(&job, Ok(job) if job.interruption().is_some()) {
+            return None;
+        }
+        self.left = self.left.map(|left| left - 1);
+        Some(job.map(Some).map_err(RunError::from))
+    }
+
     /// Writes records, and accepts them once they are written, until the command must end or the output is closed.
     ///
     /// # Errors
@@ -137,7 +153,8 @@ fn heeds_hangups() -> bool {
 async fn write(intake: &mut Intake, mut output: RecordOutput) -> Result<(), RunError> {
     let mut written = Vec::new();
     loop {
-        let ready = intake.next(false).now_or_never();
+        let prefetched = if written.len() % WRITTEN_UNINTERRUPTED == 0 { None } else { intake.prefetched() };
+        let ready = prefetched.or_else(|| intake.next(false).now_or_never());
         // Flush and accept the printed records if no further record is ready, or if enough have accumulated.
         if !matches!(ready, Some(Ok(Some(_)))) || written.len() >= WRITTEN_TOGETHER {
             output.flush()?;
