@@ -6,6 +6,7 @@
 mod set;
 
 use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::ops::Index;
 use std::{fmt, iter, mem, slice, vec};
 
@@ -106,12 +107,23 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Some((_, later)) = self.chunks.split_first() else { return Err((0, 0)) };
-        let chunk = later.partition_point(|chunk| chunk[0].0.borrow() <= key);
-        match self.chunks[chunk].binary_search_by(|(known, _)| known.borrow().cmp(key)) {
-            Ok(at) => Ok((chunk, at)),
-            Err(at) => Err((chunk, at)),
+        // The searches of slices would be compiled, and called, as separate functions.
+        let (mut chunk, mut end) = (0, self.chunks.len());
+        while chunk + 1 < end {
+            let middle = chunk.midpoint(end);
+            if self.chunks[middle][0].0.borrow() <= key { chunk = middle } else { end = middle }
         }
+        let Some(entries) = self.chunks.get(chunk) else { return Err((0, 0)) };
+        let (mut at, mut end) = (0, entries.len());
+        while at < end {
+            let middle = at.midpoint(end);
+            match entries[middle].0.borrow().cmp(key) {
+                Ordering::Less => at = middle + 1,
+                Ordering::Equal => return Ok((chunk, middle)),
+                Ordering::Greater => end = middle,
+            }
+        }
+        Err((chunk, at))
     }
 
     /// Returns the value of a key.

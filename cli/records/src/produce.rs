@@ -2,8 +2,10 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::pin::pin;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use tidelog_client::{Producer, Record, TraceContext};
 use tidelog_proto::text::Counted;
@@ -117,10 +119,17 @@ impl Production<'_> {
         for (number, read) in (chunk.first..).zip(chunk.records) {
             sending.warn_of_quotes(&read.record, || origin(number));
             sending.warn_of_utf16(&read.record, || origin(number));
-            let sent = tokio::select! {
-                biased;
-                sent = sending.producer.send(self.record(read.record)) => sent,
-                () = interrupt.asked() => return Some(Stop { first: sending.next.take(), cause: None }),
+            let sent = {
+                let mut send = pin!(sending.producer.send(self.record(read.record)));
+                // Most records are accepted at once, which needs no `select!`.
+                match send.as_mut().now_or_never() {
+                    Some(sent) => sent,
+                    None => tokio::select! {
+                        biased;
+                        sent = send => sent,
+                        () = interrupt.asked() => return Some(Stop { first: sending.next.take(), cause: None }),
+                    },
+                }
             };
             match sent {
                 Ok(delivery) => sending.deliveries.push(origin(number), delivery).await,

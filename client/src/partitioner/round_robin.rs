@@ -1,7 +1,8 @@
 //! The round-robin partitioner.
 
+use std::collections::BTreeMap;
+
 use tidelog_proto::ids::{PartitionId, TopicName};
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::{PartitionRequest, Partitioner, at_place};
 
@@ -9,14 +10,14 @@ use super::{PartitionRequest, Partitioner, at_place};
 #[derive(Clone, Debug, Default)]
 pub struct RoundRobin {
     /// The number of records sent to each topic.
-    counts: SortedMap<TopicName, u64>,
+    counts: BTreeMap<TopicName, u64>,
 }
 
 impl RoundRobin {
     /// Creates a partitioner that starts each topic at its first partition.
     #[must_use]
     pub const fn new() -> Self {
-        Self { counts: SortedMap::new() }
+        Self { counts: BTreeMap::new() }
     }
 }
 
@@ -24,7 +25,7 @@ impl Partitioner for RoundRobin {
     fn partition(&mut self, request: &PartitionRequest<'_>) -> PartitionId {
         let count = match self.counts.get_mut(request.topic) {
             Some(count) => count,
-            None => self.counts.get_or_default(request.topic.clone()),
+            None => self.counts.entry(request.topic.clone()).or_default(),
         };
         let place = *count;
         *count = count.wrapping_add(1);

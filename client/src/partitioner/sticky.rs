@@ -1,7 +1,8 @@
 //! The sticky partitioner, which fills a batch in one partition before it switches to another partition.
 
+use std::collections::BTreeMap;
+
 use tidelog_proto::ids::{PartitionId, TopicName};
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::{PartitionRequest, Partitioner, at_place};
 
@@ -11,7 +12,7 @@ use super::{PartitionRequest, Partitioner, at_place};
 #[derive(Clone, Debug)]
 pub struct Sticky {
     batch_bytes: usize,
-    by_topic: SortedMap<TopicName, Stay>,
+    by_topic: BTreeMap<TopicName, Stay>,
 }
 
 /// The partition that a topic's records currently go to, and how many bytes it has received since it was chosen.
@@ -25,7 +26,7 @@ impl Sticky {
     /// Creates a partitioner that changes the partition after `batch_bytes` bytes.
     #[must_use]
     pub const fn new(batch_bytes: usize) -> Self {
-        Self { batch_bytes, by_topic: SortedMap::new() }
+        Self { batch_bytes, by_topic: BTreeMap::new() }
     }
 }
 

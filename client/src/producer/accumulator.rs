@@ -1,12 +1,11 @@
 //! The accumulator: collects records in batches, with one queue for each partition. Does no I/O and reads no clock.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use tidelog_proto::api::TraceContext;
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, PushError};
 use tidelog_proto::ids::{PartitionId, TopicName};
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::batch::{Batch, BatchNumber, Completion, Encoded, Slot};
 use crate::{ProduceError, SendError};
@@ -96,7 +95,7 @@ pub(super) struct Accumulator<T> {
     settings: BatchSettings,
     queues: Vec<PartitionQueue<T>>,
     /// The slots of each topic, indexed by partition.
-    slots: SortedMap<TopicName, Vec<Option<Slot>>>,
+    slots: BTreeMap<TopicName, Vec<Option<Slot>>>,
     /// The partitions that have queued records.
     filled: BTreeSet<Slot>,
     next_number: u64,
@@ -119,7 +118,7 @@ impl<T: Default> Accumulator<T> {
         Self {
             settings,
             queues: Vec::new(),
-            slots: SortedMap::new(),
+            slots: BTreeMap::new(),
             filled: BTreeSet::new(),
             next_number: 0,
             buffered_bytes: 0,
@@ -136,7 +135,7 @@ impl<T: Default> Accumulator<T> {
         let slot = Slot(self.queues.len());
         let (topic_name, batches) = (topic.clone(), VecDeque::new());
         self.queues.push(PartitionQueue { topic: topic_name, partition, batches, last_batch_bytes: 0 });
-        let of_topic = self.slots.get_or_default(topic.clone());
+        let of_topic = self.slots.entry(topic.clone()).or_default();
         of_topic.resize(of_topic.len().max(number + 1), None);
         of_topic[number] = Some(slot);
         slot

@@ -72,6 +72,7 @@ impl Delivery {
     }
 
     /// Waits for the result of the batch. Unlike `poll`, it does not count the result as reported.
+    #[inline]
     pub(super) fn poll_batch(&mut self, context: &Context<'_>) -> Poll<Result<Appended, ProduceError>> {
         self.batch.poll(&mut self.waker_place, context.waker()).cloned().map_or(Poll::Pending, Poll::Ready)
     }

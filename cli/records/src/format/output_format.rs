@@ -34,6 +34,7 @@ impl OutputRecord {
             Self::Format(parts) => {
                 for part in &parts.0 {
                     match part {
+                        Part::Literal(bytes) if bytes.len() == 1 => to.push(bytes[0]),
                         Part::Literal(bytes) => to.extend_from_slice(bytes),
                         Part::Field(field) => write_field(field, record, to),
                     }

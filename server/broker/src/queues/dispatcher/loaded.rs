@@ -1,8 +1,9 @@
 //! Caches the content of the records that will be delivered soon. Other records are reloaded from the log just before
 //! their delivery.
 
+use std::collections::BTreeMap;
+
 use tidelog_proto::ids::Offset;
-use tidelog_proto::sorted_map::SortedMap;
 
 use crate::queues::record::QueuedRecord;
 
@@ -11,7 +12,7 @@ const BYTES_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
-    records: SortedMap<Offset, Box<QueuedRecord>>,
+    records: BTreeMap<Offset, Box<QueuedRecord>>,
     content_bytes: usize,
 }
 
