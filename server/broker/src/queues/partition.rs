@@ -1,13 +1,12 @@
 //! One queue in a partition that this broker leads: its dispatcher, and the requests that wait for commits.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
 use tidelog_log::ReadPlace;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::{LeaderEpoch, Offset};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::{Group, ReplicatedLog as _, TransferDelay};
 use tokio::sync::{oneshot, watch};
 
@@ -67,7 +66,7 @@ pub(super) struct Activity {
 pub(super) struct Waiters {
     /// The waiting requests in commit order, each with the ticket that must be committed before it can continue.
     pub(super) by_ticket: VecDeque<(Ticket, Waiter)>,
-    pub(super) by_record: SortedMap<Offset, Vec<oneshot::Sender<()>>>,
+    pub(super) by_record: BTreeMap<Offset, Vec<oneshot::Sender<()>>>,
     pub(super) seeks: Vec<oneshot::Sender<()>>,
 }
 
@@ -118,7 +117,7 @@ impl LedPartition {
     /// Returns a receiver that resolves once the next decision about a record is committed.
     pub(super) fn watch(&mut self, offset: Offset) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
-        self.waiters.by_record.get_or_default(offset).push(sender);
+        self.waiters.by_record.entry(offset).or_default().push(sender);
         receiver
     }
 }

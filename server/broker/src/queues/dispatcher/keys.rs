@@ -1,12 +1,13 @@
 //! State for per-key ordering: which keys have a record in progress, and how many records wait for each key.
 
+use std::collections::BTreeMap;
+
 use tidelog_proto::ids::Offset;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::queues::{KeyHash, OffsetMap, RecordOrder};
 
 /// The keys with unsettled records. All methods ignore records without a key.
 #[derive(Debug, Default)]
-pub(super) struct Keys(SortedMap<KeyHash, Key>);
+pub(super) struct Keys(BTreeMap<KeyHash, Key>);
 
 #[derive(Debug)]
 struct Key {
@@ -68,7 +69,7 @@ impl Keys {
 
     fn change(&mut self, order: RecordOrder, change: impl FnOnce(&mut Key)) {
         let Some(hash) = order.key() else { return };
-        let key = self.0.get_or_insert_with(hash, || Key { active: 0, blocked: 0, blocked_from: Offset::MAX });
+        let key = self.0.entry(hash).or_insert(Key { active: 0, blocked: 0, blocked_from: Offset::MAX });
         change(key);
         if key.active == 0 && key.blocked == 0 {
             self.0.remove(&hash);

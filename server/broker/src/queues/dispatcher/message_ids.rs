@@ -1,10 +1,9 @@
 //! Deduplication: the message IDs of recent records.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use tidelog_proto::ids::Offset;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::queues::MessageId;
 
 /// Maximum number of message IDs kept for deduplication. Beyond it, the oldest IDs are forgotten before the
@@ -15,7 +14,7 @@ const IDS_MAX: usize = 100_000;
 pub(super) struct MessageIds {
     /// The message IDs of recent records, ordered by offset.
     recent: VecDeque<MessageId>,
-    by_hash: SortedMap<u128, Offset>,
+    by_hash: BTreeMap<u128, Offset>,
     /// How many IDs at the front of `recent` have expired and no longer detect duplicates. They are removed only by a
     /// commit that includes all pending decisions, because one of those may drop a duplicate.
     forgotten: usize,
