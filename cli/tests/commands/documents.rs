@@ -2,6 +2,7 @@
 //! addresses, paths and process ids are replaced.
 
 mod security;
+mod tutorial;
 
 use std::collections::BTreeMap;
 use std::fs;
