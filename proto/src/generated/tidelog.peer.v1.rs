@@ -594,9 +594,7 @@ pub mod peer_client {
                 "/tidelog.peer.v1.Peer/InstallState",
                 request.extensions_mut(),
             );
-            self.inner
-                .client_streaming(request, path, client::Typed::default())
-                .await
+            self.inner.client_streaming(request, path, client::Typed::default()).await
         }
         /// Streams committed entries of a partition's log as they are stored, for replicas that cannot get them by
         /// replication.
@@ -610,9 +608,7 @@ pub mod peer_client {
                 "/tidelog.peer.v1.Peer/ReadLog",
                 request.extensions_mut(),
             );
-            self.inner
-                .server_streaming(request, path, client::Typed::default())
-                .await
+            self.inner.server_streaming(request, path, client::Typed::default()).await
         }
         /// Proposes a command to the metadata group. The receiver must be the leader of the group.
         pub async fn propose(

@@ -2941,9 +2941,7 @@ pub mod broker_client {
                 "/tidelog.v1.Broker/FetchRecords",
                 request.extensions_mut(),
             );
-            self.inner
-                .server_streaming(request, path, client::Typed::default())
-                .await
+            self.inner.server_streaming(request, path, client::Typed::default()).await
         }
     }
 }
