@@ -124,10 +124,11 @@ impl Dispatcher {
             }
             let current = || self.records.get(&offset).map(|record| record.state).unwrap_or_default();
             match decision {
-                None if matches!(current().phase, RecordPhase::Locked { .. }) => {
-                    unsettled.insert(offset, current());
+                None => {
+                    if let state @ UnsettledRecord { phase: RecordPhase::Locked { .. }, .. } = current() {
+                        unsettled.insert(offset, state);
+                    }
                 }
-                None => {}
                 Some(Decision::Keep(state, failure)) => {
                     unsettled.insert(offset, UnsettledRecord { order: current().order, ..*state });
                     change.failures.extend(failure.as_deref().cloned());
