@@ -61,7 +61,8 @@ const COMMANDS_MAX: usize = 16;
 /// By default, each record is stored exactly once while the producer lives: brokers recognise retries by producer id,
 /// epoch and sequence. If a batch fails permanently, or a broker has lost an acknowledged batch, the producer continues
 /// with the next epoch, like Kafka's clients since KIP-360. Brokers cannot recognise retries across epochs, so batches
-/// that may already be stored are not sent again, and fail with [`ProduceError::OutcomeUnknown`].
+/// that may already be stored are not sent again, and fail with
+/// [`ProduceError::OutcomeUnknown`](crate::ProduceError::OutcomeUnknown).
 ///
 /// If idempotence is switched off, or acks is not `All`, a retry may store a record twice or out of order.
 ///

@@ -1,4 +1,4 @@
-//! One `Fetch` stream: executes the decisions of [`FetchState`].
+//! One `Fetch` stream: executes the decisions of `FetchState`.
 //!
 //! Data in the page cache (checked with `mincore`) is read directly on the async runtime, because a switch to another
 //! thread would cost more than the read. Other data is read on a blocking thread, because a page fault would stall
