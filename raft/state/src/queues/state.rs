@@ -153,9 +153,7 @@ impl QueueState {
     /// Removes everything that the state stores about the records in `range`, except their message IDs.
     fn remove(&mut self, range: Range<Offset>) {
         // Visit the map's entries rather than each offset, because the range may be far larger than the map.
-        while let Some(offset) = self.unsettled.range(range.clone()).next().map(|(offset, _)| *offset) {
-            self.unsettled.remove(&offset);
-        }
+        self.unsettled.extract_if(range.clone(), |_, _| true).for_each(drop);
         let QueueSummary { delayed, blocked, endings, results, .. } = &mut self.summary;
         [delayed, blocked, endings, results].into_iter().for_each(|map| map.remove(range.clone()));
     }

@@ -94,7 +94,9 @@ impl Dispatcher {
         let (offset, order) = (Offset::new(record.content.offset), record.terms.order);
         let id = record.terms.message_id.map(|(hash, append_ms)| MessageId { offset, append_ms, hash });
         let first = id.and_then(|id| self.message_ids.add(id, millis(self.policy.dedup_window)));
-        if self.records.contains_key(&offset) {
+        // Most records lie behind all tracked ones, and need no search.
+        if self.records.last_key_value().is_some_and(|(last, _)| offset <= *last) && self.records.contains_key(&offset)
+        {
             return self.learn_order(offset, order);
         }
         if self.committed.ending(offset).is_some() || self.is_parked(offset) {

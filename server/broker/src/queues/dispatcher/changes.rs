@@ -87,9 +87,9 @@ impl Dispatcher {
             decided(offset);
             if let Decision::Keep(state, failure) = decision {
                 let last_failure = failure.map(|_| index).or(state.last_failure);
-                self.records.entry(offset).and_modify(|record| {
+                if let Some(record) = self.records.get_mut(&offset) {
                     record.state = UnsettledRecord { order: record.state.order, last_failure, ..state };
-                });
+                }
                 self.enter(offset, now);
             } else if let Some(order) = self.records.remove(&offset).map(|record| record.state.order) {
                 match decision {

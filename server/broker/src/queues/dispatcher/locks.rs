@@ -136,6 +136,7 @@ impl Dispatcher {
             }
             _ => return Settled::Already,
         };
+        let has_survived = held_ms.is_some() && (record.losses > 0 || record.is_suspect);
         let member = || Some(Arc::clone(&holder.member_id));
         match outcome {
             Outcome::Accept { result } => {
@@ -150,7 +151,7 @@ impl Dispatcher {
             Outcome::Reject { reason } if held_ms.is_none() => self.kill(offset, FailureCause::Rejected, reason),
             Outcome::Reject { reason } => self.fail(offset, FailureCause::Rejected, (member(), reason), None, now),
         }
-        if held_ms.is_some() {
+        if has_survived {
             self.clear_suspicion(offset);
         }
         Settled::Pending { held_ms }
