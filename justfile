@@ -7,14 +7,14 @@ default:
 # Check formatting, lints, tests and documentation
 verify:
     cargo fmt --all --check
-    cargo clippy --workspace --all-targets --locked -- -D warnings
+    cargo clippy --workspace --all-targets --all-features --locked -- -D warnings
     cargo test --workspace --locked
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked
 
 # Format the code, and apply suggestions of the lints
 fix:
     cargo fmt --all
-    cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+    cargo clippy --workspace --all-targets --all-features --fix --allow-dirty --allow-staged
 
 # Run the quick tests whose names contain FILTER
 test *FILTER:
@@ -82,7 +82,7 @@ bench *ARGS:
 
 # Run the micro-benchmarks whose names contain FILTER
 micro *FILTER:
-    cargo bench -p tidelog-benches --locked --bench codec --bench log -- {{ FILTER }}
+    cargo bench -p tidelog-benches --features micro --locked --bench codec --bench log -- {{ FILTER }}
 
 # Measure the limits of this machine, and how close Tidelog gets to them; `--help` lists the ARGS
 limits *ARGS:
@@ -138,7 +138,7 @@ documents:
 
 # Update the Rust code that is generated from the .proto files
 api-code:
-    cargo run -p tidelog-proto-generator
+    cargo run -p tidelog-proto-generator --features generate
 
 # Update the listing of the published API after an intended change
 api-listing:

@@ -15,7 +15,7 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::{Either, select};
+use futures_util::future::{BoxFuture, Either, select};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardReason, RaftError};
 use openraft::raft::ClientWriteResult;
@@ -378,11 +378,21 @@ pub(crate) async fn read_barrier(
     if !now.is_serving {
         return Err(ProduceError::NotLeader(now));
     }
-    match raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
-        Ok(_) => Ok(()),
-        Err(RaftError::APIError(_)) => Err(ProduceError::NotLeader(*leadership.borrow())),
-        Err(RaftError::Fatal(_)) => Err(ProduceError::Stopped),
-    }
+    confirm_leadership(raft, leadership).await
+}
+
+/// Returns a boxed future, so that the crates above do not compile openraft's code again.
+fn confirm_leadership<'a>(
+    raft: &'a RaftHandle,
+    leadership: &'a watch::Receiver<Leadership>,
+) -> BoxFuture<'a, Result<(), ProduceError>> {
+    Box::pin(async move {
+        match raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
+            Ok(_) => Ok(()),
+            Err(RaftError::APIError(_)) => Err(ProduceError::NotLeader(*leadership.borrow())),
+            Err(RaftError::Fatal(_)) => Err(ProduceError::Stopped),
+        }
+    })
 }
 
 /// Converts the result that openraft returns for a proposal: either the applied entry or a `ProduceError`.

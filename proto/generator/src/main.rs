@@ -1,5 +1,5 @@
 //! Generates the Rust code for the `.proto` files, and copies the definitions of the on-disk messages to
-//! `docs/FORMAT.md`. Run it with `cargo run -p tidelog-proto-generator`. It does not need `protoc`, because it uses a
+//! `docs/FORMAT.md`. Run it with `just api-code`. It does not need `protoc`, because it uses a
 //! protobuf compiler written in Rust.
 
 #![forbid(unsafe_code)]
@@ -156,7 +156,7 @@ mod tests {
             assert!(folder == "docs" || names(&new) == names(&kept), "{folder} has other files");
             for name in names(&new) {
                 let is_same = fs::read(new.join(&name)).unwrap() == fs::read(kept.join(&name)).unwrap();
-                assert!(is_same, "{name:?} is outdated; cargo run -p tidelog-proto-generator updates it");
+                assert!(is_same, "{name:?} is outdated; `just api-code` updates it");
             }
         }
     }
