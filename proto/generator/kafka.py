@@ -13,28 +13,33 @@ from pathlib import Path
 
 # The highest version of each API that brokers serve. Fields of later versions are left out.
 HIGHEST = {
-    "AlterConfigs": 2, "AlterPartitionReassignments": 0, "ApiVersions": 4, "CreateAcls": 2, "CreatePartitions": 3,
-    "CreateTopics": 7, "DeleteAcls": 2, "DeleteGroups": 2, "DeleteRecords": 2, "DeleteTopics": 6, "DescribeAcls": 2,
-    "DescribeCluster": 1, "DescribeConfigs": 4, "DescribeGroups": 5, "DescribeLogDirs": 4, "Fetch": 12,
-    "FindCoordinator": 4, "Heartbeat": 4, "IncrementalAlterConfigs": 1, "InitProducerId": 4, "JoinGroup": 7,
-    "LeaveGroup": 4, "ListGroups": 4, "ListOffsets": 7, "ListPartitionReassignments": 0, "Metadata": 12,
-    "OffsetCommit": 8, "OffsetDelete": 0, "OffsetFetch": 8, "OffsetForLeaderEpoch": 4, "Produce": 9,
-    "SaslAuthenticate": 2, "SaslHandshake": 1, "SyncGroup": 5,
+    "AlterClientQuotas": 1, "AlterConfigs": 2, "AlterPartitionReassignments": 0, "AlterUserScramCredentials": 0,
+    "ApiVersions": 4, "CreateAcls": 2, "CreatePartitions": 3, "CreateTopics": 7, "DeleteAcls": 2, "DeleteGroups": 2,
+    "DeleteRecords": 2, "DeleteTopics": 6, "DescribeAcls": 2, "DescribeClientQuotas": 1, "DescribeCluster": 1,
+    "DescribeConfigs": 4, "DescribeGroups": 5, "DescribeLogDirs": 4, "DescribeUserScramCredentials": 0,
+    "ElectLeaders": 2, "Fetch": 17, "FindCoordinator": 4, "Heartbeat": 4, "IncrementalAlterConfigs": 1,
+    "InitProducerId": 4, "JoinGroup": 9, "LeaveGroup": 4, "ListGroups": 4, "ListOffsets": 7,
+    "ListPartitionReassignments": 0, "Metadata": 12, "OffsetCommit": 8, "OffsetDelete": 0, "OffsetFetch": 8,
+    "OffsetForLeaderEpoch": 4, "Produce": 9, "SaslAuthenticate": 2, "SaslHandshake": 1, "SyncGroup": 5,
 }
 TYPES = {
-    "bool": "bool", "int8": "i8", "int16": "i16", "int32": "i32", "int64": "i64", "uuid": "Uuid", "string": "String",
-    "bytes": "Bytes", "records": "Records",
+    "bool": "bool", "int8": "i8", "int16": "i16", "int32": "i32", "int64": "i64", "float64": "f64", "uuid": "Uuid",
+    "string": "String", "bytes": "Bytes", "records": "Records",
 }
+# The request and the response of this API have different structs of the same names.
+RENAMED = {"AlterClientQuotasResponse": {"EntryData": "EntryResult", "EntityData": "EntityResult"}}
 jar = zipfile.ZipFile(sys.argv[1])
 
 
 def schema(name):
     text = jar.read(f"common/message/{name}.json").decode()
+    for old, new in RENAMED.get(name, {}).items():
+        text = text.replace(old, new)
     return json.loads(re.sub(r"^\s*//.*", "", text, flags=re.MULTILINE))
 
 
 def snake(name):
-    return re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", name).lower()
+    return "r#match" if name == "Match" else re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", name).lower()
 
 
 def versions(text):

@@ -8,3 +8,5 @@ mod groups;
 mod hostile;
 mod quotas;
 mod records;
+mod users;
+mod warnings;

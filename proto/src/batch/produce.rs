@@ -12,6 +12,8 @@ pub struct ProduceLimits {
     pub batch_bytes_max: u32,
     /// The maximum number of headers per record.
     pub headers_max: u32,
+    /// The minimum timestamp in milliseconds of the records that are validated, unless they have none (-1).
+    pub timestamp_ms_min: i64,
     /// The maximum timestamp in milliseconds; `i64::MAX` if the broker sets the timestamps.
     pub timestamp_ms_max: i64,
     /// Whether every record must have a key, as in a compacted topic.
@@ -32,6 +34,7 @@ impl Default for ProduceLimits {
         Self {
             batch_bytes_max: 1024 * 1024,
             headers_max: 64,
+            timestamp_ms_min: i64::MIN,
             timestamp_ms_max: i64::MAX,
             keys_required: false,
             walk_compressed: false,
@@ -69,7 +72,7 @@ pub fn validate_produced(batch: RecordBatch, limits: &ProduceLimits) -> Result<R
         // accepted, and keeps the max timestamp in its header.
         let computed = limits.compare_compressed_times.then(|| largest_timestamp(&batch, limits.decode)).flatten();
         let max_timestamp = computed.unwrap_or(stored);
-        check_timestamp(max_timestamp, limits)?;
+        check_timestamp(None, max_timestamp, limits)?;
         max_timestamp
     };
     if max_timestamp == stored { Ok(batch) } else { Ok(batch.with_max_timestamp(max_timestamp)?) }
@@ -147,13 +150,17 @@ fn check_record(record: u32, layout: &RecordLayout, limits: &ProduceLimits) -> R
             headers_max: limits.headers_max,
         });
     }
-    check_timestamp(layout.timestamp, limits)
+    let (timestamp, timestamp_ms_min) = (layout.timestamp, limits.timestamp_ms_min);
+    if timestamp < timestamp_ms_min && timestamp != -1 {
+        return Err(ProduceError::TimestampBehind { record, timestamp, timestamp_ms_min });
+    }
+    check_timestamp(Some(record), timestamp, limits)
 }
 
-const fn check_timestamp(timestamp: i64, limits: &ProduceLimits) -> Result<(), ProduceError> {
+const fn check_timestamp(record: Option<u32>, timestamp: i64, limits: &ProduceLimits) -> Result<(), ProduceError> {
     let timestamp_ms_max = limits.timestamp_ms_max;
     if timestamp > timestamp_ms_max {
-        return Err(ProduceError::TimestampAhead { timestamp, timestamp_ms_max });
+        return Err(ProduceError::TimestampAhead { record, timestamp, timestamp_ms_max });
     }
     Ok(())
 }
@@ -204,10 +211,22 @@ pub enum ProduceError {
     /// A timestamp is too far ahead of the broker's clock.
     #[error("timestamp {timestamp} is ahead of the latest allowed, {timestamp_ms_max}")]
     TimestampAhead {
+        /// The index of the record; `None` if the records were not validated.
+        record: Option<u32>,
         /// The timestamp in milliseconds.
         timestamp: i64,
         /// The maximum timestamp.
         timestamp_ms_max: i64,
+    },
+    /// A timestamp is too far behind the broker's clock.
+    #[error("timestamp {timestamp} is before the earliest allowed, {timestamp_ms_min}")]
+    TimestampBehind {
+        /// The index of the record.
+        record: u32,
+        /// The timestamp in milliseconds.
+        timestamp: i64,
+        /// The minimum timestamp.
+        timestamp_ms_min: i64,
     },
     /// A record has no key.
     #[error("record {record} of the batch has no key")]
@@ -236,7 +255,7 @@ impl ProduceError {
             Self::Batch(BatchError::Checksum { .. }) => ErrorCode::CorruptBatch,
             Self::TooLarge { .. } => ErrorCode::BatchTooLarge,
             Self::UnsupportedCodec(_) => ErrorCode::UnsupportedCompressionType,
-            Self::TimestampAhead { .. } => ErrorCode::InvalidTimestamp,
+            Self::TimestampAhead { .. } | Self::TimestampBehind { .. } => ErrorCode::InvalidTimestamp,
             Self::Transactional => ErrorCode::InvalidTxnState,
             Self::Batch(_)
             | Self::BrokerAttributes(_)

@@ -136,7 +136,11 @@ impl Mechanism {
             Self::Sha256 => pbkdf2::pbkdf2_hmac::<Sha256>(password, salt, iterations, &mut salted),
             Self::Sha512 => pbkdf2::pbkdf2_hmac::<Sha512>(password, salt, iterations, &mut salted),
         }
-        (Zeroizing::new(self.hmac(&salted, b"Client Key")), self.hmac(&salted, b"Server Key"))
+        self.keys_of_salted(&salted)
+    }
+
+    fn keys_of_salted(self, salted: &[u8]) -> (Zeroizing<Vec<u8>>, Vec<u8>) {
+        (Zeroizing::new(self.hmac(salted, b"Client Key")), self.hmac(salted, b"Server Key"))
     }
 }
 
@@ -152,6 +156,18 @@ impl Verifier {
             return Err(ScramError::Password);
         }
         Ok(Mechanism::ALL.map(|mechanism| Self::of(mechanism, password, &random::<16>(), *ITERATIONS.end())).into())
+    }
+
+    /// Returns the verifier of a password that a client has salted and hashed, as Kafka's clients do.
+    ///
+    /// # Errors
+    /// The salt or the iterations are out of range, or `salted` is not as long as the mechanism's hash.
+    pub fn of_salted(mechanism: Mechanism, salted: &[u8], salt: &[u8], iterations: u32) -> Result<Self, ScramError> {
+        let (client_key, server_key) = mechanism.keys_of_salted(salted);
+        if !SALT_BYTES.contains(&salt.len()) || !ITERATIONS.contains(&iterations) || salted.len() != server_key.len() {
+            return Err(ScramError::Verifier);
+        }
+        Ok(Self { mechanism, salt: salt.to_vec(), iterations, stored_key: mechanism.hash(&client_key), server_key })
     }
 
     fn of(mechanism: Mechanism, password: &Secret, salt: &[u8], iterations: u32) -> Self {

@@ -47,7 +47,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
-pub use classic::{ClassicMember, Generation};
+pub use classic::{ClassicMember, EndedGeneration, Generation};
 pub use command::{Committer, CoordinatorCommand, GroupChange, GroupOutcome, Transfer};
 pub use error::{GroupError, GroupLimit};
 pub use group::{CommittedOffset, ConsumerGroup, GroupEpoch, Member, Owner};

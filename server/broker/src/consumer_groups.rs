@@ -368,7 +368,7 @@ impl Groups {
             let mut still_missing = SortedSet::new();
             let changes: Vec<(GroupId, GroupChange)> = self.coordinator.look(|groups| {
                 let idle = groups.groups().filter(|(_, group)| group.member_count() == 0);
-                let idle = idle.map(|(group_id, group)| (group_id.clone(), group.last_active_ms()));
+                let idle = idle.map(|(id, group)| (id.clone(), group.last_active_ms(), group.offsets().len() > 0));
                 let expired = idle_groups.expired(idle, self.retention, now_ms(), Instant::now());
                 let mut changes = Vec::new();
                 for (group_id, group) in groups.groups() {

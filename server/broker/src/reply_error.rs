@@ -104,7 +104,9 @@ pub(crate) fn refused_batch(error: &batch::ProduceError) -> v1::Error {
             reply.record_index = Some(record);
             reply.limit = Some(limit("headers_max", headers_max.into(), Some(headers.into()), false));
         }
+        batch::ProduceError::TimestampAhead { record, .. } => reply.record_index = record,
         batch::ProduceError::NoKey { record }
+        | batch::ProduceError::TimestampBehind { record, .. }
         | batch::ProduceError::Batch(batch::BatchError::Record { record, .. }) => reply.record_index = Some(record),
         batch::ProduceError::Batch(batch::BatchError::Decompress(batch::DecompressError::OutputLimit {
             output_bytes_max,

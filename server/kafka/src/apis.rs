@@ -91,9 +91,14 @@ apis! {
     alter_partition_reassignments: Request, => "`alter` on `cluster`";
     list_partition_reassignments: Request, => "lists the topics with `describe`";
     describe_log_dirs: Request, => "`describe` on `cluster` and on the topics to list";
+    elect_leaders: Request, => "`alter` on `cluster`";
     create_acls: Request, => "`alter` on `security`";
     describe_acls: Request, => "`describe` on `security`";
     delete_acls: Request, => "`alter` on `security`";
+    describe_user_scram_credentials: Request, => "`describe` on `security`";
+    alter_user_scram_credentials: Request, => "`alter` on `security`";
+    describe_client_quotas: Request, => "`describe` on `security`";
+    alter_client_quotas: Essential, => "`alter-configs` on `cluster`";
 }
 
 /// Answers `ApiVersions`. An unknown version gets the list in version 0, so that the client can choose another.

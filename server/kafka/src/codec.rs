@@ -55,8 +55,6 @@ pub enum Malformed {
     Length,
     #[error("a required field is null")]
     Null,
-    #[error("a string is not UTF-8")]
-    Text,
     #[error("it has too many elements")]
     Elements,
 }
@@ -241,7 +239,7 @@ macro_rules! numbers {
         }
     )* };
 }
-numbers!(i8, i16, i32, i64, u128);
+numbers!(i8, i16, i32, i64, u128, f64);
 
 impl Wire for bool {
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
@@ -289,14 +287,14 @@ impl<T: Counted> Wire for Option<T> {
 impl Counted for String {
     const LENGTH_BYTES: usize = 2;
 
+    /// Like Kafka, replaces what is not UTF-8. Some clients put binary data into the metadata of an offset.
     fn read_content(from: &mut Reader, length: usize) -> Result<Self, Malformed> {
         let bytes = from.take(length)?;
-        let text = str::from_utf8(&bytes).map_err(|_| Malformed::Text)?;
-        if length <= STRING_BYTES_MAX { Ok(text.to_owned()) } else { Err(Malformed::Length) }
+        if length <= STRING_BYTES_MAX { Ok(Self::from_utf8_lossy(&bytes).into_owned()) } else { Err(Malformed::Length) }
     }
 
     fn write_counted(&self, to: &mut Writer) {
-        // Only an error message that quotes a request can be longer.
+        // Only a text that quotes a request can be longer.
         let text = &self[..self.floor_char_boundary(STRING_BYTES_MAX)];
         to.length(Self::LENGTH_BYTES, Some(text.len()));
         to.rest.put_slice(text.as_bytes());

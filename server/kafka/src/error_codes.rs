@@ -59,7 +59,7 @@ error_codes! {
     describe_cluster: retry 7, [42];
     produce: retry 6, [2, 3, 7, 10, 17, 19, 21, 29, 32, 42, 45, 46, 47, 48, 56, 76, 87], 100 => 3;
     init_producer_id: retry 14, [31, 53];
-    fetch: retry 6, [1, 3, 29, 56, 70], 17 => 3, 100 => 3;
+    fetch: retry 6, [1, 3, 29, 56, 70, 100], 17 => 3;
     list_offsets: retry 6, [3, 29, 35, 56], 17 => 3, 100 => 3;
     offset_for_leader_epoch: retry 6, [3, 29], 17 => 3, 100 => 3;
     find_coordinator: retry 15, [24, 30, 42, 53];
@@ -77,16 +77,21 @@ error_codes! {
     create_topics: retry 41, [7, 17, 29, 31, 35, 36, 37, 38, 39, 40, 42, 56, 89];
     delete_topics: retry 41, [3, 7, 17, 29, 42, 56, 89, 100];
     create_partitions: retry 41, [3, 7, 17, 29, 37, 38, 39, 42, 56, 60, 89], 100 => 3;
-    delete_records: retry 6, [1, 3, 7, 17, 29, 42, 56], 100 => 3;
+    delete_records: retry 6, [1, 3, 7, 17, 29, 42, 44, 56], 100 => 3;
     describe_configs: retry 7, [3, 17, 29, 31, 42];
     alter_configs: retry 41, [3, 7, 17, 29, 31, 35, 40, 42, 56], 100 => 3;
     incremental_alter_configs: retry 41, [3, 7, 17, 29, 31, 35, 40, 42, 56], 100 => 3;
     alter_partition_reassignments: retry 41, [3, 7, 17, 31, 38, 39, 42, 56, 60], 100 => 3;
     list_partition_reassignments: retry 41, [31];
     describe_log_dirs: retry 7, [31, 56];
+    elect_leaders: retry 41, [3, 7, 17, 31, 42, 80, 83, 84];
     create_acls: retry 41, [7, 31, 35, 42, 56, 91];
     describe_acls: retry 7, [31, 42];
     delete_acls: retry 41, [7, 31, 35, 42, 56, 91];
+    describe_user_scram_credentials: retry 7, [31, 91];
+    alter_user_scram_credentials: retry 41, [7, 31, 33, 35, 42, 56, 91, 92, 93];
+    describe_client_quotas: retry 7, [31, 42];
+    alter_client_quotas: retry 41, [7, 31, 35, 42, 56, 91];
 }
 
 #[cfg(test)]
@@ -100,7 +105,7 @@ mod tests {
         ("Metadata", &[3, 5, 100]),
         ("Produce", &[2, 3, 6, 7, 19, 56]),
         ("InitProducerId", &[14, 15, 16]),
-        ("Fetch", &[3, 6, 9, 56, 74, 75, 78]),
+        ("Fetch", &[3, 6, 9, 56, 74, 75, 78, 100]),
         ("ListOffsets", &[3, 5, 6, 9, 56, 74, 75, 78]),
         ("OffsetForLeaderEpoch", &[3, 5, 6, 9, 56, 74, 75, 78]),
         ("FindCoordinator", &[15]),

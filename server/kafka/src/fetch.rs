@@ -17,8 +17,8 @@ use tidelog_broker::fetch::read::read_batches;
 use tidelog_broker::limits::ELEMENTS_MAX;
 use tidelog_broker::partitions::hosted::HostedPartition;
 use tidelog_log::{LogIdentity, ReadPlace};
-use tidelog_proto::api::{Position, v1};
-use tidelog_proto::ids::Offset;
+use tidelog_proto::api::{Position, TopicSelector, v1};
+use tidelog_proto::ids::{Offset, TopicId};
 use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::ProduceError;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -30,6 +30,13 @@ use super::quota::Turn;
 
 /// The maximum size of the batches in a response, unless its first batch is larger.
 const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// How much a request may read beyond its `max_bytes`. The size of a batch is known only once it is read, and then it
+/// may not fit into the response.
+const LEFT_OUT_BYTES: usize = 256 * 1024;
+
+/// The first version that names topics by their IDs.
+const BY_ID: i16 = 13;
 
 /// The least time that a request above its quota waits, so that a client that ignores the throttle time does not spin.
 const THROTTLED_WAIT_MIN: Duration = Duration::from_millis(100);
@@ -54,9 +61,19 @@ struct Reading {
     place: ReadPlace,
     /// How many more bytes the response may have of this partition.
     room: usize,
+    /// Whether the next batch exceeds `room`, so that nothing more can be added.
+    is_full: bool,
     batches: Vec<Bytes>,
     /// Whether the partition has had its turn: it got records, and other partitions did not take room that it needed.
     is_served: bool,
+}
+
+/// The bytes of a response.
+struct Filling {
+    max: usize,
+    added: usize,
+    /// Also counts the batches that were left out.
+    read: usize,
 }
 
 pub(crate) async fn fetch(
@@ -75,29 +92,30 @@ pub(crate) async fn fetch(
     let (mut earlier, mut readings) = (std::mem::take(&mut fetching.places), Vec::new());
     for topic in &request.topics {
         for partition in &topic.partitions {
-            readings.push(open(call, &mut earlier, &topic.topic, partition).await);
+            readings.push(open(call, &mut earlier, topic, partition).await);
         }
     }
     let order = fetching.begin(&readings);
     let allowed = if is_throttled { 0 } else { turn.bytes_per_second(call) };
-    let (bytes_max, mut bytes) = (size(request.max_bytes).min(RESPONSE_BYTES_MAX).min(allowed), 0);
+    let mut filling = Filling { max: size(request.max_bytes).min(RESPONSE_BYTES_MAX).min(allowed), added: 0, read: 0 };
     loop {
         let mut is_complete = false;
         for &number in &order {
-            let slot = &mut readings[number];
+            let (slot, is_first) = (&mut readings[number], filling.added == 0 && !is_throttled);
             let Ok(reading) = slot else {
                 is_complete = true;
                 continue;
             };
-            // If the read stops before this offset, it has reached a limit. Later records are no reason to stop
-            // waiting.
-            let end = reading.high_watermark();
-            match reading.read(call, bytes_max.saturating_sub(bytes), bytes == 0 && !is_throttled).await {
-                Ok(read) => (bytes, is_complete) = (bytes + read, is_complete || reading.place.offset() < end),
+            match reading.fill(call, &mut filling, is_first).await {
+                Ok(lacks_room) => is_complete |= lacks_room,
                 Err(failure) => (*slot, is_complete) = (Err(failure), true),
             }
         }
-        if is_complete || bytes >= size(request.min_bytes) || Instant::now() >= deadline {
+        // As in Kafka, a full partition counts with its whole limit.
+        let full = || readings.iter().flatten().filter(|reading| reading.is_full);
+        let available = full().fold(filling.added, |bytes, reading| bytes.saturating_add(reading.room));
+        is_complete |= filling.added > 0 && (filling.room() == 0 || full().count() == readings.len());
+        if is_complete || available >= size(request.min_bytes) || Instant::now() >= deadline {
             break;
         }
         let mut changes: FuturesUnordered<_> = readings.iter().flatten().map(Reading::changed).collect();
@@ -108,13 +126,13 @@ pub(crate) async fn fetch(
     }
     let sent = readings.iter().flatten().flat_map(|reading| &reading.batches).map(Bytes::len).sum();
     let (throttle_time_ms, mut readings) = (turn.charge(call, sent), readings.into_iter());
-    let responses = request.topics.into_iter().map(|fetch::FetchTopic { topic, partitions }| {
+    let responses = request.topics.into_iter().map(|fetch::FetchTopic { topic, topic_id, partitions }| {
         let partitions = partitions.iter().zip(readings.by_ref()).map(|(asked, reading)| {
             let found = reading.map_or_else(failed, |reading| reading.finish(fetching));
             let aborted_transactions = (request.isolation_level == 1).then(Vec::new);
             fetch::PartitionData { partition_index: asked.partition, aborted_transactions, ..found }
         });
-        fetch::FetchableTopicResponse { topic, partitions: partitions.collect() }
+        fetch::FetchableTopicResponse { topic, topic_id, partitions: partitions.collect() }
     });
     fetch::Response { responses: responses.collect(), throttle_time_ms, ..Default::default() }
 }
@@ -134,6 +152,12 @@ impl Fetching {
     }
 }
 
+impl Filling {
+    fn room(&self) -> usize {
+        self.max.saturating_sub(self.added).min((self.max + LEFT_OUT_BYTES).saturating_sub(self.read))
+    }
+}
+
 fn size(bytes: i32) -> usize {
     usize::try_from(bytes).unwrap_or(0)
 }
@@ -145,11 +169,13 @@ fn failed(failure: Failure) -> fetch::PartitionData {
 async fn open(
     call: &Call,
     earlier: &mut Places,
-    topic: &str,
+    topic: &fetch::FetchTopic,
     asked: &fetch::FetchPartition,
 ) -> Result<Reading, Failure> {
     let plane = &call.node.plane;
-    let (partition, permit) = locate::find(plane, &call.access, &selector(topic)?, partition_id(asked.partition))?;
+    let topic =
+        if call.version < BY_ID { selector(&topic.topic)? } else { TopicSelector::Id(TopicId::new(topic.topic_id)) };
+    let (partition, permit) = locate::find(plane, &call.access, &topic, partition_id(asked.partition))?;
     check_leader(call, &partition)?;
     // A negative offset becomes one that no log has.
     let offset = Offset::new(u64::try_from(asked.fetch_offset).unwrap_or(i64::MAX.unsigned_abs()));
@@ -159,7 +185,7 @@ async fn open(
     }
     let place = earlier.remove(&log.identity()).filter(|place| place.offset() == offset);
     let (place, room) = (place.unwrap_or_else(|| ReadPlace::at(offset)), size(asked.partition_max_bytes));
-    Ok(Reading { partition, permit, place, room, batches: Vec::new(), is_served: false })
+    Ok(Reading { partition, permit, place, room, is_full: false, batches: Vec::new(), is_served: false })
 }
 
 fn check_leader(call: &Call, partition: &HostedPartition) -> Result<(), Box<v1::Error>> {
@@ -177,12 +203,24 @@ impl Reading {
         self.place.offset() < self.high_watermark()
     }
 
-    /// Adds at most `room` bytes, and returns how many it has read. The first batch of a response may exceed all
-    /// limits, because the consumer could otherwise never pass it.
-    async fn read(&mut self, call: &Call, room: usize, is_first: bool) -> Result<usize, Failure> {
+    /// Adds what fits into the response. Returns whether records are left that only the response has no room for.
+    async fn fill(&mut self, call: &Call, filling: &mut Filling, is_first: bool) -> Result<bool, Failure> {
         call.access.renew(&mut self.permit)?;
         check_leader(call, &self.partition)?;
-        let (has_own_room, room) = (is_first || room >= self.room, room.min(self.room));
+        if self.is_full {
+            return Ok(false);
+        }
+        // If the read stops before this offset, it has reached a limit. Later records are no reason to stop waiting.
+        let (end, is_own_limit) = (self.high_watermark(), filling.room() >= self.room);
+        self.read(call, filling, is_first).await?;
+        let is_limited = self.place.offset() < end;
+        self.is_full = is_limited && is_own_limit;
+        Ok(is_limited && !is_own_limit)
+    }
+
+    /// The first batch of a response may exceed all limits, because the consumer could otherwise never pass it.
+    async fn read(&mut self, call: &Call, filling: &mut Filling, is_first: bool) -> Result<(), Failure> {
+        let (has_own_room, room) = (is_first || filling.room() >= self.room, filling.room().min(self.room));
         // Compaction may have removed all records of a read.
         while self.has_more() && (room > 0 || is_first) {
             let (plane, partition, from) =
@@ -198,18 +236,19 @@ impl Reading {
                 call.node.plane.blocking.run(read).await.ok_or_else(locate::ending)?
             }?;
             let bytes = found.batches.iter().map(Bytes::len).sum();
+            filling.read += bytes;
             if bytes > room && !is_first {
-                // The batch is left out but counts, so that a request reads little more than one response.
-                return Ok(bytes);
+                break;
             }
+            filling.added += bytes;
             (self.place, self.room) = (place, self.room.saturating_sub(bytes));
             self.batches.extend(found.batches);
             self.is_served |= bytes > 0 && (has_own_room || !self.has_more());
             if bytes > 0 || found.next_offset <= from {
-                return Ok(bytes);
+                break;
             }
         }
-        Ok(0)
+        Ok(())
     }
 
     /// Waits until the partition has more records, or this broker no longer leads it.
@@ -217,7 +256,7 @@ impl Reading {
         let (mut high_watermark, mut leadership) =
             (self.partition.log().high_watermark(), self.partition.log().leadership());
         let is_stopped = tokio::select! {
-            risen = high_watermark.wait_for(|end| *end > self.place.offset()) => risen.is_err(),
+            risen = high_watermark.wait_for(|end| !self.is_full && *end > self.place.offset()) => risen.is_err(),
             moved = leadership.wait_for(|leadership| !leadership.is_serving) => moved.is_err(),
         };
         if is_stopped {

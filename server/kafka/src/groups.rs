@@ -92,7 +92,12 @@ pub(crate) async fn join(call: &Call, mut request: join_group::Request) -> join_
     }
     let member_id = request.member_id.clone();
     match joined(call, request, is_new).await {
-        Ok(Joined { generation, protocol_type, protocol, leader, members }) => {
+        Ok(Joined { generation, protocol_type, protocol, mut leader, mut members, skips_assignment }) => {
+            if skips_assignment && call.version < 9 {
+                // An older client computes an assignment whenever it is the leader, so it must take itself for another.
+                leader += "-before";
+                members.clear();
+            }
             let member = |(member_id, member): (MemberId, ClassicMember)| join_group::JoinGroupResponseMember {
                 member_id: member_id.to_string(),
                 group_instance_id: member.instance_id.map(|instance_id| instance_id.to_string()),
@@ -103,6 +108,7 @@ pub(crate) async fn join(call: &Call, mut request: join_group::Request) -> join_
                 protocol_type: Some(protocol_type),
                 protocol_name: Some(protocol),
                 leader,
+                skip_assignment: skips_assignment,
                 member_id,
                 members: members.into_iter().map(member).collect(),
                 ..Default::default()
@@ -122,7 +128,8 @@ async fn joined(call: &Call, request: join_group::Request, is_new: bool) -> Resu
         return Err(Failure::new(ErrorCode::UnsupportedVersion, ""));
     }
     call.node.check_not_queue(&groups, &group_id)?;
-    if groups.stored(&group_id).is_some_and(|group| group.members().len() > 0) {
+    let stored = groups.stored(&group_id);
+    if stored.as_ref().is_some_and(|group| group.members().len() > 0) {
         return Err(Refusal::InconsistentProtocol.into());
     }
     let session_timeout_ms =
@@ -145,7 +152,8 @@ async fn joined(call: &Call, request: join_group::Request, is_new: bool) -> Resu
         protocol_type: request.protocol_type,
         protocols: request.protocols.into_iter().map(|protocol| (protocol.name, protocol.metadata)).collect(),
     };
-    answered(groups.with_classic(true, |classic| classic.joinable(&group_id, &join)?.join(join, Instant::now()))).await
+    let (stored, now) = (stored.as_deref(), Instant::now());
+    answered(groups.with_classic(true, |classic| classic.joinable(&group_id, stored, &join)?.join(join, now))).await
 }
 
 /// Waits for the answer of a group. A coordinator that loses its leadership drops all waiting requests.

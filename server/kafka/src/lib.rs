@@ -9,7 +9,7 @@
 //! - [`apis`]: the table of all APIs, with their versions and permissions
 //! - `call`, `quota`: the context of a request, and its quotas
 //! - `failure`, `error_codes`: Kafka's errors, and those that each API may return
-//! - `sasl`: logins
+//! - `sasl`, `operations`: logins, and what a caller may do
 //! - `metadata`, `produce`, `fetch`, `list_offsets`: records
 //! - `groups`, `offsets`: consumer groups
 //!
@@ -32,6 +32,7 @@ mod list_offsets;
 mod listener;
 mod metadata;
 pub mod offsets;
+pub mod operations;
 mod produce;
 mod quota;
 mod sasl;
@@ -59,6 +60,8 @@ struct Shared {
     admin: &'static Administration,
     /// The clients that this broker has disconnected.
     disconnected: Attempts,
+    /// The requests for a missing topic that Kafka would have created.
+    uncreated: Attempts,
     large_requests: Arc<Semaphore>,
     /// When a member of a group last received its assignment.
     last_assignment: Mutex<Option<Instant>>,
@@ -80,6 +83,7 @@ impl KafkaServer {
         let shared = Arc::new(Shared {
             admin,
             disconnected: Attempts::default(),
+            uncreated: Attempts::default(),
             large_requests,
             last_assignment: Mutex::default(),
         });

@@ -8,11 +8,13 @@ use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::ids::BrokerId;
+use tidelog_proto::security::Resource;
 use tidelog_proto::sorted_map::SortedSet;
 
 use super::call::{Call, each, selector, signed, topic_ref};
 use super::codec::{describe_cluster, metadata};
 use super::failure::{Failure, code};
+use super::operations::authorized;
 
 pub(crate) async fn metadata(call: &Call, request: metadata::Request) -> metadata::Response {
     // In version 0, an empty list stands for all topics.
@@ -33,11 +35,18 @@ pub(crate) async fn metadata(call: &Call, request: metadata::Request) -> metadat
         match (found.and_then(|topic| topic.error.clone().map_or(Ok(topic), |error| Err(error.into()))), asked) {
             // Version 0 cannot mark a topic as internal.
             (Ok(found), None) if found.name == COORDINATOR_TOPIC || found.internal && call.version == 0 => None,
-            (Ok(found), _) => Some(topic(&call.node, found)),
+            (Ok(found), _) => {
+                let (is_asked, resource) = (request.include_topic_authorized_operations, Resource::Topic(&found.name));
+                let topic_authorized_operations = authorized(is_asked, &call.access, resource);
+                Some(metadata::MetadataResponseTopic { topic_authorized_operations, ..topic(&call.node, found) })
+            }
             (Err(failure), asked) => {
                 let (name, topic_id) = asked?;
                 let invalid = name.as_deref().filter(|_| topic_id == [0; 16]).and_then(|name| selector(name).err());
                 let error_code = invalid.unwrap_or(failure).code;
+                if allow_auto_topic_creation && error_code == code(ErrorCode::UnknownTopicOrPartition) {
+                    report_uncreated(call, name.as_deref().unwrap_or_default());
+                }
                 Some(metadata::MetadataResponseTopic { error_code, name, topic_id, ..Default::default() })
             }
         }
@@ -45,10 +54,29 @@ pub(crate) async fn metadata(call: &Call, request: metadata::Request) -> metadat
     metadata::Response {
         topics: topics.collect(),
         brokers: brokers(&call.node),
+        cluster_authorized_operations: on_cluster(call, request.include_cluster_authorized_operations),
         cluster_id: Some(describe::cluster_id(&call.node.metadata.state().borrow())),
         controller_id: controller(&call.node),
         ..Default::default()
     }
+}
+
+/// Names the remedy for a client that expects a missing topic to be created, as Kafka does by default.
+fn report_uncreated(call: &Call, topic: &str) {
+    if !call.node.config.auto_create_topics
+        && let Some(attempts) = call.shared.uncreated.count()
+    {
+        tracing::warn!(
+            topic,
+            client = %call.address,
+            attempts,
+            "Kafka client asked for a missing topic; run \"tidelog topic create\", or set auto_create_topics"
+        );
+    }
+}
+
+fn on_cluster(call: &Call, is_asked: bool) -> i32 {
+    authorized(is_asked, &call.access, Resource::Cluster)
 }
 
 pub(crate) async fn describe_cluster(call: &Call, request: describe_cluster::Request) -> describe_cluster::Response {
@@ -61,6 +89,7 @@ pub(crate) async fn describe_cluster(call: &Call, request: describe_cluster::Req
     };
     describe_cluster::Response {
         brokers: brokers(&call.node).into_iter().map(broker).collect(),
+        cluster_authorized_operations: on_cluster(call, request.include_cluster_authorized_operations),
         cluster_id: describe::cluster_id(&call.node.metadata.state().borrow()),
         controller_id: controller(&call.node),
         ..Default::default()

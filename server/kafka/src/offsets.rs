@@ -75,10 +75,14 @@ async fn store(
         Vec::from_iter(offsets.iter().filter(|(_, offset)| offset.is_none()).map(|(partition, _)| *partition));
     let offsets = offsets.into_iter().filter_map(|(partition, offset)| Some((partition, offset?))).collect();
     let claim = claim(&request.member_id, request.group_instance_id.as_deref(), request.generation_id_or_member_epoch);
-    let (groups, group_id, change) = if claim.generation < 0 && claim.member_id.is_none() {
+    let (groups, group_id, change) = if claim.generation < 0 {
         let (groups, group_id) = coordinator::<SeekGroup>(call, &request.group_id).await?;
         call.node.check_not_queue(&groups, &group_id)?;
-        groups.with_classic(false, |classic| classic.get(&group_id).map_or(Ok(()), |_| Err(Refusal::UnknownMember)))?;
+        // Without a generation, any client may commit to an empty group. A group with members says why it refuses.
+        groups.with_classic(false, |classic| match classic.get(&group_id) {
+            Some(_) => classic.existing(&group_id)?.commit(&claim, Instant::now()).map(drop),
+            None => Ok(()),
+        })?;
         (groups, group_id, GroupChange::Commit { by: None, offsets })
     } else {
         let (groups, group_id) = coordinator::<ReadGroup>(call, &request.group_id).await?;

@@ -161,9 +161,14 @@ impl Pending {
             v1::produce_ack::Result::Error(error) => {
                 // Java's producer splits a batch after this error, and drops its records after any other final one.
                 let expands = error.limit.as_ref().is_some_and(|limit| limit.name == DECOMPRESSED_LIMIT);
+                let record_errors =
+                    Vec::from_iter(error.record_index.map(|index| produce::BatchIndexAndErrorMessage {
+                        batch_index: signed(index),
+                        batch_index_error_message: Some(error.message.clone()),
+                    }));
                 let failure =
                     if expands { Failure::new(ErrorCode::BatchTooLarge, error.message) } else { error.into() };
-                *response = refused(response.index, failure);
+                *response = produce::PartitionProduceResponse { record_errors, ..refused(response.index, failure) };
             }
         }
     }

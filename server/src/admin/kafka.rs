@@ -2,11 +2,15 @@
 
 mod acls;
 mod configs;
+mod described_configs;
+mod elections;
 mod group_admin;
 mod items;
+mod quotas;
 mod replicas;
 mod topic_configs;
 mod topics;
+mod users;
 
 use bytes::Bytes;
 use tidelog_kafka::administration::{Administration, Served};
@@ -46,7 +50,12 @@ handlers! {
     alter_partition_reassignments => replicas::reassign,
     list_partition_reassignments => replicas::list_reassignments,
     describe_log_dirs => replicas::describe_log_dirs,
+    elect_leaders => elections::elect,
     create_acls => acls::create,
     describe_acls => acls::describe,
     delete_acls => acls::delete,
+    describe_user_scram_credentials => users::describe,
+    alter_user_scram_credentials => users::alter,
+    describe_client_quotas => quotas::describe,
+    alter_client_quotas => quotas::alter,
 }

@@ -16,6 +16,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::admin::{acl, filter};
 use super::client::{Client, batch, create, encoded, errors, fetch, framed, produce, start};
 use super::groups::{commit, find, join};
+use super::users::{set_rate, upsert};
 use crate::Broker;
 
 pub(super) const PASSWORD: &str = "a password for this test";
@@ -91,6 +92,11 @@ impl Matrix<'_> {
         self.check(&[31], create_acls::Request { creations: vec![acl("t", 3)] }).await;
         self.check(&[31], describe_acls::Request::default()).await;
         self.check(&[31], delete_acls::Request { filters: vec![filter(None, 1)] }).await;
+        self.check(&[31], elect_leaders::Request::default()).await;
+        self.check(&[31], describe_user_scram_credentials::Request::default()).await;
+        self.check(&[31], upsert(2, 4096)).await;
+        self.check(&[31], describe_client_quotas::Request::default()).await;
+        self.check(&[31], set_rate(("user", Some("ana")), "producer_byte_rate", None)).await;
     }
 
     async fn groups(&mut self) {
@@ -176,5 +182,49 @@ async fn every_api_needs_a_login_and_its_permission() {
     change(SecurityCommand::DeleteUser { name }).await;
     admin.send(&metadata::Request::default()).await;
     assert_eq!(admin.frame().await, None);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn authorized_operations_follow_the_rules_and_are_returned_on_request() {
+    let (broker, _dir) = secured().await;
+    let verifiers = broker.node().metadata().security().borrow().users.values().next().unwrap().verifiers.clone();
+    let user = SecurityCommand::CreateUser { name: Name::new("ana").unwrap(), roles: [].into(), verifiers };
+    broker.node().metadata().propose(&MetadataCommand::Security(user)).await.unwrap();
+    let mut client = Client::of(&broker).await;
+    log_in(&mut client, "admin", PASSWORD).await;
+    let topic_id = client.call(create("t", 1)).await.topics[0].topic_id;
+    find(&mut client).await;
+    let creations = vec![acl("t", 3), create_acls::AclCreation { resource_type: 3, ..acl("g", 3) }];
+    client.call(create_acls::Request { creations }).await;
+    let other = client.call(create("other", 1)).await.topics[0].topic_id;
+    // The bits of the topic, the group and the cluster. Read is 3, describe 8, and idempotent write 12.
+    for (user, is_asked, expected) in [
+        ("admin", true, [0xdf8, 0x148, 0x1da0]),
+        ("admin", false, [i32::MIN; 3]),
+        ("ana", true, [0x108, 0x108, 0x1000]),
+    ] {
+        log_in(&mut client, user, PASSWORD).await;
+        let request = metadata::Request {
+            topics: Some(vec![metadata::MetadataRequestTopic { name: Some("t".to_owned()), topic_id: [0; 16] }]),
+            include_topic_authorized_operations: is_asked,
+            include_cluster_authorized_operations: is_asked,
+            allow_auto_topic_creation: false,
+        };
+        let listed = client.call_in(10, request).await;
+        let request =
+            describe_groups::Request { groups: vec!["g".to_owned()], include_authorized_operations: is_asked };
+        let of_group = client.call(request).await.groups[0].authorized_operations;
+        let request = describe_cluster::Request { include_cluster_authorized_operations: is_asked, endpoint_type: 1 };
+        let of_cluster = client.call(request).await.cluster_authorized_operations;
+        assert_eq!([listed.topics[0].topic_authorized_operations, of_group, of_cluster], expected, "{user}");
+        assert_eq!(listed.cluster_authorized_operations, of_cluster);
+    }
+    // The ID of a topic is no way around its rules.
+    for (topic_id, expected) in [(topic_id, &[][..]), (other, &[29])] {
+        let mut request = fetch("", 0, 0);
+        request.topics[0].topic_id = topic_id;
+        assert_eq!(errors(&client.call_in(13, request).await), expected);
+    }
     broker.stop().await.unwrap();
 }

@@ -1,8 +1,11 @@
-//! ACLs, names of topics, large requests, and the placement of replicas.
+//! ACLs, names of topics, large requests, and the placement of replicas and leaders.
 
 use std::time::Duration;
 
+use tidelog_kafka::call::topic_ref;
 use tidelog_kafka::codec::*;
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::admin_client::AdminClient;
 use tidelog_proto::security::Name;
 use tidelog_raft::metadata::MetadataCommand;
 use tidelog_raft::metadata::security::SecurityCommand;
@@ -158,6 +161,58 @@ async fn clients_place_and_move_replicas() {
     timeout(PATIENCE * 2, moved).await.unwrap();
     assert_eq!(replicas(&mut client).await, [[3], [2], [2]]);
     cluster.stop().await.unwrap();
+}
+
+/// Returns the leaders of the partitions of the only topic.
+async fn leaders(client: &mut Client) -> Vec<i32> {
+    let partitions = client.call(metadata::Request::default()).await.topics.remove(0).partitions;
+    partitions.iter().map(|partition| partition.leader_id).collect()
+}
+
+/// Moves the leaderships. On a busy machine, any replica may win an election, and a transfer may fail.
+async fn lead(cluster: &TestCluster, client: &mut Client, wanted: [u32; 3]) {
+    for (partition, to) in (0..).zip(wanted) {
+        loop {
+            let Ok(leader) = u32::try_from(leaders(client).await[partition as usize]) else { continue };
+            if leader == to {
+                break;
+            }
+            let address = format!("http://{}", cluster.broker(leader).unwrap().address());
+            let channel = tonic::transport::Endpoint::from_shared(address).unwrap().connect().await.unwrap();
+            let request =
+                v1::TransferLeadershipRequest { topic: Some(topic_ref("t")), partition, to_broker_id: Some(to) };
+            AdminClient::new(channel).transfer_leadership(request).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn any_broker_returns_partitions_to_their_preferred_leaders() {
+    let mut cluster = TestCluster::start(3).await.unwrap();
+    let mut client = Client::of(cluster.broker(1).unwrap()).await;
+    client.call(assigned("t", &[(0, &[3, 1, 2]), (1, &[3, 2, 1]), (2, &[1, 2, 3])])).await;
+    timeout(PATIENCE, lead(&cluster, &mut client, [1, 2, 1])).await.unwrap();
+    let elect = |election_type, partitions: &[i32], timeout_ms| {
+        let topic = elect_leaders::TopicPartitions { topic: "t".to_owned(), partitions: partitions.to_vec() };
+        elect_leaders::Request { election_type, topic_partitions: Some(vec![topic]), timeout_ms }
+    };
+    for (request, expected) in
+        [(elect(0, &[-1, 0, 2, 3], 0), &[3, 7, 84, 3][..]), (elect(1, &[0], 9000), &[84]), (elect(2, &[], 9000), &[42])]
+    {
+        assert_eq!(errors(&client.call(request).await), expected);
+    }
+    let elected = async {
+        while leaders(&mut client).await != [3, 3, 1] {
+            let results = client.call(elect_leaders::Request::default()).await.replica_election_results;
+            assert!(!errors(&results).contains(&84), "{results:?}");
+        }
+    };
+    timeout(PATIENCE, elected).await.unwrap();
+    [2, 3].into_iter().for_each(|id| cluster.kill(id).unwrap());
+    let offline = async { while errors(&client.call(elect(1, &[0], 9000)).await) != [83] {} };
+    timeout(PATIENCE, offline).await.unwrap();
+    assert_eq!(errors(&client.call(elect(0, &[0], 9000)).await), [80]);
+    cluster.kill(1).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

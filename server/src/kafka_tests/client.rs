@@ -37,6 +37,11 @@ pub(super) fn encoded<R: Api>(version: i16, request: &R) -> Vec<u8> {
     to.into_bytes().into()
 }
 
+/// Returns the highest version of an API, but for `Fetch` the last one that has the names of topics.
+fn usual_version<R: Api>() -> i16 {
+    if R::KEY == fetch::Request::KEY { 12 } else { *R::VERSIONS.end() }
+}
+
 pub(super) fn framed(bytes: &[u8]) -> Vec<u8> {
     [&u32::try_from(bytes.len()).unwrap().to_be_bytes(), bytes].concat()
 }
@@ -56,7 +61,8 @@ pub(super) fn produce(topic: &str, index: i32, batch: Bytes) -> produce::Request
 pub(super) fn fetch(topic: &str, partition: i32, fetch_offset: i64) -> fetch::Request {
     let partitions =
         vec![fetch::FetchPartition { partition, fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() }];
-    fetch::Request { topics: vec![fetch::FetchTopic { topic: topic.to_owned(), partitions }], ..Default::default() }
+    let topic = fetch::FetchTopic { topic: topic.to_owned(), partitions, ..Default::default() };
+    fetch::Request { topics: vec![topic], ..Default::default() }
 }
 
 pub(super) fn create(topic: &str, num_partitions: i32) -> create_topics::Request {
@@ -76,9 +82,8 @@ impl Client {
         Self(stream)
     }
 
-    /// Sends a request in its highest version.
     pub(super) async fn send<R: Api>(&mut self, request: &R) {
-        self.0.write_all(&framed(&encoded(*R::VERSIONS.end(), request))).await.unwrap();
+        self.0.write_all(&framed(&encoded(usual_version::<R>(), request))).await.unwrap();
     }
 
     /// Returns the next response without its correlation ID; `None` if the broker closes the connection.
@@ -102,12 +107,17 @@ impl Client {
     }
 
     pub(super) async fn receive<R: Api>(&mut self) -> R::Response {
-        self.receive_in::<R>(*R::VERSIONS.end()).await.expect("the connection stays open")
+        self.receive_in::<R>(usual_version::<R>()).await.expect("the connection stays open")
     }
 
     pub(super) async fn call<R: Api>(&mut self, request: R) -> R::Response {
         self.send(&request).await;
         self.receive::<R>().await
+    }
+
+    pub(super) async fn call_in<R: Api>(&mut self, version: i16, request: R) -> R::Response {
+        self.0.write_all(&framed(&encoded(version, &request))).await.unwrap();
+        self.receive_in::<R>(version).await.expect("the connection stays open")
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_kafka::codec::{create_topics, describe_configs, incremental_alter_configs};
+use tidelog_kafka::codec::{alter_configs, create_topics, describe_configs, incremental_alter_configs};
 
 use super::client::{Client, create, errors, start};
 
@@ -169,5 +169,59 @@ async fn one_request_may_name_every_config_of_thousands_of_topics() {
     assert_eq!(errors(&client.call(request(&KAFKA.map(|(name, _)| (name, None)))).await), vec![3; 2199]);
     client.send(&request(&[("", None); 37])).await;
     assert_eq!(client.frame().await, None, "so few bytes must not become so many elements");
+    broker.stop().await.unwrap();
+}
+
+/// Returns the value, the source, the type and whether it is read-only, for each of the named configs.
+async fn described(client: &mut Client, (resource_type, name): (i8, &str), names: &[&str]) -> Vec<String> {
+    let mut request = describe(&[name.to_owned()]);
+    request.resources[0].resource_type = resource_type;
+    let configs = client.call(request).await.results.remove(0).configs;
+    assert!(configs.iter().all(|config| config.documentation.is_none()));
+    Vec::from_iter(names.iter().map(|name| {
+        let it = configs.iter().find(|config| config.name == *name).expect(name);
+        format!("{} {} {} {}", it.value.as_deref().unwrap_or("null"), it.config_source, it.config_type, it.read_only)
+    }))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn configs_are_read_back_as_set_and_tools_copy_only_those_that_kafka_has() {
+    let (broker, dir) = start(&[]).await;
+    let names = ["min.insync.replicas", "compression.type", "cleanup.policy", "segment.bytes", "headers.max"];
+    let configs = Vec::from_iter(names.into_iter().zip(["2", "zstd", "compact", "1048576", "200"]));
+    let created = Client::of(&broker).await.call(create_with("t", &configs)).await.topics.remove(0).configs.unwrap();
+    assert!(created.iter().all(|it| it.read_only || KAFKA.iter().any(|(name, _)| *name == it.name)), "{created:?}");
+    broker.stop().await.unwrap();
+
+    let data_dir = dir.path().to_str().unwrap();
+    let (broker, _unused) = start(&[("data_dir", data_dir), ("topic.retention_ms", "none"), ("rack", "7")]).await;
+    let mut client = Client::of(&broker).await;
+    let expected = ["2 1 3 false", "zstd 1 2 false", "compact 1 7 false", "1048576 1 3 false", "200 1 5 true"];
+    assert_eq!(described(&mut client, (2, "t"), &names).await, expected);
+    let configs = vec![alter_configs::AlterableConfig { name: names[1].to_owned(), value: Some("lz4".to_owned()) }];
+    let resources = vec![alter_configs::AlterConfigsResource { resource_type: 2, resource_name: "t".into(), configs }];
+    assert_eq!(errors(&client.call(alter_configs::Request { resources, validate_only: false }).await), [0; 0]);
+    let expected = ["1 5 3 true", "lz4 1 2 false", "delete 5 7 false", "1073741824 5 3 false", "200 1 5 true"];
+    assert_eq!(described(&mut client, (2, "t"), &names).await, expected);
+    let request = describe_configs::Request { include_documentation: true, ..describe(&["t".to_owned()]) };
+    assert!(client.call(request).await.results[0].configs[0].documentation.is_some());
+
+    let (names, expected): (Vec<_>, Vec<_>) = [
+        ("message.max.bytes", "1048576 5 3 true"),
+        ("log.retention.ms", "-1 4 5 true"),
+        ("log.cleanup.policy", "delete 5 7 true"),
+        ("min.insync.replicas", "1 5 3 true"),
+        ("delete.topic.enable", "true 5 1 true"),
+        ("auto.create.topics.enable", "false 5 1 true"),
+        ("num.partitions", "1 5 3 true"),
+        ("broker.rack", "7 4 2 true"),
+        ("alert.webhook", "null 5 9 true"),
+        ("log.dirs", &format!("{data_dir} 4 2 true")),
+        ("advertised.listeners", &format!("PLAINTEXT://{} 5 2 true", broker.address())),
+    ]
+    .into_iter()
+    .map(|(name, expected)| (name, expected.to_owned()))
+    .unzip();
+    assert_eq!(described(&mut client, (4, "1"), &names).await, expected);
     broker.stop().await.unwrap();
 }

@@ -5,11 +5,13 @@ use std::time::Instant;
 use tidelog_broker::consumer_groups::group_lags::GroupLags;
 use tidelog_broker::consumer_groups::lag::{compute_lags, unknown_count};
 use tidelog_kafka::codec::{
-    delete_groups, describe_groups, find_coordinator, heartbeat, join_group, leave_group, offset_commit, offset_fetch,
-    sync_group,
+    delete_groups, describe_groups, find_coordinator, heartbeat, join_group, leave_group, list_groups, offset_commit,
+    offset_fetch, sync_group,
 };
+use tokio::io::AsyncWriteExt as _;
 
-use super::client::{Client, PATIENCE, batch, create, errors, produce, start};
+use super::client::{Client, PATIENCE, batch, create, encoded, errors, framed, produce, start};
+use crate::TestCluster;
 
 pub(super) fn join(member_id: &str) -> join_group::Request {
     join_group::Request {
@@ -35,12 +37,11 @@ pub(super) fn commit(member_id: &str, generation: i32, metadata: &str) -> offset
     }
 }
 
-/// Waits until the broker coordinates the group `g`.
+/// Waits until the broker coordinates all groups.
 pub(super) async fn find(client: &mut Client) {
     client.call(find_coordinator::Request { coordinator_keys: vec!["g".to_owned()], ..Default::default() }).await;
-    let request = describe_groups::Request { groups: vec!["g".to_owned()], ..Default::default() };
     let deadline = Instant::now() + PATIENCE;
-    while !errors(&client.call(request.clone()).await).is_empty() {
+    while client.call(list_groups::Request::default()).await.error_code != 0 {
         assert!(Instant::now() < deadline, "the broker does not coordinate the group");
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
@@ -162,4 +163,82 @@ async fn one_measurement_finds_the_lag_of_thousands_of_offsets() {
         }
     }
     broker.stop().await.unwrap();
+}
+
+/// Joins the empty group `g`, and completes the rebalance.
+async fn enter(client: &mut Client, request: join_group::Request) -> join_group::Response {
+    let joined = client.call_in(if request.group_instance_id.is_some() { 9 } else { 3 }, request).await;
+    let (group_id, generation_id, member_id) = ("g".to_owned(), joined.generation_id, joined.member_id.clone());
+    let synced = client.call(sync_group::Request { group_id, generation_id, member_id, ..Default::default() }).await;
+    assert_eq!(synced.error_code, 0);
+    joined
+}
+
+/// Returns the state and the kind of the group `g`.
+async fn described(client: &mut Client) -> String {
+    let request = describe_groups::Request { groups: vec!["g".to_owned()], ..Default::default() };
+    let group = client.call(request).await.groups.remove(0);
+    let listed = client.call(list_groups::Request::default()).await.groups.pop();
+    let expected = (group.group_state != "Dead").then_some((&group.group_state, &group.protocol_type));
+    assert_eq!(listed.as_ref().map(|listed| (&listed.group_state, &listed.protocol_type)), expected);
+    format!("{}/{}", group.group_state, group.protocol_type)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_group_keeps_its_kind_and_generation_and_takes_any_commit_without_one() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    client.call(create("t", 1)).await;
+    find(&mut client).await;
+    for expected in [1, 2] {
+        let joined = enter(&mut client, join_group::Request { protocol_type: "connect".to_owned(), ..join("") }).await;
+        assert_eq!(joined.generation_id, expected);
+        for (member_id, refusal) in [(joined.member_id.as_str(), 22), ("tool", 25)] {
+            assert_eq!(errors(&client.call(commit(member_id, -1, "")).await), [refusal]);
+        }
+        let (group_id, member_id) = ("g".to_owned(), joined.member_id);
+        client.call_in(0, leave_group::Request { group_id, member_id, members: Vec::new() }).await;
+        assert_eq!(described(&mut client).await, "Empty/connect");
+    }
+    assert_eq!(errors(&client.call(delete_groups::Request { groups_names: vec!["g".to_owned()] }).await), [0; 0]);
+    assert_eq!(described(&mut client).await, "Dead/");
+
+    // The request ends with the metadata, which is not UTF-8 here.
+    let mut binary = encoded(2, &commit("tool", -1, "x"));
+    *binary.last_mut().unwrap() = 0xff;
+    client.0.write_all(&framed(&binary)).await.unwrap();
+    assert_eq!(errors(&client.receive_in::<offset_commit::Request>(2).await.unwrap()), [0; 0]);
+    assert_eq!((committed(&mut client).await, described(&mut client).await.as_str()), (vec![5], "Empty/"));
+    broker.stop().await.unwrap();
+}
+
+/// A leader that took itself for a follower did not watch the topics, so new partitions were never assigned.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_static_leader_returns_as_the_leader_if_it_can_skip_the_assignment() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    find(&mut client).await;
+    let request = join_group::Request { group_instance_id: Some("a".to_owned()), ..join("") };
+    assert!(!enter(&mut client, request.clone()).await.skip_assignment);
+    for (version, expected) in [(9, (true, true, 1)), (8, (false, false, 0))] {
+        let joined = client.call_in(version, request.clone()).await;
+        assert_eq!((joined.error_code, joined.generation_id), (0, 1));
+        assert_eq!((joined.leader == joined.member_id, joined.skip_assignment, joined.members.len()), expected);
+    }
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn groups_are_not_listed_as_complete_while_a_coordinator_is_missing() {
+    let mut cluster = TestCluster::start(3).await.unwrap();
+    let mut client = Client::of(cluster.broker(1).unwrap()).await;
+    find(&mut client).await;
+    [2, 3].into_iter().for_each(|id| cluster.kill(id).unwrap());
+    let deadline = Instant::now() + PATIENCE;
+    // The coordinators of this broker have no quorum either, but it may have none.
+    while client.call(list_groups::Request::default()).await.error_code != 14 {
+        assert!(Instant::now() < deadline, "the list still looks complete");
+        tokio::task::yield_now().await;
+    }
+    cluster.kill(1).unwrap();
 }

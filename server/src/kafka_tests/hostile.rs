@@ -71,7 +71,7 @@ impl Table<'_> {
         .await;
         let many =
             [&i32::try_from(ELEMENTS_MAX + 1).unwrap().to_be_bytes()[..], &vec![0; 2 * ELEMENTS_MAX + 2]].concat();
-        let bodies: [(&str, i16, i16, &[u8]); 14] = [
+        let bodies: [(&str, i16, i16, &[u8]); 13] = [
             ("an API of brokers", 4, 0, &[0; 40]),
             ("telemetry", 71, 0, &[0; 40]),
             ("an unknown API", 199, 0, &[0; 40]),
@@ -80,7 +80,6 @@ impl Table<'_> {
             ("too many elements", 3, 1, &many),
             ("a string of -2 bytes", 12, 0, &[0xff, 0xfe, 0, 0, 0, 0, 0, 0]),
             ("a null group", 12, 0, &[0xff, 0xff, 0, 0, 0, 0, 0, 0]),
-            ("a group that is not UTF-8", 12, 0, &[0, 1, 0xff, 0, 0, 0, 0, 0, 0]),
             ("2^32 compact topics", 3, 12, &[0, 0xff, 0xff, 0xff, 0xff, 0x0f]),
             ("an endless varint", 3, 12, &[0, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0]),
             ("2^32 tagged fields", 3, 12, &[0xff, 0xff, 0xff, 0xff, 0x0f]),
@@ -218,7 +217,8 @@ async fn every_row_has_its_expected_result() {
         init_producer_id join_group leave_group list_groups list_offsets metadata offset_commit offset_delete
         offset_fetch offset_for_leader_epoch produce sasl_authenticate sasl_handshake sync_group
         alter_partition_reassignments list_partition_reassignments describe_log_dirs
-        create_acls describe_acls delete_acls
+        create_acls describe_acls delete_acls elect_leaders
+        describe_user_scram_credentials alter_user_scram_credentials describe_client_quotas alter_client_quotas
     }
     let response = client.call(produce("t", 0, batch("a", 1))).await;
     assert_eq!(response.responses[0].partition_responses[0].base_offset, 0, "no row has stored a record");

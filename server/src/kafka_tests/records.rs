@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidelog_kafka::call::topic_ref;
-use tidelog_kafka::codec::{fetch, list_offsets, metadata, produce};
+use tidelog_kafka::codec::{delete_records, fetch, list_offsets, metadata, produce};
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_client::AdminClient;
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, RecordBatch};
@@ -139,6 +139,82 @@ async fn a_batch_that_expands_too_far_is_too_large() {
             builder.push(&NewRecord { value: Some(&[b'x'; 1000]), ..NewRecord::default() }).unwrap();
         }
         assert_eq!(errors(&client.call(produce("t", 0, builder.finish().unwrap().into_bytes())).await), expected);
+    }
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fetch_names_its_topic_by_id_from_version_13_on() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    let id = client.call(create("t", 1)).await.topics[0].topic_id;
+    client.call(produce("t", 0, batch("a", 1))).await;
+    for version in 13..=17 {
+        for (topic_id, expected) in [(id, (0, batch("a", 1).len())), ([7; 16], (100, 0)), ([0; 16], (100, 0))] {
+            let mut request = fetch("", 0, 0);
+            request.topics[0].topic_id = topic_id;
+            let response = client.call_in(version, request).await;
+            assert_eq!(response.responses[0].topic_id, topic_id);
+            let found = partition(response);
+            assert_eq!((found.error_code, found.records.0[0].len()), expected);
+        }
+    }
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_that_is_left_out_takes_no_room_and_a_full_partition_ends_no_wait() {
+    let (broker, _dir) = start(&[]).await;
+    let (mut client, large) = (Client::of(&broker).await, "x".repeat(10_000));
+    client.call(create("t", 3)).await;
+    for (partition, value) in [(0, large.as_str()), (0, "a"), (1, &large), (2, "a")] {
+        client.call(produce("t", partition, batch(value, 1))).await;
+    }
+    // The partitions with their offsets, `min_bytes`, the partitions that return records, and whether the fetch waits.
+    type Case<'a> = (&'a [(i32, i64)], i32, &'a [i32], bool);
+    let cases: [Case<'_>; 4] = [
+        (&[(0, 0), (1, 0), (2, 0)], 1, &[0, 2], false),
+        (&[(0, 0), (2, 1)], 12_000, &[0], true),
+        (&[(0, 0), (1, 0), (2, 1)], 10_400, &[0], false),
+        (&[(0, 0)], 12_000, &[0], false),
+    ];
+    for (asked, min_bytes, expected, waits) in cases {
+        let mut topics = Vec::from_iter(asked.iter().flat_map(|(number, offset)| fetch("t", *number, *offset).topics));
+        topics.iter_mut().for_each(|topic| topic.partitions[0].partition_max_bytes = 500);
+        let (max_wait_ms, started) = (if waits { 100 } else { 25_000 }, Instant::now());
+        let request = fetch::Request { topics, min_bytes, max_bytes: 15_000, max_wait_ms, ..Default::default() };
+        let found = Client::of(&broker).await.call(request).await.responses.into_iter().flat_map(|it| it.partitions);
+        let served = found.filter(|found| !found.records.0[0].is_empty()).map(|found| found.partition_index);
+        assert_eq!(Vec::from_iter(served), expected);
+        assert_eq!(started.elapsed().as_millis() >= u128::from(max_wait_ms.unsigned_abs()), waits, "{asked:?}");
+    }
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_configs_of_a_topic_guard_its_records_and_a_refusal_names_the_record() {
+    let (broker, _dir) = start(&[]).await;
+    let (mut client, now) = (Client::of(&broker).await, tidelog_broker::clock::now_ms());
+    client.call(create("t", 1)).await;
+    let configs = [("cleanup.policy", Some("compact")), ("message.timestamp.before.max.ms", Some("600000"))];
+    client.call(alter("t", &configs)).await;
+    let key = Some(&b"k"[..]);
+    for (second, expected) in [((None, now), 87), ((key, 1000), 32), ((key, now * 2), 32), ((key, -1), 0)] {
+        let mut builder = BatchBuilder::new(Compression::Lz4);
+        for (key, timestamp) in [(key, now), second, (key, now)] {
+            builder.push(&NewRecord { key, timestamp, value: Some(&[0; 500]), ..NewRecord::default() }).unwrap();
+        }
+        let mut response = client.call(produce("t", 0, builder.finish().unwrap().into_bytes())).await;
+        let found = response.responses[0].partition_responses.remove(0);
+        let named = Vec::from_iter(found.record_errors.iter().map(|error| error.batch_index));
+        assert_eq!((found.error_code, named), (expected, Vec::from_iter((expected != 0).then_some(1))));
+    }
+    for (policy, expected, start) in [("compact", &[44][..], 0), ("compact,delete", &[], 3)] {
+        client.call(alter("t", &[("cleanup.policy", Some(policy))])).await;
+        let partitions = vec![delete_records::DeleteRecordsPartition { partition_index: 0, offset: -1 }];
+        let topics = vec![delete_records::DeleteRecordsTopic { name: "t".to_owned(), partitions }];
+        assert_eq!(errors(&client.call(delete_records::Request { topics, timeout_ms: 0 }).await), expected);
+        assert_eq!(offset(&mut client, -2).await.0, start);
     }
     broker.stop().await.unwrap();
 }

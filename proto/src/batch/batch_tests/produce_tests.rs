@@ -51,9 +51,12 @@ fn limits_apply_to_the_header_and_to_every_record() {
         assert_eq!(validate(&batch, |limits| limits.batch_bytes_max = batch_bytes), Ok(()));
         let too_large = ProduceError::TooLarge { batch_bytes, batch_bytes_max: batch_bytes - 1 };
         assert_eq!(validate(&batch, |limits| limits.batch_bytes_max = batch_bytes - 1), Err(too_large));
-        let ahead = ProduceError::TimestampAhead { timestamp: 30, timestamp_ms_max: 29 };
+        let ahead = ProduceError::TimestampAhead { record: Some(1), timestamp: 30, timestamp_ms_max: 29 };
         assert_eq!(validate(&batch, |limits| limits.timestamp_ms_max = 29), Err(ahead));
         assert_eq!(validate(&batch, |limits| limits.timestamp_ms_max = 30), Ok(()));
+        let behind = ProduceError::TimestampBehind { record: 0, timestamp: 10, timestamp_ms_min: 11 };
+        assert_eq!(validate(&batch, |limits| limits.timestamp_ms_min = 11), Err(behind));
+        assert_eq!(validate(&batch, |limits| limits.timestamp_ms_min = 10), Ok(()));
         let headers = ProduceError::TooManyHeaders { record: 0, headers: 3, headers_max: 2 };
         assert_eq!(validate(&batch, |limits| limits.headers_max = 2), Err(headers));
         assert_eq!(validate(&batch, |limits| limits.keys_required = true), Err(ProduceError::NoKey { record: 0 }));

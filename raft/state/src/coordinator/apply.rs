@@ -8,8 +8,8 @@ use tidelog_proto::group::MemberId;
 use tidelog_proto::ids::{RaftIndex, TopicId};
 
 use super::{
-    CommittedOffset, Committer, ConsumerGroup, CoordinatorCommand, CoordinatorState, Generation, GroupChange,
-    GroupEpoch, GroupError, GroupLimit, GroupOutcome, Member, Owner, Transfer,
+    CommittedOffset, Committer, ConsumerGroup, CoordinatorCommand, CoordinatorState, EndedGeneration, Generation,
+    GroupChange, GroupEpoch, GroupError, GroupLimit, GroupOutcome, Member, Owner, Transfer,
 };
 
 /// The outcome of a change, or its rejection.
@@ -29,6 +29,7 @@ impl CoordinatorState {
             GroupChange::Join { .. }
                 | GroupChange::Commit { by: None, .. }
                 | GroupChange::SetGeneration { generation: Some(_), .. }
+                | GroupChange::EndGeneration { .. }
         );
         let mut new = begins.then(|| ConsumerGroup::new(epoch, i64::MIN));
         let known = self.groups.get_mut(group_id).map(Arc::make_mut);
@@ -49,9 +50,9 @@ impl CoordinatorState {
 }
 
 impl ConsumerGroup {
-    /// Checks whether the group has neither members nor offsets and can be removed.
+    /// Checks whether the group has nothing left to keep, and can be removed.
     pub(super) fn is_over(&self) -> bool {
-        self.member_count() == 0 && self.offsets().len() == 0
+        self.member_count() == 0 && self.offsets().len() == 0 && self.ended().is_none()
     }
 
     /// Checks that adding `more` bytes and removing `less` keeps the coordinator's state within its size limit.
@@ -74,6 +75,10 @@ impl ConsumerGroup {
             GroupChange::Commit { by, offsets } => self.commit(by.as_ref(), offsets, others_bytes),
             GroupChange::SetGeneration { generation, time_ms } => {
                 self.replace_generation(epoch, generation.as_ref(), *time_ms, others_bytes)
+            }
+            GroupChange::EndGeneration { number, protocol_type, time_ms } => {
+                let ended = EndedGeneration { number: *number, protocol_type: protocol_type.clone() };
+                Ok(self.end_generation(epoch, ended, *time_ms, others_bytes))
             }
             GroupChange::CommitInGeneration { generation, offsets } => match self.generation() {
                 Some(current) if current.number == *generation => self.commit(None, offsets, others_bytes),
@@ -124,6 +129,25 @@ impl ConsumerGroup {
         self.set_generation(generation.filter(|generation| !generation.members.is_empty()).cloned());
         (self.epoch, self.last_active_ms) = (epoch, self.last_active_ms.max(time_ms));
         Ok(GroupOutcome::Changed(epoch))
+    }
+
+    /// Never fails, because members that have left must not stay. A full coordinator keeps nothing of them.
+    fn end_generation(
+        &mut self,
+        epoch: GroupEpoch,
+        ended: EndedGeneration,
+        time_ms: i64,
+        others_bytes: usize,
+    ) -> GroupOutcome {
+        if self.members().len() > 0 {
+            return GroupOutcome::Unchanged;
+        }
+        self.set_generation(None);
+        if self.check_growth(others_bytes, ended.bytes(), 0).is_ok() {
+            self.set_ended(Some(ended));
+        }
+        (self.epoch, self.last_active_ms) = (epoch, self.last_active_ms.max(time_ms));
+        GroupOutcome::Changed(epoch)
     }
 
     fn leave(&mut self, epoch: GroupEpoch, member_ids: &[MemberId], time_ms: i64) -> GroupOutcome {

@@ -11,7 +11,7 @@ const MEMBER_BYTES: usize = 64;
 /// The result of a rebalance. A new coordinator continues with it, without another rebalance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Generation {
-    /// Counts the rebalances since the group last had no members.
+    /// Counts the rebalances of the group.
     pub number: u32,
     /// The kind of the members, such as `consumer` or `connect`.
     pub protocol_type: String,
@@ -21,6 +21,15 @@ pub struct Generation {
     pub leader: MemberId,
     /// The members. Never empty.
     pub members: BTreeMap<MemberId, ClassicMember>,
+}
+
+/// What a group keeps when its last Kafka client has left.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EndedGeneration {
+    /// The number of the last generation.
+    pub number: u32,
+    /// The kind of its members.
+    pub protocol_type: String,
 }
 
 /// A member of a [`Generation`].
@@ -46,6 +55,12 @@ impl Generation {
     pub(super) fn bytes(&self) -> usize {
         let members = self.members.iter().map(|(member_id, member)| member_id.as_str().len() + member.bytes());
         self.protocol_type.len() + self.protocol.len() + members.sum::<usize>()
+    }
+}
+
+impl EndedGeneration {
+    pub(super) fn bytes(&self) -> usize {
+        MEMBER_BYTES + self.protocol_type.len()
     }
 }
 

@@ -11,7 +11,7 @@ use super::{CommittedOffset, Generation, GroupEpoch, Member};
 /// A change to one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CoordinatorCommand {
-    /// The group to change. A group exists for as long as it has a member or a committed offset.
+    /// The group to change. A group exists for as long as it has a member, a committed offset or an ended generation.
     pub group_id: GroupId,
     /// The change to apply to the group.
     pub change: GroupChange,
@@ -68,6 +68,15 @@ pub enum GroupChange {
     SetGeneration {
         /// The result of a rebalance; `None` once the last member has left.
         generation: Option<Generation>,
+        /// The time of the change, in Unix milliseconds by the coordinator's clock.
+        time_ms: i64,
+    },
+    /// Removes the Kafka clients of a group, and keeps the group even if it has no offsets. Needs cluster version 3.
+    EndGeneration {
+        /// The number of the last generation.
+        number: u32,
+        /// The kind of its members.
+        protocol_type: String,
         /// The time of the change, in Unix milliseconds by the coordinator's clock.
         time_ms: i64,
     },

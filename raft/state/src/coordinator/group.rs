@@ -11,7 +11,7 @@ use tidelog_proto::group::{InstanceId, MemberId};
 use tidelog_proto::ids::{LeaderEpoch, Offset, RaftIndex, TopicId, TopicName};
 use tidelog_proto::sorted_map::{SortedMap, filled};
 
-use super::classic::Generation;
+use super::classic::{EndedGeneration, Generation};
 use crate::metadata::Rack;
 
 /// The version of a group's membership and assignment: the index of the last entry that changed either. It never
@@ -42,7 +42,7 @@ impl fmt::Display for GroupEpoch {
 /// The estimated number of bytes that one member, owner or offset adds to the stored state, not counting its strings.
 const ENTRY_BYTES: usize = 64;
 
-/// A group with members or committed offsets.
+/// A group with members, committed offsets or an ended generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerGroup {
     pub(super) epoch: GroupEpoch,
@@ -56,6 +56,8 @@ pub struct ConsumerGroup {
     pub(super) partition_counts: BTreeMap<TopicId, u32>,
     /// The Kafka clients. While there are any, `members` is empty.
     generation: Option<Arc<Generation>>,
+    /// The last generation, from when its last member has left until a member of either protocol joins.
+    ended: Option<EndedGeneration>,
     /// Index of `owners` by member. Members without partitions are absent.
     owned: HashMap<MemberId, BTreeSet<LogIdentity>>,
     /// The member ID of each static member, by instance ID.
@@ -141,6 +143,7 @@ impl ConsumerGroup {
             offsets: BTreeMap::new(),
             partition_counts: BTreeMap::new(),
             generation: None,
+            ended: None,
             owned: HashMap::new(),
             instances: HashMap::new(),
             bytes: 0,
@@ -149,6 +152,7 @@ impl ConsumerGroup {
 
     pub(super) fn put_member(&mut self, member_id: MemberId, member: Member) {
         self.take_member(&member_id);
+        self.set_ended(None);
         self.bytes += member.bytes() + member_id.as_str().len();
         if let Some(instance_id) = &member.instance_id {
             self.instances.insert(instance_id.clone(), member_id.clone());
@@ -160,6 +164,13 @@ impl ConsumerGroup {
         self.bytes += generation.as_ref().map_or(0, Generation::bytes);
         self.bytes -= self.generation().map_or(0, Generation::bytes);
         self.generation = generation.map(Arc::new);
+        self.set_ended(None);
+    }
+
+    pub(super) fn set_ended(&mut self, ended: Option<EndedGeneration>) {
+        self.bytes += ended.as_ref().map_or(0, EndedGeneration::bytes);
+        self.bytes -= self.ended().map_or(0, EndedGeneration::bytes);
+        self.ended = ended;
     }
 
     /// Removes a member and returns its partitions.
@@ -269,6 +280,12 @@ impl ConsumerGroup {
     #[must_use]
     pub fn generation(&self) -> Option<&Generation> {
         self.generation.as_deref()
+    }
+
+    /// Returns the last generation of a group whose Kafka clients have all left.
+    #[must_use]
+    pub fn ended(&self) -> Option<&EndedGeneration> {
+        self.ended.as_ref()
     }
 
     /// Counts the members of both protocols.

@@ -12,7 +12,7 @@ use super::{ConsumerGroup, CoordinatorCommand, GroupChange};
 /// Clones share the groups. A later change copies only the group that it modifies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CoordinatorState {
-    /// The consumer groups by ID. A group with neither members nor offsets is removed.
+    /// The consumer groups by ID. A group without members, offsets and an ended generation is removed.
     pub(super) groups: SortedMap<GroupId, Arc<ConsumerGroup>>,
     /// Estimated encoded size of all groups, including their names.
     pub(super) bytes: usize,

@@ -15,8 +15,8 @@ use tidelog_proto::sorted_map::SortedMap;
 
 use self::messages::command::Change;
 use super::{
-    ClassicMember, CommittedOffset, Committer, ConsumerGroup, CoordinatorCommand, CoordinatorState, Generation,
-    GroupChange, GroupEpoch, Member, Owner, Transfer,
+    ClassicMember, CommittedOffset, Committer, ConsumerGroup, CoordinatorCommand, CoordinatorState, EndedGeneration,
+    Generation, GroupChange, GroupEpoch, Member, Owner, Transfer,
 };
 use crate::stored::{Stored, StoredEntry, StoredError, stored_entries, stored_field, stored_structs, stored_variants};
 
@@ -125,6 +125,7 @@ impl StoredEntry<GroupId, messages::Group> for Arc<ConsumerGroup> {
             last_active_ms: self.last_active_ms,
             partition_counts: self.partition_counts.stored(),
             generation: self.generation().map(Generation::stored),
+            ended: self.ended().map(EndedGeneration::stored),
         }
     }
 
@@ -147,6 +148,9 @@ impl StoredEntry<GroupId, messages::Group> for Arc<ConsumerGroup> {
             group.note_partition_count(topic_id, count);
         }
         group.set_generation(Stored::restored(stored.generation, "generation")?);
+        if group.member_count() == 0 {
+            group.set_ended(Stored::restored(stored.ended, "ended")?);
+        }
         let is_impossible = |generation: &Generation| generation.members.is_empty() || group.members().len() > 0;
         if group.is_over() || group.generation().is_some_and(is_impossible) {
             return Err(StoredError::NotOurs);
@@ -162,6 +166,7 @@ stored_variants! {
         DeleteOffsets { partitions }
         Delete { inactive_since_ms }
         SetGeneration { generation, time_ms }
+        EndGeneration { number, protocol_type, time_ms }
         CommitInGeneration { generation, offsets }
     }
     Self::Join { member_id, member } => Change::Join(member.stored_entry(member_id)),
@@ -185,6 +190,7 @@ stored_variants! {
 stored_structs! {
     CoordinatorCommand = Command { group_id, change }
     Generation = Generation { number, protocol_type, protocol, leader, members }
+    EndedGeneration = EndedGeneration { number, protocol_type }
     Transfer = Transfer { partition, from, to }
     LogIdentity = Partition { topic_id, partition }
 }

@@ -138,6 +138,27 @@ fn group_is_removed_with_its_last_member_or_offset() {
     assert_eq!(coordinator.apply(1, delete(None)), gone);
 }
 
+fn end_generation(number: u32) -> GroupChange {
+    GroupChange::EndGeneration { number, protocol_type: "connect".to_owned(), time_ms: 5 }
+}
+
+#[test]
+fn ended_generation_keeps_a_group_until_it_is_deleted_or_joined() {
+    let mut coordinator = Coordinator::default();
+    for (change, expected) in [
+        (end_generation(3), Some(Some(3))),
+        (GroupChange::DeleteOffsets { partitions: vec![partition(0)] }, Some(Some(3))),
+        (GroupChange::Delete { inactive_since_ms: Some(5) }, None),
+        (end_generation(4), Some(Some(4))),
+        (join(1, None), Some(None)),
+        (end_generation(5), Some(None)),
+    ] {
+        coordinator.apply(1, change).unwrap();
+        let group = coordinator.state.group(&group_id(1));
+        assert_eq!(group.map(|group| group.ended().map(|ended| ended.number)), expected);
+    }
+}
+
 /// Regression: only partitions added to an already assigned topic counted as new. A group therefore read a newly
 /// created topic from its end, and missed the first records.
 #[test]
@@ -221,6 +242,7 @@ fn change() -> impl Strategy<Value = GroupChange> {
         1 => prop::collection::vec(0..4_u32, 1..3).prop_map(|numbers| {
             GroupChange::DeleteOffsets { partitions: numbers.into_iter().map(partition).collect() }
         }),
+        1 => (0..3_u32).prop_map(end_generation),
         1 => prop::option::of(0..100_i64).prop_map(|inactive_since_ms| GroupChange::Delete { inactive_since_ms }),
     ]
 }

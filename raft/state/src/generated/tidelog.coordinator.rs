@@ -9,7 +9,7 @@ pub struct Entry {
 pub struct Command {
     #[prost(string, tag = "1")]
     pub group_id: ::prost::alloc::string::String,
-    #[prost(oneof = "command::Change", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "command::Change", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub change: ::core::option::Option<command::Change>,
 }
 /// Nested message and enum types in `Command`.
@@ -34,6 +34,9 @@ pub mod command {
         /// cluster version 2
         #[prost(message, tag = "9")]
         CommitInGeneration(super::CommitInGeneration),
+        /// cluster version 3
+        #[prost(message, tag = "10")]
+        EndGeneration(super::EndGeneration),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -135,6 +138,22 @@ pub struct SetGeneration {
     #[prost(int64, tag = "2")]
     pub time_ms: i64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndGeneration {
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    #[prost(string, tag = "2")]
+    pub protocol_type: ::prost::alloc::string::String,
+    #[prost(int64, tag = "3")]
+    pub time_ms: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndedGeneration {
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    #[prost(string, tag = "2")]
+    pub protocol_type: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CommitInGeneration {
     #[prost(uint32, tag = "1")]
@@ -199,6 +218,9 @@ pub struct Group {
     /// cluster version 2
     #[prost(message, optional, tag = "8")]
     pub generation: ::core::option::Option<Generation>,
+    /// cluster version 3; only in a group without members
+    #[prost(message, optional, tag = "9")]
+    pub ended: ::core::option::Option<EndedGeneration>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Owner {

@@ -381,6 +381,8 @@ pub struct Assignment {
     #[prost(uint32, repeated, tag = "1")]
     pub broker_ids: ::prost::alloc::vec::Vec<u32>,
 }
+/// Since cluster version 3, a topic also has the configs of Kafka that Tidelog lacks. Their key is `kafka.NAME` in a
+/// command, and in a snapshot their position in the table of raft/state/src/metadata/topic_configs/kafka.rs.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Config {
     #[prost(string, tag = "1")]

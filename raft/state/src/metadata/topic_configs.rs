@@ -3,6 +3,7 @@
 //! | File | Responsibility |
 //! |---|---|
 //! | `key` | all configs, with bounds and defaults |
+//! | `kafka` | configs of Kafka without a counterpart, which are stored for its clients |
 //! | `value` | values and their text form |
 //! | `settings` | conversion of effective configs to settings of the log and of produce requests |
 //! | `error` | errors |
@@ -11,6 +12,7 @@
 //! | `spelling` | alternative names and values, such as those of Kafka |
 
 mod error;
+mod kafka;
 mod key;
 mod nearest;
 mod quantity;
@@ -21,6 +23,7 @@ mod tests;
 mod value;
 
 pub use error::TopicConfigError;
+pub use kafka::KafkaConfig;
 pub use key::{TOPIC_BATCH_BYTES_MAX, TopicConfigKey};
 pub use nearest::nearest;
 pub use quantity::{QuantityRule, annotated_quantity, parse_quantity};
@@ -39,6 +42,7 @@ use super::command::ConfigChange;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicConfigs {
     set: SortedMap<TopicConfigKey, ConfigValue>,
+    kafka: SortedMap<KafkaConfig, String>,
 }
 
 /// Effective value of a config.
@@ -69,6 +73,13 @@ impl TopicConfigs {
     /// # Errors
     /// Fails if the key is unknown or the value is invalid. The configs are then unchanged.
     pub fn set(&mut self, key: &str, value: Option<&str>) -> Result<(), TopicConfigError> {
+        if let Some(config) = KafkaConfig::from_key(key).filter(|it| value.is_none_or(|value| it.accepts(value))) {
+            match value {
+                Some(value) => self.kafka.insert(config, value.to_owned()),
+                None => self.kafka.remove(&config),
+            };
+            return Ok(());
+        }
         let known = find(key)?;
         match value {
             Some(text) => {
@@ -85,14 +96,14 @@ impl TopicConfigs {
     /// Returns the configs after applying all changes.
     ///
     /// # Errors
-    /// Returns the error of the first invalid change. A key may occur only once.
+    /// Returns the error of the first invalid change. A key of Tidelog may occur only once.
     pub fn altered(&self, changes: &[ConfigChange]) -> Result<Self, TopicConfigError> {
         let mut altered = self.clone();
         for (position, change) in changes.iter().enumerate() {
-            let key = find(&change.key)?;
-            // A linear search is cheap enough. The keys before `position` are valid and distinct, so there are no more
-            // of them than there are configs.
-            if changes[..position].iter().any(|before| before.key == change.key) {
+            // A linear search is cheap enough, because it is made at most once for each of Tidelog's configs.
+            if let Some(key) = TopicConfigKey::from_key(&change.key)
+                && changes[..position].iter().any(|before| before.key == change.key)
+            {
                 return Err(TopicConfigError::Twice { key });
             }
             altered.set(&change.key, change.value.as_deref())?;
@@ -102,6 +113,9 @@ impl TopicConfigs {
 
     /// Returns the cluster version that the changes need. Older brokers also refuse to reset a config that they lack.
     pub(super) fn cluster_version(changes: &[ConfigChange]) -> ClusterVersion {
+        if changes.iter().any(|change| KafkaConfig::from_key(&change.key).is_some()) {
+            return ClusterVersion::THIRD;
+        }
         let keys = changes.iter().filter_map(|change| TopicConfigKey::from_key(&change.key));
         keys.map(TopicConfigKey::cluster_version).max().unwrap_or(ClusterVersion::FIRST)
     }
@@ -115,6 +129,17 @@ impl TopicConfigs {
     /// Lists the explicitly set configs, ordered by key.
     pub fn iter(&self) -> impl Iterator<Item = (TopicConfigKey, ConfigValue)> {
         self.set.iter().map(|(key, value)| (*key, *value))
+    }
+
+    /// Returns the value that a Kafka client has set for a config without a counterpart.
+    #[must_use]
+    pub fn kafka(&self, config: KafkaConfig) -> Option<&str> {
+        self.kafka.get(&config).map(String::as_str)
+    }
+
+    /// Lists the values that Kafka's clients have set for configs without a counterpart.
+    pub(super) fn kafka_values(&self) -> impl ExactSizeIterator<Item = (&KafkaConfig, &String)> {
+        self.kafka.iter()
     }
 
     /// Returns the effective value of a config: the topic's own value if set, else the broker-wide default in `broker`,

@@ -19,7 +19,8 @@ use futures_util::stream::FuturesUnordered;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::CoordinateError;
-use tidelog_raft::coordinator::{CoordinatorState, GroupChange, GroupError};
+use tidelog_raft::coordinator::{ConsumerGroup, CoordinatorState, EndedGeneration, GroupChange, GroupError};
+use tidelog_raft::metadata::ClusterVersion;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::group::ClassicGroup;
@@ -62,13 +63,20 @@ impl ClassicGroups {
         self.groups.get_mut(group_id).ok_or(Refusal::UnknownMember)
     }
 
-    /// Returns the group for a join, which may be new.
-    pub fn joinable(&mut self, group_id: &GroupId, join: &Join) -> Result<&mut ClassicGroup, Refusal> {
+    /// Returns the group for a join, which may be new. Its generations continue those of `stored`.
+    pub fn joinable(
+        &mut self,
+        group_id: &GroupId,
+        stored: Option<&ConsumerGroup>,
+        join: &Join,
+    ) -> Result<&mut ClassicGroup, Refusal> {
         if self.bytes + join.bytes() > BYTES_MAX {
             return Err(Refusal::Full);
         }
         self.bytes += join.bytes();
-        Ok(self.groups.get_or_default(group_id.clone()))
+        let last =
+            stored.and_then(|group| group.generation().map(|it| it.number).or(group.ended().map(|it| it.number)));
+        Ok(self.groups.get_or_insert_with(group_id.clone(), || ClassicGroup::after(last.unwrap_or(0))))
     }
 }
 
@@ -88,10 +96,9 @@ impl Groups {
 
     /// Waits briefly until a group whose last member has left is empty in the replicated state too.
     pub async fn settled(&self, group_id: &GroupId) {
-        let is_empty = || self.with_classic(false, |classic| Ok(classic.get(group_id).is_none())) == Ok(true);
+        let is_ending = |group: &ClassicGroup| group.phase() == Phase::Empty && !group.is_written();
         let deadline = Instant::now() + TICK;
-        while is_empty()
-            && self.stored(group_id).is_some_and(|it| it.generation().is_some())
+        while self.with_classic(false, |classic| Ok(classic.groups.get(group_id).is_some_and(is_ending))) == Ok(true)
             && Instant::now() < deadline
         {
             sleep(Duration::from_millis(2)).await;
@@ -124,7 +131,13 @@ impl Groups {
 
     async fn write_generation(&self, group_id: GroupId, write: Write) {
         let (number, members) = write.generation.as_ref().map_or((0, 0), |it| (it.number, it.members.len()));
-        let change = GroupChange::SetGeneration { generation: write.generation.clone(), time_ms: now_ms() };
+        let keeps_empty = self.metadata.borrow().cluster_version() >= Some(ClusterVersion::THIRD);
+        let change = if write.generation.is_none() && keeps_empty {
+            let EndedGeneration { number, protocol_type } = write.ended.clone();
+            GroupChange::EndGeneration { number, protocol_type, time_ms: now_ms() }
+        } else {
+            GroupChange::SetGeneration { generation: write.generation.clone(), time_ms: now_ms() }
+        };
         let outcome = match self.change(&group_id, change).await {
             Ok(_) | Err(CoordinateError::Refused(GroupError::UnknownGroup { .. })) => {
                 tracing::debug!(group = %group_id, generation = number, members, "Kafka group rebalanced");

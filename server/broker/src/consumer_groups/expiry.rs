@@ -10,6 +10,9 @@ use tokio::time::Instant;
 /// earlier time comes from the wall clock, which may be wrong.
 const WATCHED_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// How long a group is kept that has neither members nor offsets, as in Kafka. Tools make up a group for each run.
+const WITHOUT_OFFSETS: Duration = Duration::from_secs(10 * 60);
+
 /// The groups without members that this coordinator has seen in its periodic cleanups.
 ///
 /// The wall clock alone never expires a group, as a clock that is briefly ahead would expire all of them. At first,
@@ -24,27 +27,29 @@ struct Idle {
     last_active_ms: i64,
     /// When this coordinator first saw the group idle. Reset whenever `last_active_ms` changes.
     since: Instant,
+    has_offsets: bool,
 }
 
 impl IdleGroups {
     /// Returns the groups that have been idle for `retention`. `idle` lists every group that is idle at `now`, with the
-    /// time of its last activity. `wall_ms` is the current wall clock time.
+    /// time of its last activity and whether it has offsets. `wall_ms` is the current wall clock time.
     pub(crate) fn expired(
         &mut self,
-        idle: impl Iterator<Item = (GroupId, i64)>,
+        idle: impl Iterator<Item = (GroupId, i64, bool)>,
         retention: Duration,
         wall_ms: i64,
         now: Instant,
     ) -> SortedMap<GroupId, i64> {
         let before = std::mem::take(&mut self.0);
-        let known = |(group_id, last_active_ms): (GroupId, i64)| {
+        let known = |(group_id, last_active_ms, has_offsets): (GroupId, i64, bool)| {
             let known = before.get(&group_id).copied().filter(|known| known.last_active_ms == last_active_ms);
-            (group_id, known.unwrap_or(Idle { last_active_ms, since: now }))
+            (group_id, Idle { last_active_ms, since: known.map_or(now, |known| known.since), has_offsets })
         };
         self.0 = idle.map(known).collect();
         let is_over = |idle: &Idle| {
             let idle_ms = u64::try_from(wall_ms.saturating_sub(idle.last_active_ms)).unwrap_or(0);
             let watched = now - idle.since;
+            let retention = if idle.has_offsets { retention } else { retention.min(WITHOUT_OFFSETS) };
             watched >= retention || (watched >= WATCHED_MIN && Duration::from_millis(idle_ms) >= retention)
         };
         let over = self.0.iter().filter(|(_, idle)| is_over(idle));
@@ -62,7 +67,7 @@ mod tests {
     /// Runs one check at hour `hours`, with the wall clock `ahead` hours too fast. Returns how many groups expired.
     fn count_expired(groups: &mut IdleGroups, start: Instant, hours: u32, ahead: u32, last_active_ms: i64) -> usize {
         let wall_ms = i64::try_from((HOUR * (hours + ahead)).as_millis()).expect("it fits");
-        let idle = [(GroupId::new("g").expect("a name"), last_active_ms)];
+        let idle = [(GroupId::new("g").expect("a name"), last_active_ms, true)];
         groups.expired(idle.into_iter(), WEEK, wall_ms, start + HOUR * hours).len()
     }
 
@@ -74,6 +79,16 @@ mod tests {
         assert_eq!(over, [0; 24]);
         assert_eq!(count_expired(&mut groups, start, 25, 0, 0), 0);
         assert_eq!(count_expired(&mut groups, start, 7 * 24, 0, 0), 1);
+    }
+
+    #[test]
+    fn group_without_offsets_expires_after_minutes() {
+        let (mut groups, start) = (IdleGroups::default(), Instant::now());
+        let over = [0, 9, 10].map(|minutes| {
+            let idle = [(GroupId::new("g").expect("a name"), 0, false)];
+            groups.expired(idle.into_iter(), WEEK, 0, start + Duration::from_secs(60 * minutes)).len()
+        });
+        assert_eq!(over, [0, 0, 1]);
     }
 
     #[test]

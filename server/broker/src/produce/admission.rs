@@ -100,7 +100,8 @@ pub(crate) async fn append(
         return Err(Refusal::DiskFull(shortage));
     }
     let (settings, now_ms) = (partition.settings(), now_ms());
-    let mut limits = settings.produce_limits(now_ms);
+    let mut limits =
+        if encoder == Encoder::Kafka { settings.kafka_produce_limits(now_ms) } else { settings.produce_limits(now_ms) };
     limits.batch_bytes_max = limits.batch_bytes_max.min(BATCH_BYTES_CEILING);
     limits.compare_compressed_times = encoder == Encoder::Other;
     let codec = batch.header().compression();
@@ -108,7 +109,7 @@ pub(crate) async fn append(
     if is_foreign && !plane.has_second_version() {
         return Err(Refusal::OldCluster(codec));
     }
-    limits.walk_compressed |= is_foreign || encoder == Encoder::Kafka;
+    limits.walk_compressed |= is_foreign;
     let mut batch = check(&plane.blocking, batch, limits).await?;
     if settings.timestamp_type == TimestampType::LogAppendTime {
         // Set the batch's timestamp type to log append time. `now_ms` is provisional: when the log assigns the offset,

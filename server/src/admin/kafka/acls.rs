@@ -7,6 +7,7 @@ use tidelog_broker::cluster::checks::check_count;
 use tidelog_kafka::call::Call;
 use tidelog_kafka::codec::{create_acls, delete_acls, describe_acls};
 use tidelog_kafka::failure::Failure;
+use tidelog_kafka::operations::operation_code;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::{Effect, Grantee, Name, Operation, Pattern, ResourcePattern, Rule};
 use tidelog_raft::metadata::security::SecurityCommand;
@@ -28,20 +29,6 @@ const ALLOW: i8 = 3;
 
 /// The literal that stands for all names, and for all hosts.
 const WILDCARD: &str = "*";
-
-const fn operation_code(operation: Operation) -> i8 {
-    match operation {
-        Operation::All => 2,
-        Operation::Read => 3,
-        Operation::Write => 4,
-        Operation::Create => 5,
-        Operation::Delete => 6,
-        Operation::Alter => 7,
-        Operation::Describe => 8,
-        Operation::DescribeConfigs => 10,
-        Operation::AlterConfigs => 11,
-    }
-}
 
 /// A rule and its holder.
 #[derive(Debug)]

@@ -1,6 +1,7 @@
-//! `DescribeConfigs`, `AlterConfigs` and `IncrementalAlterConfigs`, with Kafka's names and values.
+//! `DescribeConfigs`, `AlterConfigs` and `IncrementalAlterConfigs`.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use tidelog_broker::access::permission::AlterTopicConfigs;
 use tidelog_broker::cluster::describe;
@@ -11,23 +12,15 @@ use tidelog_kafka::failure::Failure;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::{Operation, Resource};
-use tidelog_raft::metadata::ClusterVersion;
+use tidelog_raft::metadata::{ClusterVersion, KafkaConfig, Topic, TopicConfigKey};
 
+use super::described_configs;
 use super::items::{distinct, serve_each};
-use super::topic_configs::{self, list};
+use super::topic_configs::{self, THROTTLED_REPLICAS, list};
 use crate::admin;
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
-
-/// The configs whose names in Kafka differ by more than their dots.
-const NAMES: [(&str, &str); 5] = [
-    ("auto_create_topics", "auto.create.topics.enable"),
-    ("batch_bytes_max", "max.message.bytes"),
-    ("node_id", "broker.id"),
-    ("timestamp_ahead_max_ms", "message.timestamp.after.max.ms"),
-    ("timestamp_type", "message.timestamp.type"),
-];
 
 /// The changes of one resource.
 type Changes = Result<Vec<v1::ConfigChange>, Failure>;
@@ -43,50 +36,18 @@ pub(super) fn change(
     topic_configs::change(version, topic, name, value)
 }
 
-fn described(config: v1::Config) -> DescribeConfigsResourceResult {
-    let renamed = NAMES.iter().find(|(own, _)| *own == config.key);
-    let name = renamed.map_or_else(|| config.key.replace('_', "."), |(_, name)| (*name).to_owned());
-    let config_source = match config.source() {
-        v1::ConfigSource::Topic => 1,
-        v1::ConfigSource::Broker => 4,
-        v1::ConfigSource::Default | v1::ConfigSource::Unspecified => 5,
-    };
-    let value = config.value.map(|value| match value.as_str() {
-        "none" if name.starts_with("retention.") => "-1".to_owned(),
-        "none" if name.starts_with("message.timestamp.") || name == "max.compaction.lag.ms" => i64::MAX.to_string(),
-        "create_time" => "CreateTime".to_owned(),
-        "log_append_time" => "LogAppendTime".to_owned(),
-        _ => value,
-    });
-    let (read_only, is_sensitive) = (config.read_only, config.sensitive);
-    // Kafka's types: BOOLEAN, LONG, DOUBLE and STRING.
-    let config_type = match value.as_deref().unwrap_or_default() {
-        "true" | "false" => 1,
-        text if text.parse::<i64>().is_ok() => 5,
-        text if text.parse::<f64>().is_ok() => 6,
-        _ => 2,
-    };
-    DescribeConfigsResourceResult {
-        name,
-        value,
-        read_only,
-        config_source,
-        is_sensitive,
-        config_type,
-        ..Default::default()
-    }
+/// Returns a topic as it is now, without checking a permission.
+fn current(call: &Call, topic: &str) -> Option<Arc<Topic>> {
+    call.node.metadata.state().borrow().select(&selector(topic).ok()?).cloned()
 }
 
-/// Returns the current configs of a topic, without checking a permission.
-fn current(call: &Call, topic: &str) -> Vec<v1::Config> {
-    let state = call.node.metadata.state().borrow().clone();
-    let topic = selector(topic).ok().and_then(|selector| state.select(&selector));
-    topic.into_iter().flat_map(|topic| topic.configs.describe(&call.node.config.topic)).map(v1::Config::from).collect()
+fn of_topic(call: &Call, topic: &str) -> Vec<DescribeConfigsResourceResult> {
+    current(call, topic).map(|topic| described_configs::of_topic(&call.node, &topic)).unwrap_or_default()
 }
 
 pub(super) fn of_new_topic(call: &Call, topic: &str) -> Vec<create_topics::CreatableTopicConfigs> {
     let may_see = call.access.may(Operation::DescribeConfigs, Resource::Topic(topic));
-    let configs = current(call, topic).into_iter().filter(|_| may_see).map(described);
+    let configs = of_topic(call, topic).into_iter().filter(|_| may_see);
     let shortened = |DescribeConfigsResourceResult { name, value, read_only, config_source, is_sensitive, .. }| {
         create_topics::CreatableTopicConfigs { name, value, read_only, config_source, is_sensitive }
     };
@@ -115,20 +76,21 @@ pub(super) async fn describe(call: &Call, mut request: describe_configs::Request
     };
     let found = serve_each(resources, describe).await;
     let results = request.resources.into_iter().zip(found).map(|(asked, found)| {
-        let (mut configs, failure) = match found {
-            Ok(found) => (found.configs, Failure::from(found.error)),
-            Err(failure) => (Vec::new(), failure),
+        let failure = found.map_or_else(Failure::from, |found| found.error.into());
+        let mut configs = match asked.resource_type {
+            // An empty name asks for the dynamic defaults of all brokers, and there are none.
+            _ if failure.code != 0 || asked.resource_name.is_empty() => Vec::new(),
+            TOPIC => of_topic(call, &asked.resource_name),
+            _ => described_configs::of_broker(&call.node),
         };
-        if asked.resource_type == TOPIC && failure.code == 0 {
-            configs.extend(topic_configs::without_effect());
-        }
-        // An empty name asks for the dynamic defaults of all brokers, and there are none.
-        let configs = configs.into_iter().filter(|_| !asked.resource_name.is_empty()).map(described);
         let wanted = asked.configuration_keys.unwrap_or_default();
-        let mut configs: Vec<_> = configs.filter(|config| wanted.is_empty() || wanted.contains(&config.name)).collect();
-        for config in configs.iter_mut().filter(|_| request.include_synonyms) {
-            let (name, value, source) = (config.name.clone(), config.value.clone(), config.config_source);
-            config.synonyms.push(DescribeConfigsSynonym { name, value, source });
+        configs.retain(|config| wanted.is_empty() || wanted.contains(&config.name));
+        for config in &mut configs {
+            config.documentation.take_if(|_| !request.include_documentation);
+            if request.include_synonyms {
+                let (name, value, source) = (config.name.clone(), config.value.clone(), config.config_source);
+                config.synonyms.push(DescribeConfigsSynonym { name, value, source });
+            }
         }
         let (resource_type, resource_name) = (asked.resource_type, asked.resource_name);
         let (error_code, error_message) = (failure.code, failure.message);
@@ -153,16 +115,16 @@ pub(super) async fn replace(call: &Call, request: alter_configs::Request) -> alt
     alter_configs::Response { responses: responses.collect(), throttle_time_ms: 0 }
 }
 
-/// Returns the changes that set the named configs of a topic, and reset all others.
+/// Returns the changes that set the named configs of a topic, and reset all others that Kafka has.
 fn replacement(call: &Call, asked: &alter_configs::AlterConfigsResource) -> Changes {
     let (topic, mut changes) = (&asked.resource_name, Vec::new());
     for config in &asked.configs {
         changes.extend(change(call, topic, &config.name, config.value.as_deref())?);
     }
-    for config in current(call, topic) {
-        if changes.iter().all(|change| change.key != config.key) {
-            changes.extend(change(call, topic, &config.key, None)?);
-        }
+    let shared = described_configs::shared_keys().map(TopicConfigKey::as_str);
+    for name in shared.chain(KafkaConfig::all().map(KafkaConfig::name)) {
+        let reset = change(call, topic, name, None)?;
+        changes.extend(reset.filter(|reset| changes.iter().all(|change| change.key != reset.key)));
     }
     Ok(changes)
 }
@@ -197,9 +159,9 @@ fn operation(
     let value = match config.config_operation {
         0 => config.value.clone(),
         1 => None,
-        2 | 3 if topic_configs::lists_replicas(&config.name) => config.value.clone(),
+        2 | 3 if THROTTLED_REPLICAS.contains(&config.name.as_str()) => config.value.clone(),
         operation @ (2 | 3) if config.name == "cleanup.policy" => {
-            let old = current(call, topic).into_iter().find(|config| config.key == "cleanup_policy");
+            let old = of_topic(call, topic).into_iter().find(|old| old.name == config.name);
             let old = old.and_then(|config| config.value).unwrap_or_default();
             let (old, named) = (list(&old), list(config.value.as_deref().unwrap_or_default()));
             Some(Vec::from_iter(if operation == 2 { &old | &named } else { &old - &named }).join(","))

@@ -3,18 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_broker::access::permission::{DeleteGroup, DescribeGroup};
+use tidelog_broker::cluster::describe::partition;
 use tidelog_broker::consumer_groups::Groups;
 use tidelog_broker::consumer_groups::classic::Phase;
-use tidelog_kafka::call::{Call, signed};
+use tidelog_kafka::call::{Call, selector, signed};
 use tidelog_kafka::codec::consumer_protocol::{Assignment, Subscription, TopicPartition};
 use tidelog_kafka::codec::describe_groups::{self, DescribedGroup, DescribedGroupMember};
 use tidelog_kafka::codec::{delete_groups, embedded, list_groups};
-use tidelog_kafka::failure::Failure;
+use tidelog_kafka::failure::{Failure, code};
 use tidelog_kafka::groups::coordinator;
 use tidelog_kafka::offsets::failure;
+use tidelog_kafka::operations::authorized;
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::group::{GroupId, MemberId};
-use tidelog_proto::ids::TopicName;
+use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId, MemberId};
+use tidelog_proto::ids::{BrokerId, TopicName};
+use tidelog_proto::security::Resource;
 use tidelog_raft::coordinator::{ClassicMember, ConsumerGroup, Generation, GroupChange, Member};
 
 /// Returns the members of a classic group as they are now, and the name of its state.
@@ -35,11 +38,22 @@ fn state(group: &ConsumerGroup) -> &'static str {
     if group.members().len() == 0 { "Empty" } else { "Stable" }
 }
 
+/// Returns the kind of a group without classic members. As in Kafka, it has none if it has only had commits.
+fn protocol_type(group: &ConsumerGroup) -> String {
+    let has_used_grpc = group.members().len() > 0 || group.partition_counts().len() > 0;
+    let kind = group.ended().map(|ended| ended.protocol_type.as_str());
+    kind.unwrap_or(if has_used_grpc { "consumer" } else { "" }).to_owned()
+}
+
 pub(super) async fn describe(call: &Call, request: describe_groups::Request) -> describe_groups::Response {
     let (mut described, mut seen) = (Vec::new(), BTreeSet::new());
     for group_id in request.groups.into_iter().filter(|group_id| seen.insert(group_id.clone())) {
         let group = match coordinator::<DescribeGroup>(call, &group_id).await {
-            Ok((groups, group_id)) => describe_one(call, &groups, &group_id),
+            Ok((groups, group_id)) => {
+                let resource = Resource::Group(group_id.as_str());
+                let authorized_operations = authorized(request.include_authorized_operations, &call.access, resource);
+                DescribedGroup { authorized_operations, ..describe_one(call, &groups, &group_id) }
+            }
             Err(failure) => DescribedGroup { error_code: failure.code, ..Default::default() },
         };
         described.push(DescribedGroup { group_id, ..group });
@@ -62,7 +76,7 @@ fn describe_one(call: &Call, groups: &Groups, group_id: &GroupId) -> DescribedGr
         (None, Some(group)) => {
             let members = group.members().map(|(id, member)| (id.clone(), as_classic(call, &group, id, member)));
             let protocol = if group.members().len() == 0 { "" } else { "tidelog" };
-            (state(&group), "consumer".to_owned(), protocol.to_owned(), members.collect())
+            (state(&group), protocol_type(&group), protocol.to_owned(), members.collect())
         }
         (None, None) => ("Dead", String::new(), String::new(), BTreeMap::new()),
     };
@@ -100,18 +114,30 @@ fn as_classic(call: &Call, group: &ConsumerGroup, member_id: &MemberId, member: 
     }
 }
 
+/// Checks that every coordinator is on another broker that is online, or one of the `active` ones of this broker.
+/// Otherwise the lists of all brokers together would lack groups.
+fn is_complete(call: &Call, active: usize) -> bool {
+    let (node, state) = (&call.node, call.node.metadata.state().borrow().clone());
+    let topic = selector(COORDINATOR_TOPIC).ok().and_then(|selector| state.select(&selector));
+    let partitions = topic.into_iter().flat_map(|topic| topic.partitions());
+    let leaders = partitions.map(|(identity, held)| partition(node, identity, held).leader_id.map(BrokerId::new));
+    let is_elsewhere = |leader: BrokerId| leader != node.config.node_id && node.is_up(leader);
+    leaders.filter(|leader| !leader.is_some_and(is_elsewhere)).count() <= active
+}
+
 pub(super) async fn list(call: &Call, request: list_groups::Request) -> list_groups::Response {
-    let mut listed = Vec::new();
+    let (mut listed, mut active) = (Vec::new(), 0);
     for groups in call.node.all_groups() {
         if !groups.is_active().await {
             continue;
         }
+        active += 1;
         let joining = groups.with_classic(false, |classic| Ok(classic.ids().cloned().collect::<Vec<_>>()));
         let ids: BTreeSet<GroupId> = groups.stored_ids().into_iter().chain(joining.unwrap_or_default()).collect();
         listed.extend(ids.iter().filter(|group_id| call.access.sees_group(group_id.as_str())).filter_map(|group_id| {
             let (protocol_type, state) = match classic(&groups, group_id) {
                 Some((generation, state)) => (generation.protocol_type, state),
-                None => ("consumer".to_owned(), state(&*groups.stored(group_id)?)),
+                None => groups.stored(group_id).map(|group| (protocol_type(&group), state(&group)))?,
             };
             Some(list_groups::ListedGroup {
                 group_id: group_id.to_string(),
@@ -122,7 +148,8 @@ pub(super) async fn list(call: &Call, request: list_groups::Request) -> list_gro
     }
     let wanted: BTreeSet<String> = request.states_filter.iter().map(|state| state.to_lowercase()).collect();
     listed.retain(|group| wanted.is_empty() || wanted.contains(&group.group_state.to_lowercase()));
-    list_groups::Response { groups: listed, ..Default::default() }
+    let error_code = if is_complete(call, active) { 0 } else { code(ErrorCode::CoordinatorLoadInProgress) };
+    list_groups::Response { groups: listed, error_code, throttle_time_ms: 0 }
 }
 
 pub(super) async fn delete(call: &Call, request: delete_groups::Request) -> delete_groups::Response {

@@ -1,7 +1,7 @@
 //! What becomes of each topic config of Kafka 3 and 4.
 //!
 //! Tools such as MirrorMaker 2 copy all configs of a topic, and stop if one is refused. So every value that Kafka takes
-//! is accepted: as the nearest value of a config of Tidelog, or without effect.
+//! is accepted: as the nearest value of a config of Tidelog, or as a [`KafkaConfig`].
 
 use std::collections::BTreeSet;
 
@@ -9,82 +9,20 @@ use tidelog_kafka::call::shortened;
 use tidelog_kafka::failure::Failure;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_raft::metadata::{ClusterVersion, ConfigKind, TopicConfigKey, canonical_config};
+use tidelog_raft::metadata::{ClusterVersion, ConfigKind, KafkaConfig, TopicConfigKey, canonical_config};
 
 const LONG_MAX: &str = "9223372036854775807";
 
-/// The values that Kafka takes for a config.
-#[derive(Clone, Copy)]
-enum Values {
-    /// Whole numbers from this one on.
-    From(i64),
-    /// Whole numbers in this inclusive range.
-    Between(i64, i64),
-    Boolean,
-    Words(&'static [&'static str]),
-    /// `*`, or a list of `PARTITION:BROKER`.
-    Replicas,
-    Any,
-}
+/// The configs that list the replicas whose moves are throttled. Tools set them for the time of a move, and they can be
+/// long, so they are not stored.
+pub(super) const THROTTLED_REPLICAS: [&str; 2] =
+    ["follower.replication.throttled.replicas", "leader.replication.throttled.replicas"];
 
-/// The configs without effect, each with the value that describes what Tidelog does. `docs/KAFKA.md` has the reasons.
-const WITHOUT_EFFECT: [(&str, &str, Values); 24] = [
-    ("compression.gzip.level", "-1", Values::Words(&["-1", "1", "2", "3", "4", "5", "6", "7", "8", "9"])),
-    ("compression.lz4.level", "9", Values::Between(1, 17)),
-    ("compression.type", "producer", Values::Words(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"])),
-    ("compression.zstd.level", "3", Values::Between(-131_072, 22)),
-    ("file.delete.delay.ms", "0", Values::From(0)),
-    ("flush.messages", "1", Values::From(0)),
-    ("flush.ms", "0", Values::From(0)),
-    ("follower.replication.throttled.replicas", "", Values::Replicas),
-    ("internal.segment.bytes", "1073741824", Values::From(0)),
-    ("leader.replication.throttled.replicas", "", Values::Replicas),
-    ("local.retention.bytes", "-2", Values::From(-2)),
-    ("local.retention.ms", "-2", Values::From(-2)),
-    ("message.downconversion.enable", "false", Values::Boolean),
-    ("message.format.version", "3.0-IV1", Values::Any),
-    ("message.timestamp.before.max.ms", LONG_MAX, Values::From(0)),
-    ("message.timestamp.difference.max.ms", LONG_MAX, Values::From(0)),
-    // A write needs a majority of the replicas, whatever this says.
-    ("min.insync.replicas", "1", Values::From(1)),
-    ("preallocate", "true", Values::Boolean),
-    ("remote.log.copy.disable", "false", Values::Boolean),
-    ("remote.log.delete.on.disable", "false", Values::Boolean),
-    ("remote.storage.enable", "false", Values::Boolean),
-    ("segment.index.bytes", "10485760", Values::From(0)),
-    ("segment.jitter.ms", "0", Values::From(0)),
-    ("unclean.leader.election.enable", "false", Values::Boolean),
-];
-
-impl Values {
-    fn contain(self, value: &str) -> bool {
-        let is_number = |text: &str| text.parse::<u32>().is_ok();
-        let is_replica =
-            |item: &str| item.split_once(':').is_some_and(|(one, other)| is_number(one) && is_number(other));
-        match self {
-            Self::From(min) => value.parse::<i64>().is_ok_and(|number| number >= min),
-            Self::Between(min, max) => value.parse::<i64>().is_ok_and(|number| (min..=max).contains(&number)),
-            Self::Boolean => ["true", "false"].iter().any(|word| word.eq_ignore_ascii_case(value)),
-            Self::Words(words) => words.contains(&value),
-            Self::Replicas => value == "*" || list(value).into_iter().all(is_replica),
-            Self::Any => true,
-        }
-    }
-}
-
-/// Lists the configs without effect, as they are described.
-pub(super) fn without_effect() -> impl Iterator<Item = v1::Config> {
-    WITHOUT_EFFECT.iter().map(|(name, value, _)| v1::Config {
-        key: (*name).to_owned(),
-        value: Some((*value).to_owned()),
-        read_only: true,
-        ..Default::default()
-    })
-}
-
-/// Checks whether a config is a list without effect.
-pub(super) fn lists_replicas(name: &str) -> bool {
-    WITHOUT_EFFECT.iter().any(|(known, _, values)| *known == name && matches!(values, Values::Replicas))
+/// Checks that a value is `*`, or a list of `PARTITION:BROKER`.
+fn lists_replicas(value: &str) -> bool {
+    let is_number = |text: &str| text.parse::<u32>().is_ok();
+    let is_replica = |item: &str| item.split_once(':').is_some_and(|(one, other)| is_number(one) && is_number(other));
+    value == "*" || list(value).into_iter().all(is_replica)
 }
 
 /// Returns the items of a config that is a list.
@@ -101,13 +39,23 @@ pub(super) fn change(
     value: Option<&str>,
 ) -> Result<Option<v1::ConfigChange>, Failure> {
     let (topic, value) = (shortened(topic), value.map(str::trim));
-    if let Some((_, fixed, values)) = WITHOUT_EFFECT.iter().find(|(known, ..)| *known == name) {
-        if let Some(value) = value.filter(|value| value != fixed) {
-            if !values.contain(value) {
-                let message = format!("{name} = {:?} is not allowed", shortened(value));
-                return Err(Failure::new(ErrorCode::InvalidConfig, message));
-            }
-            tracing::debug!(topic, config = name, "a Kafka client has set a config that has no effect");
+    let check = |is_valid: &dyn Fn(&str) -> bool| match value.filter(|value| !is_valid(value)) {
+        Some(value) => {
+            Err(Failure::new(ErrorCode::InvalidConfig, format!("{name} = {:?} is not allowed", shortened(value))))
+        }
+        None => Ok(()),
+    };
+    if THROTTLED_REPLICAS.contains(&name) {
+        return check(&lists_replicas).map(|()| None);
+    }
+    if let Some(config) = KafkaConfig::from_name(name) {
+        check(&|value| config.accepts(value))?;
+        if cluster_version >= ClusterVersion::THIRD {
+            return Ok(Some(v1::ConfigChange { key: config.key(), value: value.map(str::to_owned) }));
+        }
+        // Brokers of 0.2.0 accept these configs, so a cluster that is not upgraded must not refuse them.
+        if value.is_some_and(|value| value != config.default_value()) {
+            tracing::info!(topic, config = name, "topic config of Kafka ignored: it needs cluster version 3");
         }
         return Ok(None);
     }
@@ -159,5 +107,7 @@ mod tests {
         let values = [None, Some(LONG_MAX), Some("5")];
         assert_eq!(values.map(|value| is_passed_on(ClusterVersion::SECOND, value)), [false, false, true]);
         assert_eq!(values.map(|value| is_passed_on(ClusterVersion::THIRD, value)), [true; 3]);
+        let is_stored = |version| change(version, "t", "min.insync.replicas", Some("2")).unwrap().is_some();
+        assert_eq!([ClusterVersion::SECOND, ClusterVersion::THIRD].map(is_stored), [false, true]);
     }
 }

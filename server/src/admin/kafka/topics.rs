@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use tidelog_broker::cluster::create_topics::create_assigned_topics;
 use tidelog_broker::cluster::describe;
-use tidelog_kafka::call::{Call, broker_id, partition_id, shortened, signed, topic_ref};
+use tidelog_kafka::call::{Call, broker_id, partition_id, selector, shortened, signed, topic_ref};
 use tidelog_kafka::codec::{create_partitions, create_topics, delete_records, delete_topics};
-use tidelog_kafka::failure::Failure;
+use tidelog_kafka::failure::{Failure, POLICY_VIOLATION};
+use tidelog_log::CleanupPolicy;
 use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::Assignment;
 
 use super::configs;
@@ -126,10 +128,23 @@ pub(super) async fn create_partitions(call: &Call, request: create_partitions::R
     create_partitions::Response { results: results.collect(), throttle_time_ms: 0 }
 }
 
+/// Refuses a topic that is only compacted, as Kafka does. Scripts that purge all topics rely on this to spare schemas
+/// and state. Any other refusal is left to the deletion.
+fn check_policy(call: &Call, name: &str) -> Result<(), Failure> {
+    let state = call.node.metadata.state().borrow().clone();
+    let topic = selector(name).ok().and_then(|selector| state.select(&selector));
+    let policy = topic.map(|topic| topic.configs.settings(&call.node.config.topic).cleanup_policy);
+    if policy == Some(CleanupPolicy::Compact) && call.access.may(Operation::Delete, Resource::Topic(name)) {
+        return Err(Failure { code: POLICY_VIOLATION, message: None });
+    }
+    Ok(())
+}
+
 pub(super) async fn delete_records(call: &Call, request: delete_records::Request) -> delete_records::Response {
     use v1::delete_records_partition::End;
     let mut partitions = Vec::new();
     for topic in &request.topics {
+        let allowed = check_policy(call, &topic.name);
         partitions.extend(topic.partitions.iter().map(|asked| {
             let end = Some(match asked.offset {
                 -1 => End::All(true),
@@ -138,7 +153,7 @@ pub(super) async fn delete_records(call: &Call, request: delete_records::Request
             });
             let partition = partition_id(asked.partition_index).get();
             let item = v1::DeleteRecordsPartition { topic: Some(topic_ref(&topic.name)), partition, end };
-            ((shortened(&topic.name), partition), Ok(item))
+            ((shortened(&topic.name), partition), allowed.clone().map(|()| item))
         }));
     }
     let delete = |partitions| async move {

@@ -11,8 +11,8 @@ use super::{decode, messages};
 use crate::metadata::shared_map::SharedMap;
 use crate::metadata::state::Cluster;
 use crate::metadata::{
-    Broker, ClusterVersion, ConfigChange, DeletedTopic, MetadataLimit, MetadataState, Partition, Queue, QueueConfigs,
-    QueueOwner, RemovedBroker, Topic, TopicConfigs,
+    Broker, ClusterVersion, ConfigChange, DeletedTopic, KafkaConfig, MetadataLimit, MetadataState, Partition, Queue,
+    QueueConfigs, QueueOwner, RemovedBroker, Topic, TopicConfigs,
 };
 use crate::stored::{Stored, StoredEntry, StoredError, stored_entries, stored_structs};
 
@@ -162,14 +162,21 @@ impl Stored<messages::Partition> for Partition {
     }
 }
 
+/// A config of Kafka is named by its position, because the names would not fit into the snapshot of a full cluster.
 impl Stored<Vec<messages::Config>> for TopicConfigs {
     fn stored(&self) -> Vec<messages::Config> {
-        let configs = self.iter();
-        configs.map(|(key, value)| messages::Config { key: key.to_string(), value: Some(value.to_string()) }).collect()
+        let own = self.iter().map(|(key, value)| (key.to_string(), value.to_string()));
+        let kafka = self.kafka_values().map(|(config, value)| (config.position().to_string(), value.clone()));
+        own.chain(kafka).map(|(key, value)| messages::Config { key, value: Some(value) }).collect()
     }
 
     fn restored(stored: Vec<messages::Config>, field: &'static str) -> Result<Self, StoredError> {
-        let configs: Vec<ConfigChange> = Stored::restored(stored, field)?;
+        let mut configs: Vec<ConfigChange> = Stored::restored(stored, field)?;
+        for change in &mut configs {
+            if let Some(config) = change.key.parse().ok().and_then(KafkaConfig::from_position) {
+                change.key = config.key();
+            }
+        }
         Self::default().altered(&configs).map_err(|_| StoredError::Field { field })
     }
 }

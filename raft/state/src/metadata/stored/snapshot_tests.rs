@@ -248,7 +248,12 @@ fn snapshot_of_a_cluster_at_its_limits_fits() {
         let value = allowed.filter(|text| key.kind().parse(text).is_some()).max_by_key(String::len).unwrap();
         set(key.as_str(), &value)
     };
-    let configs: Vec<_> = TopicConfigKey::ALL.iter().copied().map(widest).collect();
+    let widest_of_kafka = |config: crate::metadata::KafkaConfig| {
+        let value = ["00000000000000000001", "uncompressed", "false", "-1"].into_iter().find(|it| config.accepts(it));
+        set(&config.key(), value.unwrap())
+    };
+    let of_kafka = crate::metadata::KafkaConfig::all().map(widest_of_kafka);
+    let configs: Vec<_> = TopicConfigKey::ALL.iter().copied().map(widest).chain(of_kafka).collect();
     let brokers: &[u32] = &[122, 123, 124, 125, 126, 127, 128];
     for number in 0..u32::try_from(MetadataLimit::Topics.allowed()).unwrap() {
         let mut full = topic(number, &format!("{number:a>249}"), &[brokers; 10]);

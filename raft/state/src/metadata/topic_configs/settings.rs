@@ -3,7 +3,7 @@
 use tidelog_log::{CleanupPolicy, LogConfig};
 use tidelog_proto::batch::{DecodeLimits, ProduceLimits, TimestampType};
 
-use super::{ConfigValue, TopicConfigKey, TopicConfigs};
+use super::{ConfigValue, KafkaConfig, TopicConfigKey, TopicConfigs};
 
 /// The values of all topic configs as they apply on one broker.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,6 +22,9 @@ pub struct TopicSettings {
     pub headers_max: u32,
     /// Number of log bytes between two index entries.
     pub index_interval_bytes: u32,
+    /// How many milliseconds the timestamps of Kafka's producers may be behind and ahead of the broker's clock, by the
+    /// configs that only Kafka has.
+    pub kafka_timestamps_ms: [Option<i64>; 2],
     /// Age at which a record's segment is sealed and compacted; `None` for no limit.
     pub max_compaction_lag_ms: Option<u64>,
     /// Compaction starts when at least this share of the sealed bytes, from 0 to 1, is uncompacted.
@@ -60,6 +63,8 @@ impl TopicConfigs {
         let value = |key| self.in_force(key, broker).value;
         let number = |key| limit(value(key)).unwrap_or(u64::MAX);
         let small = |key| u32::try_from(number(key)).unwrap_or(u32::MAX);
+        let [before, difference] = [KafkaConfig::TIMESTAMP_BEFORE, KafkaConfig::TIMESTAMP_DIFFERENCE]
+            .map(|config| self.kafka(config).and_then(|value| value.parse().ok()).filter(|ms| *ms < i64::MAX));
         TopicSettings {
             batch_bytes_max: small(TopicConfigKey::BatchBytesMax),
             cleanup_policy: match value(TopicConfigKey::CleanupPolicy) {
@@ -75,6 +80,7 @@ impl TopicConfigs {
             },
             headers_max: small(TopicConfigKey::HeadersMax),
             index_interval_bytes: small(TopicConfigKey::IndexIntervalBytes),
+            kafka_timestamps_ms: [before.or(difference), difference],
             max_compaction_lag_ms: limit(value(TopicConfigKey::MaxCompactionLagMs)),
             min_cleanable_dirty_ratio: share(value(TopicConfigKey::MinCleanableDirtyRatio)),
             min_compaction_lag_ms: number(TopicConfigKey::MinCompactionLagMs),
@@ -140,6 +146,7 @@ impl TopicSettings {
         ProduceLimits {
             batch_bytes_max: self.batch_bytes_max,
             headers_max: self.headers_max,
+            timestamp_ms_min: i64::MIN,
             timestamp_ms_max: ahead_ms.map_or(i64::MAX, |ahead_ms| now_ms.saturating_add(ahead_ms)),
             keys_required: self.cleanup_policy.compacts(),
             walk_compressed: self.cleanup_policy.compacts(),
@@ -148,6 +155,20 @@ impl TopicSettings {
                 decompressed_bytes_max: self.decompressed_batch_bytes_max,
                 ..DecodeLimits::default()
             },
+        }
+    }
+
+    /// Returns the limits for a batch of a Kafka client, whose records are always checked.
+    #[must_use]
+    pub fn kafka_produce_limits(&self, now_ms: i64) -> ProduceLimits {
+        let limits = self.produce_limits(now_ms);
+        let is_checked = self.timestamp_type == TimestampType::CreateTime;
+        let [behind_ms, ahead_ms] = if is_checked { self.kafka_timestamps_ms } else { [None; 2] };
+        ProduceLimits {
+            timestamp_ms_min: behind_ms.map_or(i64::MIN, |ms| now_ms.saturating_sub(ms)),
+            timestamp_ms_max: ahead_ms.map_or(i64::MAX, |ms| now_ms.saturating_add(ms)).min(limits.timestamp_ms_max),
+            walk_compressed: true,
+            ..limits
         }
     }
 }

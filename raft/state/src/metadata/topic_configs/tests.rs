@@ -6,7 +6,8 @@ use tidelog_proto::batch::{ProduceLimits, TimestampType};
 
 use crate::metadata::apply::test_commands::{set, unset};
 use crate::metadata::{
-    ConfigKind, ConfigSource, ConfigValue, FlushMode, TopicConfigError, TopicConfigKey, TopicConfigs, TopicSettings,
+    ClusterVersion, ConfigKind, ConfigSource, ConfigValue, FlushMode, KafkaConfig, TopicConfigError, TopicConfigKey,
+    TopicConfigs, TopicSettings,
 };
 
 const GARBAGE: [&str; 8] = ["", " ", "abc", "1 ", "1e3", "0x1", "--1", "99999999999999999999999"];
@@ -155,4 +156,29 @@ fn topic_config_overrides_broker_config_and_default() {
     assert_eq!(back, TopicConfigs::default());
     assert_eq!(back.settings(&broker).retention_ms, Some(1));
     assert!(matches!(topic.altered(&[unset("nonsense")]), Err(TopicConfigError::UnknownKey { .. })));
+}
+
+#[test]
+fn configs_of_kafka_are_checked_and_limit_only_the_timestamps_of_its_producers() {
+    let none = TopicConfigs::default();
+    let (before, difference) = ("kafka.message.timestamp.before.max.ms", "kafka.message.timestamp.difference.max.ms");
+    for (changes, expected) in [
+        (vec![set(before, "10")], (90, 3_600_100)),
+        (vec![set(difference, "20")], (80, 120)),
+        (vec![set(before, "30"), set(difference, "20")], (70, 120)),
+        (vec![set(before, "9223372036854775807"), set(difference, "20")], (80, 120)),
+        (vec![set(difference, "20"), set("timestamp_type", "log_append_time")], (i64::MIN, i64::MAX)),
+    ] {
+        assert_eq!(TopicConfigs::cluster_version(&changes), ClusterVersion::THIRD);
+        let settings = none.altered(&changes).unwrap().settings(&none);
+        let limits = settings.kafka_produce_limits(100);
+        assert_eq!((limits.timestamp_ms_min, limits.timestamp_ms_max), expected, "{changes:?}");
+        assert_eq!(settings.produce_limits(100).timestamp_ms_min, i64::MIN);
+    }
+    assert_eq!(none.altered(&[set(before, "10"), unset(before)]).as_ref(), Ok(&none));
+    for (key, value) in [(before, "-1"), (before, "000000000000000000001"), ("kafka.other", "1"), ("12", "1")] {
+        assert!(none.altered(&[set(key, value)]).is_err(), "{key} = {value}");
+    }
+    assert_eq!(KafkaConfig::MIN_INSYNC_REPLICAS.name(), "min.insync.replicas");
+    assert!(KafkaConfig::all().all(|config| config.accepts(config.default_value())));
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_proto::group::{InstanceId, MemberId};
 use tidelog_proto::sorted_map::{SortedMap, SortedSet, filled};
-use tidelog_raft::coordinator::{ClassicMember, Generation};
+use tidelog_raft::coordinator::{ClassicMember, EndedGeneration, Generation};
 use tokio::sync::oneshot::{self, Receiver, Sender};
 use tokio::time::Instant;
 
@@ -67,6 +67,8 @@ pub(super) struct Write {
     number: u64,
     /// `None` once the last member has left.
     pub(super) generation: Option<Generation>,
+    /// What the group keeps if `generation` is `None`.
+    pub(super) ended: EndedGeneration,
 }
 
 fn millis(ms: u32) -> Duration {
@@ -275,6 +277,11 @@ impl ClassicGroup {
         }
     }
 
+    /// Creates a group without members, whose generations continue after `generation`.
+    pub(super) fn after(generation: u32) -> Self {
+        Self { generation, ..Self::default() }
+    }
+
     /// Removes the members whose time is up, and ends a phase that is complete.
     pub(super) fn advance(&mut self, now: Instant) {
         self.invited.retain(|_, expiry| now < *expiry);
@@ -324,7 +331,11 @@ impl ClassicGroup {
 
     /// Checks whether the group can be forgotten.
     pub(super) fn is_over(&self) -> bool {
-        self.members.is_empty() && self.invited.is_empty() && self.unwritten.is_none() && !self.is_writing
+        self.members.is_empty() && self.invited.is_empty() && self.is_written()
+    }
+
+    pub(super) const fn is_written(&self) -> bool {
+        self.unwritten.is_none() && !self.is_writing
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -349,7 +360,8 @@ impl ClassicGroup {
 
     fn write(&mut self) {
         self.writes += 1;
-        self.unwritten = Some(Write { number: self.writes, generation: self.current() });
+        let ended = EndedGeneration { number: self.generation, protocol_type: self.protocol_type.clone() };
+        self.unwritten = Some(Write { number: self.writes, generation: self.current(), ended });
     }
 
     fn remove(&mut self, now: Instant, is_removed: impl Fn(&MemberId, &Member) -> bool) {
@@ -426,15 +438,13 @@ impl ClassicGroup {
 
     fn answer_join(&mut self, member_id: &MemberId, now: Instant) {
         let is_leader = self.leader.as_ref() == Some(member_id);
-        let (mut leader, mut members) = (self.leader.as_ref().map(MemberId::to_string).unwrap_or_default(), Vec::new());
-        if is_leader && self.phase == Phase::Completing {
+        let (leader, mut members) = (self.leader.as_ref().map(MemberId::to_string).unwrap_or_default(), Vec::new());
+        if is_leader {
             members.extend(self.members.iter().map(|(member_id, member)| (member_id.clone(), member.stored.clone())));
-        } else if is_leader {
-            // A static leader that returns to a stable group must not compute another assignment.
-            leader += "-before";
         }
         let (protocol_type, protocol) = (self.protocol_type.clone(), self.protocol.clone());
-        let joined = Joined { generation: self.generation, protocol_type, protocol, leader, members };
+        let skips_assignment = is_leader && self.phase != Phase::Completing;
+        let joined = Joined { generation: self.generation, protocol_type, protocol, leader, members, skips_assignment };
         if let Some(member) = self.members.get_mut(member_id) {
             member.heard_at = now;
             answer(&mut member.join, Ok(joined));

@@ -63,8 +63,11 @@ pub struct Joined {
     pub protocol_type: String,
     pub protocol: String,
     pub leader: String,
-    /// All members, if the receiver must compute the assignment.
+    /// All members, if the receiver is the leader.
     pub members: Vec<(MemberId, ClassicMember)>,
+    /// Whether the receiver is a static leader that returns to a stable group. It must keep the assignment, but watch
+    /// the topics of all members (KIP-814).
+    pub skips_assignment: bool,
 }
 
 /// The answer to a sync.

@@ -124,6 +124,7 @@ impl Client {
             }),
             Step::Joined(joined) => {
                 let assigned = |(id, _): &(MemberId, _)| (id.to_string(), format!("{}", joined.generation).into());
+                joined.members.retain(|_| !joined.skips_assignment);
                 let answer = group.sync(&claim, (None, None), joined.members.iter().map(assigned).collect(), *now)?;
                 if !joined.members.is_empty() {
                     let leader = claim.instance_id.map_or_else(|| joined.leader.clone(), |id| id.to_string());
