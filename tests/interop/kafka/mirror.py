@@ -19,7 +19,7 @@ except ImportError:
 
 # Under load, MirrorMaker may keep only the translation of the last offset, so the groups have read all records.
 RECORDS = COMMITTED = 5
-# The configs of a topic in Kafka, and what Tidelog describes where that differs. `None`: the config has no effect.
+# The configs of a topic in Kafka, and what Tidelog describes where that differs.
 CONFIGS = [
     ({}, {}),
     ({"cleanup.policy": "compact", "max.compaction.lag.ms": "86400000", "min.compaction.lag.ms": "1000"}, {}),
@@ -29,15 +29,9 @@ CONFIGS = [
     ),
     ({"max.message.bytes": "10485760", "retention.ms": "-1"}, {"max.message.bytes": "8323072"}),
     ({"retention.bytes": "-2", "index.interval.bytes": "1"}, {"retention.bytes": "-1", "index.interval.bytes": "512"}),
-    (
-        {"compression.type": "gzip", "compression.gzip.level": "9"},
-        {"compression.type": None, "compression.gzip.level": None},
-    ),
-    ({"remote.storage.enable": "false", "local.retention.ms": "1000000"}, {"local.retention.ms": None}),
-    (
-        {"segment.bytes": "1048576", "segment.ms": "600000", "delete.retention.ms": "5000", "flush.ms": "9"},
-        {"flush.ms": None},
-    ),
+    ({"compression.type": "gzip", "compression.gzip.level": "9"}, {}),
+    ({"remote.storage.enable": "false", "local.retention.ms": "1000000"}, {}),
+    ({"segment.bytes": "1048576", "segment.ms": "600000", "delete.retention.ms": "5000", "flush.ms": "9"}, {}),
 ]
 SETTINGS = """
 clusters=kafka,tidelog
@@ -105,10 +99,7 @@ def has_configs(admin, wanted):
     resources = [ConfigResource("topic", topic) for topic in topics]
     found = results(admin.describe_configs(resources, request_timeout=120))
     return all(
-        configs[name].value == value
-        for it, configs in found.items()
-        for name, value in wanted(it.name).items()
-        if value
+        configs[name].value == value for it, configs in found.items() for name, value in wanted(it.name).items()
     )
 
 

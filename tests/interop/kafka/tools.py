@@ -97,6 +97,32 @@ def administration():
         assert described["brokers"][0]["logDirs"][0]["partitions"][0]["size"] > 0, described
 
 
+def users_and_leaders():
+    """Credentials, quotas and the election of preferred leaders."""
+    with Cluster(sys.argv[1]) as cluster:
+
+        def tool(name, line):
+            return run(*java(name), "--bootstrap-server", cluster.bootstrap, *line.split())
+
+        def configs(line):
+            return tool("kafka.admin.ConfigCommand", f"--user ana {line}")
+
+        configs("--alter --add-config SCRAM-SHA-256=[iterations=8192,password=a-password-for-ana]")
+        configs("--alter --add-config producer_byte_rate=1048576")
+        described = configs("--describe")
+        assert "SCRAM-SHA-256=iterations=8192" in described and "producer_byte_rate=1048576" in described, described
+        cluster.tidelog("login", "--user", "ana", "--password-stdin", input="a-password-for-ana")
+        cluster.tidelog("logout")
+        configs("--alter --delete-config producer_byte_rate")
+        configs("--alter --delete-config SCRAM-SHA-256")
+        assert "ana" not in cluster.tidelog("user", "list")
+
+        tool("tools.TopicCommand", "--create --topic t --replica-assignment 2:1:3")
+        cluster.tidelog("cluster", "transfer-leader", "t/0", 3)
+        assert "(t-0)" in tool("tools.LeaderElectionCommand", "--election-type preferred --all-topic-partitions")
+        assert "Leader: 2" in tool("tools.TopicCommand", "--describe --topic t")
+
+
 def free_port():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         return listener.getsockname()[1]
@@ -275,6 +301,7 @@ def logins():
 
 
 CHECKS = {"kcat": with_kcat} | {
-    check.__name__: check for check in (console, administration, connect, debezium, streams, transactions, logins)
+    check.__name__: check
+    for check in (console, administration, users_and_leaders, connect, debezium, streams, transactions, logins)
 }
 each(CHECKS, sys.argv[2:])
