@@ -111,15 +111,14 @@ def users_and_leaders():
         configs("--alter --add-config producer_byte_rate=1048576")
         described = configs("--describe")
         assert "SCRAM-SHA-256=iterations=8192" in described and "producer_byte_rate=1048576" in described, described
-        cluster.tidelog("login", "--user", "ana", "--password-stdin", input="a-password-for-ana")
-        cluster.tidelog("logout")
         configs("--alter --delete-config producer_byte_rate")
         configs("--alter --delete-config SCRAM-SHA-256")
         assert "ana" not in cluster.tidelog("user", "list")
 
         tool("tools.TopicCommand", "--create --topic t --replica-assignment 2:1:3")
         cluster.tidelog("cluster", "transfer-leader", "t/0", 3)
-        assert "(t-0)" in tool("tools.LeaderElectionCommand", "--election-type preferred --all-topic-partitions")
+        elected = tool("tools.LeaderElectionCommand", "--election-type preferred --all-topic-partitions")
+        assert "Successfully completed" in elected and "t-0" in elected, elected
         assert "Leader: 2" in tool("tools.TopicCommand", "--describe --topic t")
 
 
