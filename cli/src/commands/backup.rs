@@ -11,8 +11,9 @@ mod partition_files;
 pub(crate) mod restore;
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, DirBuilder};
 use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -117,10 +118,11 @@ impl Backup {
         Ok(offset_at(&client.admin(), (&self.topic, partition), place, IsolationLevel::ReadUncommitted).await?)
     }
 
-    /// Creates the directory of the backup and its parents. Fails if the directory exists.
+    /// Creates the directory of the backup, which only its owner can enter, and its parents. Fails if the directory exists.
     fn create_dir(&self) -> Result<(), CommandError> {
         let parent = self.dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let made = parent.map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::create_dir(&self.dir));
+        let made =
+            parent.map_or(Ok(()), fs::create_dir_all).and_then(|()| DirBuilder::new().mode(0o700).create(&self.dir));
         made.map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => BackupError::Exists { dir: self.dir.clone() }.into(),
             _ => CommandError::at(&self.dir)(error),

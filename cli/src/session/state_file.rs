@@ -22,6 +22,11 @@ pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), CommandErro
     write_with_mode(path, bytes, 0o600)
 }
 
+/// Creates a file that only its owner may access. Fails if the file exists.
+pub(crate) fn create_private(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
 fn write_with_mode(path: &Path, bytes: &[u8], mode: u32) -> Result<(), CommandError> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut name = path.file_name().unwrap_or_default().to_owned();

@@ -83,7 +83,7 @@ impl Manifest {
             "groups": self.groups,
             "omitted_queues": self.omitted_queues,
         });
-        state_file::write(&dir.join(FILE), format!("{object:#}\n").as_bytes())
+        state_file::write_private(&dir.join(FILE), format!("{object:#}\n").as_bytes())
     }
 
     /// Reads a backup's `backup.json`, and returns it with the backup's directory. `path` may name that directory, the

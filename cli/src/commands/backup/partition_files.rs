@@ -1,13 +1,15 @@
 //! Writes the backup files of one partition.
 
-use std::fs::{self, File};
+use std::fs::{DirBuilder, File};
 use std::io::{BufWriter, IntoInnerError, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use tidelog_client::Offset;
 
 use super::manifest::{first_file, next_file};
 use crate::error::CommandError;
+use crate::session::state_file;
 
 /// The files of one partition. The last one is open.
 #[derive(Debug)]
@@ -35,7 +37,7 @@ impl PartitionFiles {
         if self.bytes > 0 && self.bytes + batch_bytes > self.bytes_max {
             let path = next_file(&self.dir, self.partition, base_offset.get());
             let parent = path.parent().unwrap_or(&self.dir);
-            fs::create_dir_all(parent).map_err(CommandError::at(parent))?;
+            DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(CommandError::at(parent))?;
             let file = std::mem::replace(&mut self.file, create(&path)?);
             sync(file, &std::mem::replace(&mut self.path, path))?;
             self.next_files.push(base_offset.get());
@@ -57,7 +59,7 @@ impl PartitionFiles {
 }
 
 fn create(path: &Path) -> Result<BufWriter<File>, CommandError> {
-    File::create_new(path).map(BufWriter::new).map_err(CommandError::at(path))
+    state_file::create_private(path).map(BufWriter::new).map_err(CommandError::at(path))
 }
 
 fn sync(file: BufWriter<File>, path: &Path) -> Result<(), CommandError> {

@@ -9,7 +9,6 @@
 mod metrics;
 mod snapshot;
 
-use std::fs::File;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
@@ -26,7 +25,7 @@ use self::snapshot::Snapshot;
 use crate::error::CommandError;
 use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::session::{ANSWER_TIMEOUT, Connection};
+use crate::session::{ANSWER_TIMEOUT, Connection, state_file};
 use crate::terminal::{ByteCount, Counted, Table};
 
 #[derive(Clone, Debug, Args)]
@@ -64,7 +63,7 @@ impl Bundle {
             table.row([name, ByteCount(text.len() as u64).to_string(), holds], object);
         }
         let bytes = archive.into_inner().and_then(GzEncoder::finish).map_err(&io_error)?;
-        File::create_new(&path).and_then(|mut file| file.write_all(&bytes)).map_err(&io_error)?;
+        state_file::create_private(&path).and_then(|mut file| file.write_all(&bytes)).map_err(&io_error)?;
 
         let requests = match unanswered {
             0 => "no request failed".to_owned(),
@@ -85,7 +84,7 @@ impl Bundle {
 fn add(archive: &mut Builder<impl Write>, path: &str, content: &[u8], time_ms: i64) -> io::Result<()> {
     let mut header = Header::new_gnu();
     header.set_size(content.len() as u64);
-    header.set_mode(0o644);
+    header.set_mode(0o600);
     header.set_mtime(u64::try_from(time_ms / 1000).unwrap_or(0));
     archive.append_data(&mut header, path, content)
 }

@@ -82,7 +82,7 @@ impl fmt::Display for Into {
 fn open_file(path: &PathBuf, state: &ReplayState) -> Result<File, CommandError> {
     let io_error = CommandError::at(path);
     if !state.is_resumed {
-        return OpenOptions::new().write(true).create_new(true).open(path).map_err(|error| match error.kind() {
+        return crate::session::state_file::create_private(path).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => ReplayError::FileExists { path: path.clone() }.into(),
             _ => io_error(error),
         });

@@ -80,6 +80,19 @@ fn planted_secrets_do_not_appear_in_output() {
 }
 
 #[test]
+fn copies_of_records_are_readable_only_by_their_owner() {
+    let broker = Broker::start();
+    broker.done("topic create t -p 1");
+    broker.done("produce t --value confidential");
+    for (line, name) in
+        [("backup t ", "a"), ("cluster bundle --to ", "b"), ("replay t --from start --to end --into file:", "c")]
+    {
+        assert_eq!(broker.run(&format!("{line}{}", broker.path(name))).code, 0, "{line}");
+        assert!(!stored(Path::new(&broker.path(name))).is_empty());
+    }
+}
+
+#[test]
 fn an_unusable_password_file_creates_no_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let start = |configs: &str| Run::of(&mut serve(&dir.path().join("data"), configs));
