@@ -13,7 +13,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::codegen::StdError;
-use tonic::codegen::http::{HeaderValue, Request, Response, header};
+use tonic::codegen::http::{HeaderValue, Request, Response, StatusCode, header};
 use tower::{Service, ServiceExt};
 
 use crate::security::credentials::Credentials;
@@ -21,6 +21,9 @@ use crate::security::login::refusal;
 
 /// The largest message in either direction, the same as the brokers' limit.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// The limit of brokers for the headers of a call.
+const HEADER_BYTES_MAX: usize = 16 * 1024;
 
 /// The gRPC status of a call whose credentials are refused.
 const UNAUTHENTICATED: &str = "16";
@@ -72,6 +75,12 @@ impl Service<Request<Body>> for Channel {
         let Self { transport, credentials, users } = self.clone();
         async move {
             let token = credentials.for_call(&transport).await?;
+            let token_bytes = token.as_ref().map_or(0, |token| token.expose().len());
+            let too_long =
+                || refusal(format!("the token has {token_bytes} bytes, but all headers of a call must fit 16 KiB"));
+            if token_bytes > HEADER_BYTES_MAX {
+                return Err(too_long().into());
+            }
             if let Some(token) = &token {
                 let value = HeaderValue::try_from(format!("Bearer {}", token.expose()));
                 let mut value =
@@ -80,6 +89,9 @@ impl Service<Request<Body>> for Channel {
                 request.headers_mut().insert(header::AUTHORIZATION, value);
             }
             let response = transport.oneshot(request).await?;
+            if response.status() == StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE && token.is_some() {
+                return Err(too_long().into());
+            }
             let is_refused = response.headers().get("grpc-status").is_some_and(|code| code == UNAUTHENTICATED);
             if is_refused && token.is_some_and(|token| credentials.forget_session(&token)) {
                 return Err(Status::unavailable("the session has ended; the next attempt logs in again").into());

@@ -2,19 +2,26 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use std::{env, fs, io};
 
+use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tidelog_proto::security::SYSTEM_CA_FILES;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use super::secret_file;
+use crate::spawn::blocking;
+
+/// How long the content of the files is used before a new connection reads them again.
+const FILE_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The TLS settings of a client. It always verifies the broker's certificate and name, and never falls back to
-/// plaintext.
+/// plaintext. New connections read its files again, so that these can be renewed while the client runs.
 ///
 /// ```no_run
 /// use tidelog_client::{Client, Credentials, Tls};
@@ -29,7 +36,22 @@ use super::secret_file;
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-pub struct Tls(Arc<ClientConfig>);
+pub struct Tls(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    /// `None` for settings of the application's own.
+    files: Option<Files>,
+    /// The last valid settings, and when the files were last read.
+    loaded: Mutex<(Arc<ClientConfig>, Instant)>,
+}
+
+#[derive(Clone, Debug)]
+struct Files {
+    ca: PathBuf,
+    /// The client certificate and its key.
+    identity: Option<(PathBuf, PathBuf)>,
+}
 
 /// The files for TLS cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,27 +84,29 @@ impl Tls {
         let system = || SYSTEM_CA_FILES.into_iter().map(PathBuf::from).find(|path| path.exists());
         let ca_file =
             ca_file.map(Path::to_owned).or_else(|| env::var_os("SSL_CERT_FILE").map(PathBuf::from)).or_else(system);
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates(
-            &ca_file.ok_or_else(|| failed("this system has no CA certificates: name a CA file"))?,
-        )?);
-        let builder = ClientConfig::builder_with_provider(Arc::new(rustls_graviola::default_provider()));
-        let builder = builder.with_safe_default_protocol_versions().map_err(failed)?.with_root_certificates(roots);
-        let Some((chain, key_file)) = identity else { return Ok(Self::from_rustls(builder.with_no_client_auth())) };
-        // The error of the parser is left out, because it may quote a line of the key.
-        let key = PrivateKeyDer::from_pem_slice(secret_file::read(key_file).map_err(failed)?.expose().as_bytes());
-        let key =
-            key.map_err(|_| about(key_file, "no private key found; the file must be PEM, without a passphrase"))?;
-        builder
-            .with_client_auth_cert(certificates(chain)?, key)
-            .map(Self::from_rustls)
-            .map_err(|error| about(key_file, error))
+        let ca = ca_file.ok_or_else(|| failed("this system has no CA certificates: name a CA file"))?;
+        let files = Files { ca, identity: identity.map(|(chain, key)| (chain.to_owned(), key.to_owned())) };
+        Ok(Self::of(files.read()?, Some(files)))
     }
 
     /// Uses settings of `rustls`, for example with another provider of cryptography.
     #[must_use]
     pub fn from_rustls(config: ClientConfig) -> Self {
-        Self(Arc::new(config))
+        Self::of(config, None)
+    }
+
+    fn of(config: ClientConfig, files: Option<Files>) -> Self {
+        Self(Arc::new(Shared { files, loaded: Mutex::new((Arc::new(config), Instant::now())) }))
+    }
+
+    /// Returns the settings for a new connection.
+    async fn current(&self) -> Arc<ClientConfig> {
+        let (previous, read_at) = self.0.loaded.lock().clone();
+        let Some(files) = self.0.files.clone().filter(|_| read_at.elapsed() >= FILE_AGE_MAX) else { return previous };
+        // While the files are replaced, one may be missing, or the key may not match the certificate.
+        let config = blocking(move || files.read().ok()).await.flatten().map_or(previous, Arc::new);
+        *self.0.loaded.lock() = (Arc::clone(&config), Instant::now());
+        config
     }
 
     /// Performs the handshake on a connection to `host:port`. `protocol` is `h2` for a broker's gRPC port, and
@@ -98,7 +122,7 @@ impl Tls {
     ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + use<S>> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let connector = TlsConnector::from(Arc::clone(&self.0));
+        let connector = TlsConnector::from(self.current().await);
         connector.with_alpn(vec![protocol.into()]).connect(name, stream).await.map_err(|error| {
             let hint = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
                 Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
@@ -108,6 +132,27 @@ impl Tls {
                 None => "; the broker's config tls may be off",
             };
             io::Error::other(format!("the TLS handshake failed: {error}{hint}"))
+        })
+    }
+}
+
+impl Files {
+    fn read(&self) -> Result<ClientConfig, TlsError> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates(&self.ca)?);
+        let builder = ClientConfig::builder_with_provider(Arc::new(rustls_graviola::default_provider()));
+        let builder = builder.with_safe_default_protocol_versions().map_err(failed)?.with_root_certificates(roots);
+        let Some((chain, key_file)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
+        // The error of the parser is left out, because it may quote a line of the key.
+        let key = PrivateKeyDer::from_pem_slice(secret_file::read(key_file).map_err(failed)?.expose().as_bytes());
+        let key =
+            key.map_err(|_| about(key_file, "no private key found; the file must be PEM, without a passphrase"))?;
+        builder.with_client_auth_cert(certificates(chain)?, key).map_err(|error| match error {
+            rustls::Error::General(_) => about(
+                key_file,
+                "the key must be ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 8192 bits (not RSA-PSS)",
+            ),
+            error => about(key_file, error),
         })
     }
 }
