@@ -24,7 +24,7 @@ use tidelog_state::metadata::{Address, BootId, ClusterId};
 use tokio::sync::{oneshot, watch};
 
 pub use self::error::HostError;
-pub use self::lone_cluster::lone_founder;
+pub use self::lone_cluster::{advertised_address, lone_founder};
 use crate::consensus::entry_cache::TailBudget;
 use crate::consensus::storage_requests::end_log;
 use crate::directory::{DirectoryError, DirectoryIdentity, count_boot, random_id, uncount_boot};

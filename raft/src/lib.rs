@@ -84,7 +84,7 @@ mod cluster_tests;
 
 pub use consensus::membership::MembershipError;
 pub use directory::{DirectoryError, DirectoryIdentity};
-pub use host::{Host, HostConfig, HostError, lone_founder};
+pub use host::{Host, HostConfig, HostError, advertised_address, lone_founder};
 pub use journal::hard_state::{HardState, PurgeMark, Vote};
 pub use metadata_group::{MetadataGroup, ProposeError};
 pub use metrics::ReplicationMetrics;

@@ -9,6 +9,7 @@ pub(crate) mod topics;
 use std::sync::Arc;
 
 use tidelog_broker::access::Access;
+use tidelog_broker::access::changes::Outcome;
 use tidelog_broker::access::permission::Permission;
 use tidelog_broker::access::permit::{Denied, Permit};
 use tidelog_broker::cluster::create_topics;
@@ -50,7 +51,9 @@ macro_rules! admin_calls {
     ($($call:ident($request:ident) -> $response:ident = $node:ident, $authorize:ident, $serve:path;)*) => {
         $(async fn $call(node: &Node, access: Access, request: v1::$request) -> Result<v1::$response, CallError> {
             $node(node).await;
-            $serve(node, &$authorize(access.about(&request))?, request).await
+            let response = $serve(node, &$authorize(access.clone().about(&request))?, request).await?;
+            access.conclude(Outcome::Answered, format_args!("{response:?}"));
+            Ok(response)
         })*
 
         #[tonic::async_trait]

@@ -39,8 +39,8 @@ use crate::security::startup::{self, Prepared};
 use crate::security::trust::TrustService;
 use crate::security::{audit_topic, upkeep};
 use crate::trace_exporter::Exporter;
-use crate::transport::grpc;
 use crate::transport::http::Pages;
+use crate::transport::{grpc, visitors};
 
 /// A running broker. A single broker is a complete cluster.
 ///
@@ -100,9 +100,11 @@ impl Broker {
             let routes = routes.add_service(SecurityService::server(Arc::clone(&node)));
             let routes = routes.add_service(TrustService::server(Arc::clone(&node)));
             node.plane.metrics.register_collector(AlertGauges(Arc::downgrade(&node)));
-            spawn_once_registered(&node, Box::pin(upkeep::run(Arc::clone(&node))));
+            node.spawn(Box::pin(upkeep::reload(Arc::clone(&node))));
+            spawn_once_registered(&node, Box::pin(upkeep::follow(Arc::clone(&node))));
             spawn_once_registered(&node, Box::pin(audit_topic::run(Arc::clone(&node))));
             spawn_once_registered(&node, Box::pin(rules::run(Arc::clone(&node))));
+            visitors::attach(&node);
             // Start serving before joining: other brokers must be able to reach this one for it to join the cluster.
             let kafka = KafkaServer::start(&node, &FOR_KAFKA);
             let process = Process::start(ports, (routes, health), plane, environment);

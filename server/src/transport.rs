@@ -4,7 +4,7 @@ pub(crate) mod greeting;
 pub mod grpc;
 pub mod health;
 pub mod http;
-mod visitors;
+pub(crate) mod visitors;
 
 /// Has no public items.
 pub mod listener {}

@@ -29,4 +29,6 @@ pub(crate) enum SecurityError {
     NoSuchRule { grantee: Grantee },
     #[error("a prefix cannot be checked; name one topic or group")]
     Prefix,
+    #[error("{} is not an export of tidelog acl export: {reason}", path.display())]
+    NotAnExport { path: PathBuf, reason: String },
 }

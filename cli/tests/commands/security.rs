@@ -1,6 +1,7 @@
 //! Brokers that require logins: their secrets, their HTTP port, their certificates, their queues, and how brokers
 //! join them.
 
+mod administration;
 mod certificates;
 mod http_port;
 mod joining;

@@ -164,6 +164,15 @@ impl Admin {
         .await
     }
 
+    /// Lists the rules of [all users](Grantee::all_users).
+    ///
+    /// # Errors
+    /// If the caller is not authorized, or no broker answers.
+    pub async fn list_common_rules(&self) -> Result<Vec<Rule>, AdminError> {
+        let read = |answer: v1::ListUsersResponse| Ok(received(&answer.common_rules)?);
+        self.about(Subject::Cluster, Target::Any, security_client::LIST_USERS, v1::ListUsersRequest {}, read).await
+    }
+
     /// Creates a role.
     ///
     /// # Errors

@@ -5003,6 +5003,9 @@ pub struct ListUsersResponse {
     /// The quota of users that have none of their own.
     #[prost(message, optional, tag = "2")]
     pub default_quota: ::core::option::Option<Quota>,
+    /// The rules that apply to all users.
+    #[prost(message, repeated, tag = "3")]
+    pub common_rules: ::prost::alloc::vec::Vec<Rule>,
 }
 /// A user.
 #[derive(Debug)]
@@ -5086,7 +5089,7 @@ pub struct Role {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ChangeRulesRequest {
-    /// `user:NAME` or `role:NAME`.
+    /// `user:NAME` or `role:NAME`; from cluster version 3 on also `user:*` for all users.
     #[prost(string, tag = "1")]
     pub grantee: ::prost::alloc::string::String,
     /// Rules to add.
@@ -5119,7 +5122,7 @@ pub struct CheckAccessResponse {
     /// The rule. Absent: no rule applies, so the operation is denied.
     #[prost(message, optional, tag = "1")]
     pub rule: ::core::option::Option<Rule>,
-    /// The holder of the rule: `user:NAME` or `role:NAME`.
+    /// The holder of the rule: `user:NAME`, `role:NAME` or `user:*`.
     #[prost(string, tag = "2")]
     pub grantee: ::prost::alloc::string::String,
 }
@@ -5134,7 +5137,7 @@ pub struct CreateTokenRequest {
     /// Restricts the token to these roles of the user; the user's own rules then only deny. Empty: no restriction.
     #[prost(string, repeated, tag = "2")]
     pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// How long the token is valid, in milliseconds. 0: one year.
+    /// How long the token is valid, in milliseconds. 0: one year, or the broker's `token_lifetime_max_ms` if that is less.
     #[prost(uint64, tag = "3")]
     pub lifetime_ms: u64,
     /// What the token is for, at most 128 bytes.
@@ -5273,7 +5276,8 @@ pub struct UnauthorizedCaller {
     /// The user. Absent: the caller is anonymous.
     #[prost(string, optional, tag = "2")]
     pub user: ::core::option::Option<::prost::alloc::string::String>,
-    /// The missing permission, such as `write topic:orders`. Empty if the caller is anonymous.
+    /// The missing permission, such as `write topic:orders`. For an anonymous caller it is empty, or names the
+    /// certificate or JWT that identifies no user.
     #[prost(string, tag = "3")]
     pub permission: ::prost::alloc::string::String,
     /// The number of calls.

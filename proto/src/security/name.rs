@@ -7,6 +7,9 @@ use std::sync::Arc;
 /// The maximum length of a name, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
+/// Stands for all users in a [`Grantee`].
+const ALL_USERS: &str = "*";
+
 /// Marks the subject of a JWT among the names that identify a user.
 pub const JWT_PREFIX: &str = "jwt:";
 
@@ -21,7 +24,8 @@ pub fn is_jwt_subject(text: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Arc<str>);
 
-/// The holder of a rule. Written as `ana` or `user:ana`, and as `role:team-a`.
+/// The holder of a rule. Written as `ana` or `user:ana`, as `role:team-a`, and as `*` or `user:*` for
+/// [all users](Grantee::all_users).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Grantee {
     /// One user.
@@ -81,13 +85,30 @@ impl fmt::Display for Name {
     }
 }
 
+impl Grantee {
+    /// Returns the holder of the rules that apply to every authenticated caller. Needs cluster version 3.
+    ///
+    /// It is a [`Grantee::User`] with the name `*`, which no user can have.
+    #[must_use]
+    pub fn all_users() -> Self {
+        Self::User(Name(ALL_USERS.into()))
+    }
+
+    /// Checks whether this is [`Grantee::all_users`].
+    #[must_use]
+    pub fn is_all_users(&self) -> bool {
+        matches!(self, Self::User(name) if name.as_str() == ALL_USERS)
+    }
+}
+
 impl FromStr for Grantee {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
+        let user = |name| if name == ALL_USERS { Ok(Self::all_users()) } else { Name::new(name).map(Self::User) };
         match text.split_once(':') {
-            None => Name::new(text).map(Self::User),
-            Some((kind, name)) if kind.eq_ignore_ascii_case("user") => Name::new(name).map(Self::User),
+            None => user(text),
+            Some((kind, name)) if kind.eq_ignore_ascii_case("user") => user(name),
             Some((kind, name)) if kind.eq_ignore_ascii_case("role") => Name::new(name).map(Self::Role),
             Some(_) => Err(ParseError::new(text, "a user or a role, such as ana or role:team-a")),
         }
@@ -121,6 +142,7 @@ mod tests {
         assert_eq!(parsed("ana").as_deref(), Some("user:ana"));
         assert_eq!(parsed("User:ana").as_deref(), Some("user:ana"));
         assert_eq!(parsed("role:a").as_deref(), Some("role:a"));
-        assert_eq!(parsed("group:a"), None);
+        assert_eq!(parsed("User:*").as_deref(), Some("user:*"));
+        assert_eq!(["group:a", "role:*", "a*"].map(parsed), [None, None, None]);
     }
 }

@@ -1,5 +1,5 @@
 //! SCRAM (RFC 5802, RFC 7677): a login in which the password never crosses the network, and both sides prove that they
-//! know it. Channel binding and extensions are not supported.
+//! know it. Channel binding is not supported, and the broker ignores optional extensions.
 //!
 //! ```text
 //! client  n,,n=USER,r=NONCE                 ClientLogin::start
@@ -231,7 +231,7 @@ impl ServerLogin {
     /// Reads the client's first message, and returns the challenge. `verifier` finds the verifier of a user.
     ///
     /// # Errors
-    /// The message is malformed.
+    /// The message is malformed, or asks to act as another user.
     pub fn start(message: &str, verifier: impl FnOnce(&Name) -> Verifier) -> Result<(Self, String), ScramError> {
         Self::start_with(message, verifier, &BASE64.encode(random::<24>()))
     }
@@ -242,10 +242,14 @@ impl ServerLogin {
         own_nonce: &str,
     ) -> Result<(Self, String), ScramError> {
         // `y` means that the client supports channel binding, and has noticed that the broker does not.
-        let header =
-            ["n,,", "y,,"].into_iter().find(|header| message.starts_with(header)).ok_or(ScramError::Malformed)?;
-        let first = &message[header.len()..];
-        let [user, nonce] = attributes(first, ["n=", "r="])?;
+        let rest = message.strip_prefix("n,").or_else(|| message.strip_prefix("y,"));
+        let rest = rest.filter(|_| message.len() <= MESSAGE_BYTES_MAX);
+        let (acts_as, first) = rest.and_then(|rest| rest.split_once(',')).ok_or(ScramError::Malformed)?;
+        let header = &message[..message.len() - first.len()];
+        let [user, nonce] = attributes(without_extensions(first), ["n=", "r="])?;
+        if !acts_as.is_empty() && acts_as.strip_prefix("a=").ok_or(ScramError::Malformed)? != user {
+            return Err(ScramError::Proof);
+        }
         let user = Name::new(user).map_err(|_| ScramError::Proof)?;
         let verifier = verifier(&user);
         let challenge = format!("r={nonce}{own_nonce},s={},i={}", BASE64.encode(&verifier.salt), verifier.iterations);
@@ -267,10 +271,11 @@ impl ServerLogin {
     pub fn finish(self, message: &str) -> Result<String, ScramError> {
         let Self { verifier: Verifier { mechanism, stored_key, server_key, .. }, last, transcript, .. } = self;
         let (sent, proof) = message.rsplit_once(",p=").ok_or(ScramError::Malformed)?;
+        let without_extensions = without_extensions(sent);
         // Older versions of librdkafka repeat their own nonce before the whole one, which Kafka accepts.
         let is_ours = last
             .split_once(",r=")
-            .zip(sent.split_once(",r="))
+            .zip(without_extensions.split_once(",r="))
             .is_some_and(|(ours, theirs)| ours.0 == theirs.0 && theirs.1.ends_with(ours.1));
         let proof = BASE64.decode(proof).ok().filter(|proof| is_ours && proof.len() == stored_key.len());
         let (proof, signed) = (proof.ok_or(ScramError::Malformed)?, format!("{transcript},{sent}"));
@@ -280,6 +285,11 @@ impl ServerLogin {
         }
         Ok(format!("v={}", BASE64.encode(mechanism.hmac(&server_key, signed.as_bytes()))))
     }
+}
+
+/// Returns the two attributes with which each message of a client begins.
+fn without_extensions(message: &str) -> &str {
+    message.match_indices(',').nth(1).map_or(message, |(end, _)| &message[..end])
 }
 
 /// Splits a message that has exactly the attributes `names`, none of them empty.
@@ -390,5 +400,20 @@ mod tests {
             assert!(Verifier::try_from(v1::PasswordVerifier { iterations: 1, ..sent.clone() }).is_err());
             assert_eq!(Verifier::try_from(sent), Ok(verifier));
         }
+    }
+
+    #[test]
+    fn the_broker_ignores_extensions_and_lets_a_user_act_only_as_itself() {
+        let (sha, password) = (Mechanism::Sha256, Secret::new("pencil"));
+        let verifier = Verifier::of(sha, &password, &[7; 16], 4096);
+        let start = |message: &str| ServerLogin::start_with(message, |_| verifier.clone(), "2");
+        for refused in ["n,a=bob,n=ana,r=1", "n,ana,n=ana,r=1", "n,,m=x,n=ana,r=1", "p=tls-unique,,n=ana,r=1"] {
+            assert!(start(refused).is_err(), "{refused}");
+        }
+        let (server, challenge) = start("n,a=ana,n=ana,r=1,x=y").unwrap();
+        let (last, client_key) =
+            (format!("c={},r=12,z=y", BASE64.encode("n,a=ana,")), sha.keys(&password, &[7; 16], 4096).0);
+        let signature = sha.hmac(&verifier.stored_key, format!("n=ana,r=1,x=y,{challenge},{last}").as_bytes());
+        server.finish(&format!("{last},p={}", BASE64.encode(xor(&client_key, &signature)))).unwrap();
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tidelog_log::environment::Environment;
-use tidelog_state::metadata::METADATA_LOG;
+use tidelog_state::metadata::{Address, METADATA_LOG};
 use tokio::time::timeout;
 
 use super::{Host, HostError};
@@ -35,9 +35,16 @@ pub fn lone_founder(environment: &Arc<dyn Environment>, dir: &Path) -> Result<Op
     Ok(Some(identity).filter(|identity| known.keys().all(|broker| *broker == identity.broker_id)))
 }
 
+/// Returns the address that the broker of a data directory has last advertised, if the directory records it.
+#[must_use]
+pub fn advertised_address(environment: &Arc<dyn Environment>, dir: &Path) -> Option<Address> {
+    let identity = DirectoryIdentity::read(environment.as_ref(), dir).ok()??;
+    AddressBook::open(Arc::clone(environment), dir, BTreeMap::new()).ok()?.all().get(&identity.broker_id).cloned()
+}
+
 impl Host {
-    /// Deletes the cluster that this broker created, provided that the cluster has no other broker, no topic and no
-    /// consumer group. No replica may be open during the call.
+    /// Deletes the cluster that this broker created, provided that the cluster has no other broker, and was never
+    /// used. No replica may be open during the call.
     ///
     /// Returns `true` if the cluster was deleted. The data directory is then uninitialized again and must be reopened.
     ///
@@ -47,10 +54,14 @@ impl Host {
         async move {
             let metadata = self.open_metadata().await?;
             let is_empty = holds_nothing(&metadata).await;
+            let audit_logs: Vec<_> = metadata.state().borrow().replicas_on(self.me().identity.broker_id).collect();
             let io_error = |error| HostError::Io { path: self.dir.path().to_owned(), error };
             metadata.close().await.map_err(io_error)?;
             if !is_empty {
                 return Ok(false);
+            }
+            for (log, _) in audit_logs {
+                self.remove_group(log).await?;
             }
             // Remove the identity last. After a crash before that step, the broker restarts with the same cluster ID
             // and no metadata.

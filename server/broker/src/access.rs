@@ -10,15 +10,16 @@
 //! - `cluster_secret`, `tokens`, `jwt`, `claims`: keys and credentials
 //! - `failed_logins`: slows down the guessing of passwords
 //! - `quota`: limits the rates of each user
-//! - `audit`, `unauthorized`: what callers did, and what a required login would refuse
+//! - `audit`, `changes`, `unauthorized`: what callers did, with which outcome, and what a required login would refuse
 
 pub mod audit;
+pub mod changes;
 mod claims;
 pub mod cluster_secret;
 mod failed_logins;
 pub mod gate;
 pub mod identity;
-pub(crate) mod jwt;
+pub mod jwt;
 pub mod origin;
 pub mod permission;
 pub mod permit;

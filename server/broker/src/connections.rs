@@ -1,7 +1,9 @@
 //! The connections of clients, whatever their protocol, and the listeners that serve them.
 
 pub mod in_flight;
+pub mod places;
 pub mod receive_budget;
+pub mod socket;
 
 use std::fmt;
 use std::sync::Arc;

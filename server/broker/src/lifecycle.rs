@@ -16,6 +16,7 @@ use tidelog_raft::peers::Connector;
 use tidelog_raft::{Host, ProposeError, blocking};
 use tokio::time::Instant;
 
+pub use self::find_cluster::leave_empty_cluster;
 use crate::consumer_groups::{ConsumerGroups, lag};
 use crate::data_plane::DataPlane;
 use crate::lifecycle::find_cluster::{JOIN_RETRY, find_cluster, look_for_others};

@@ -135,7 +135,7 @@ metrics! {
     audit_dropped: Counter =
         Counter::default(), "audit_events_dropped", "Events that are missing in the topic of the audit log";
     pub certificate_expires_seconds: Gauge = Gauge::default(),
-        "certificate_expires_seconds", "Time until the certificate for clients expires; 0 without TLS";
+        "certificate_expires_seconds", "Time until the first certificate of the chain for clients, or of tls_client_ca_file, expires; 0 without TLS";
     pub connections: Gauge = Gauge::default(), "connections", "Open connections to the gRPC port";
     connections_refused: Family<Label, Counter> = Family::default(),
         "connections_refused", "Connections closed because there were too many, by the config that sets the limit, or open_files";

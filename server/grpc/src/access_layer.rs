@@ -13,6 +13,7 @@ use futures_util::future::{BoxFuture, ready};
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body::Frame;
 use tidelog_broker::access::audit::Kind;
+use tidelog_broker::access::changes::Outcome;
 use tidelog_broker::access::gate::{Gate, Requirement, throttled};
 use tidelog_broker::access::identity::Identity;
 use tidelog_broker::access::origin::Origin;
@@ -24,8 +25,8 @@ use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::Name;
 use tidelog_raft::peers::Untrusted;
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use self::throttled::Throttled;
@@ -89,20 +90,22 @@ where
             // The quota applies before any shared budget, so that a throttled user cannot hold one against others.
             request = request.map(|body| throttle(&gate, user, Rate::ProduceBytes, body));
         }
-        let respond = move |mut body| {
+        let respond = move |response: Response<Body>| {
+            conclude(&access, response.headers());
+            let (head, mut body) = response.into_parts();
             if let Some(user) = access.identity().user().filter(|_| call.usage == Usage::Fetch) {
                 body = throttle(&gate, user, Rate::FetchBytes, body);
             }
-            until_ended(gate, call, &access, body)
+            Response::from_parts(head, until_ended(gate, call, &access, body))
         };
-        self.inner.call(request).map(|response| Ok(response?.map(respond))).boxed()
+        self.inner.call(request).map(|response| response.map(respond)).boxed()
     }
 }
 
 /// Returns the caller of a request. A request that has not passed the layer is anonymous.
 pub fn access_of<T>(gate: &Arc<Gate>, request: &tonic::Request<T>) -> Access {
     let attached = request.extensions().get::<Access>().cloned();
-    attached.unwrap_or_else(|| Access::new(gate, (Identity::Anonymous, None), None, ""))
+    attached.unwrap_or_else(|| Access::new(gate, Identity::Anonymous.into(), None, ""))
 }
 
 pub fn user_agent(headers: &HeaderMap) -> Option<&[u8]> {
@@ -114,16 +117,18 @@ fn admit(gate: &Arc<Gate>, call: &'static Call, request: &mut Request<Body>) -> 
     let refused = |message: String| v1::Error::new(ErrorCode::AuthenticationFailed, message);
     let origin = request.extensions().get::<Caller>().map(|caller| Arc::clone(&caller.origin));
     let origin = origin.ok_or_else(|| refused("the connection is unknown".to_owned()))?;
-    let access = |authenticated| Access::new(gate, authenticated, Some(origin.address), call.method);
+    let access = |identity: Identity| Access::new(gate, identity.into(), Some(origin.address), call.method);
     let id = gate.config.node_id;
     if gate.config.tls == TlsMode::Required && !origin.is_encrypted && call.callers != Callers::Probes {
         gate.record_login(Kind::Unauthenticated, None, origin.address, call.method, "no TLS");
-        return Err(refused(format!(
-            "broker {id} requires TLS: write https:// before its address, or name its CA file"
-        )));
+        let remedy = match call.service.starts_with("tidelog.peer.") {
+            true => "start the broker that calls it with --tls required",
+            false => "write https:// before its address, or name its CA file",
+        };
+        return Err(refused(format!("broker {id} requires TLS: {remedy}")));
     }
     if origin.is_broker(user_agent(request.headers())) {
-        return Ok(access((Identity::Broker, None)));
+        return Ok(access(Identity::Broker));
     }
     let needs_secret = gate.requirement() >= Requirement::Secret;
     match call.callers {
@@ -140,7 +145,7 @@ fn admit(gate: &Arc<Gate>, call: &'static Call, request: &mut Request<Body>) -> 
         Callers::Brokers => drop(gate.metrics.unauthenticated_peer_calls.inc()),
         Callers::Users | Callers::Rescuers => return admit_user(gate, call, request.headers(), &origin),
     }
-    Ok(access((Identity::Anonymous, None)))
+    Ok(access(Identity::Anonymous))
 }
 
 fn admit_user(
@@ -150,14 +155,29 @@ fn admit_user(
     origin: &Origin,
 ) -> Result<Access, v1::Error> {
     let token = bearer_token(gate, headers);
+    let forwarded = token.zip(gate.secret.get()).and_then(|(token, secret)| secret.read_forwarded(token));
+    let (token, address) = forwarded.map_or((token, origin.address), |(token, address)| (Some(token), address));
     let authenticated = gate.authenticate(token, origin, call.method, call.callers == Callers::Rescuers)?;
-    gate.note_if_anonymous(&authenticated.0, origin.address);
-    if let Some(name) = authenticated.0.user().filter(|_| call.usage == Usage::Request)
+    if authenticated.identity == Identity::Anonymous {
+        gate.note_anonymous(origin);
+    }
+    if let Some(name) = authenticated.identity.user().filter(|_| call.usage == Usage::Request)
         && let (_, Some(wait)) = take(gate, name, Rate::Requests, 1)
     {
         return Err(throttled(format!("{name} has exceeded its quota of requests per second"), wait.duration));
     }
-    Ok(Access::new(gate, authenticated, Some(origin.address), call.method))
+    Ok(Access::new(gate, authenticated, Some(address), call.method))
+}
+
+/// Records the outcome of a call's changes in the audit log. The headers of a failed call hold its status.
+fn conclude(access: &Access, headers: &HeaderMap) {
+    let status = Status::from_header_map(headers);
+    let outcome = match status.as_ref().map(Status::code) {
+        None | Some(Code::Ok) => Outcome::Done,
+        Some(Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable) => Outcome::Unknown,
+        Some(_) => Outcome::Failed,
+    };
+    access.conclude(outcome, format_args!("{}", status.as_ref().map_or("", Status::message)));
 }
 
 /// Returns the token in the header `authorization`. An open cluster ignores what is not meant for it: a proxy may have

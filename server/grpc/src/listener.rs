@@ -3,22 +3,20 @@
 pub(crate) mod peer_connection;
 pub mod rewound;
 
-use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
-use parking_lot::Mutex;
-use prometheus_client::metrics::gauge::Gauge;
+use tidelog_broker::access::gate::Requirement;
 use tidelog_broker::access::origin::Origin;
+use tidelog_broker::connections::places::{Limit, Places};
 use tidelog_broker::connections::receive_budget::ReceiveBudget;
+use tidelog_broker::connections::socket::Socket;
 use tidelog_broker::connections::{Attempts, ByteStream, Caller, Head};
 use tidelog_broker::data_plane::DataPlane;
 use tokio::io::AsyncReadExt;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 use tonic::transport::server::Connected;
 
@@ -36,64 +34,18 @@ const TLS_HANDSHAKE: [u8; 2] = [0x16, 3];
 /// How long to pause after `accept` fails, for example because no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// Stands for the limit of file descriptors among the configs that limit connections.
+const OPEN_FILES: &str = "open_files";
+
 /// A connection of a client. Its first bytes are read again.
-pub(crate) type Connection = Rewound<Established>;
+pub(crate) type Connection = Rewound<Caller>;
 
-/// What belongs to a [`Connection`].
-#[derive(Debug)]
-pub(crate) struct Established {
-    caller: Caller,
-    _place: Place,
-}
+/// An accepted connection, which counts towards the limits until its stream is dropped, and its address.
+type Accepted = ((Box<dyn ByteStream>, Arc<Socket>), SocketAddr);
 
-/// An accepted connection, its address, and its place within the limits.
-type Accepted = (Box<dyn ByteStream>, SocketAddr, Place);
-
-/// The number of open connections, in total and by IP address.
-#[derive(Debug)]
-struct Places {
-    all: Arc<Semaphore>,
-    per_ip_max: usize,
-    by_ip: Mutex<HashMap<IpAddr, usize>>,
-    /// The metric of all open connections.
-    open: Gauge,
-}
-
-/// A guard that counts one connection towards the connection limits until it is dropped.
-#[derive(Debug)]
-struct Place {
-    places: Arc<Places>,
-    ip: IpAddr,
-    _of_all: OwnedSemaphorePermit,
-}
-
-impl Places {
-    /// Counts a new connection from `ip`. If that would exceed a limit, fails with the name of the config that sets it.
-    fn take(self: &Arc<Self>, ip: IpAddr) -> Result<Place, &'static str> {
-        let of_all = Arc::clone(&self.all).try_acquire_owned().map_err(|_| "connections_max")?;
-        let mut by_ip = self.by_ip.lock();
-        let count = by_ip.entry(ip).or_default();
-        if *count >= self.per_ip_max {
-            return Err("connections_per_ip_max");
-        }
-        *count += 1;
-        drop(by_ip);
-        self.open.inc();
-        Ok(Place { places: Arc::clone(self), ip, _of_all: of_all })
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.places.open.dec();
-        if let Entry::Occupied(mut count) = self.places.by_ip.lock().entry(self.ip) {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
-            }
-        }
-    }
-}
+/// The connections that have given way to new ones.
+#[derive(Debug, Default)]
+struct Displaced(Attempts);
 
 /// The clients whose TLS has failed.
 #[derive(Debug, Default)]
@@ -107,7 +59,8 @@ pub(crate) fn connections(
     port: Box<dyn Port>,
     plane: Arc<DataPlane>,
 ) -> impl Stream<Item = io::Result<Connection>> + Send {
-    let connections_max = plane.config.connections_max.max(1);
+    // One more than the limit, so that the port accepts a connection even if all others are in their handshakes.
+    let connections_max = plane.config.connections_max.max(1) + 1;
     accepted(port, Arc::clone(&plane))
         .map(move |accepted| recognise(accepted, Arc::clone(&plane)))
         .buffer_unordered(connections_max)
@@ -116,10 +69,10 @@ pub(crate) fn connections(
 
 /// Reads the preface of a connection, after the TLS handshake if there is one. Returns the connection if its protocol
 /// is HTTP/2, and otherwise hands it to its listener.
-async fn recognise((mut stream, client, place): Accepted, plane: Arc<DataPlane>) -> Option<Connection> {
+async fn recognise(((mut stream, socket), client): Accepted, plane: Arc<DataPlane>) -> Option<Connection> {
     let tls_failure = || plane.extensions.get_or_init(TlsFailures::default).0.count();
     let greeting = async {
-        let (mut head, mut origin) = (Head::default(), Origin::new(client.ip(), false, None));
+        let (mut head, mut origin) = (Head::default(), Origin::of(&socket));
         stream.read_exact(&mut head).await.ok()?;
         if head.starts_with(&TLS_HANDSHAKE) {
             let Some(tls) = Acceptor::of(&plane) else {
@@ -127,7 +80,7 @@ async fn recognise((mut stream, client, place): Accepted, plane: Arc<DataPlane>)
                 tracing::warn!(%client, attempts, "TLS client disconnected: the config tls of this broker is off");
                 return None;
             };
-            match tls.accept(Service::Grpc, Rewound::boxed(&head, stream), client.ip()).await {
+            match tls.accept(Service::Grpc, Rewound::boxed(&head, stream), &socket).await {
                 Ok(accepted) => (stream, origin) = accepted,
                 Err(error) => {
                     let attempts = tls_failure()?;
@@ -153,20 +106,15 @@ async fn recognise((mut stream, client, place): Accepted, plane: Arc<DataPlane>)
     let (listener, head, stream, origin) = timeout(plane.config.handshake_timeout, greeting).await.ok()??;
     let caller =
         Caller { origin: Arc::new(origin), budget: plane.in_flight_budget(), receive_budget: ReceiveBudget::default() };
-    let connection =
-        Rewound { head: head.into(), stream, attached: Established { caller: caller.clone(), _place: place } };
+    let connection = Rewound { head: head.into(), stream, attached: caller.clone() };
     let Some(listener) = listener else { return Some(connection) };
     listener.accept(Box::new(connection), caller).await;
     None
 }
 
 fn accepted(port: Box<dyn Port>, plane: Arc<DataPlane>) -> impl Stream<Item = Accepted> + Send {
-    let places = Arc::new(Places {
-        all: Arc::new(Semaphore::new(plane.config.connections_max.clamp(1, Semaphore::MAX_PERMITS))),
-        per_ip_max: plane.config.connections_per_ip_max.max(1),
-        by_ip: Mutex::default(),
-        open: plane.metrics.connections.clone(),
-    });
+    let config = &plane.config;
+    let places = Places::new(config.connections_max, config.connections_per_ip_max, plane.metrics.connections.clone());
     stream::unfold((port, plane, places), move |(port, plane, places)| async move {
         let connection = accept(port.as_ref(), &plane, &places).await;
         Some((connection, (port, plane, places)))
@@ -176,15 +124,16 @@ fn accepted(port: Box<dyn Port>, plane: Arc<DataPlane>) -> impl Stream<Item = Ac
 async fn accept(port: &dyn Port, plane: &Arc<DataPlane>, places: &Arc<Places>) -> Accepted {
     loop {
         match port.accept().await {
-            Ok((_, peer)) if !plane.has_descriptor_for_connection() => {
-                plane.metrics.connection_refused("open_files");
-                tracing::warn!(%peer, "connection closed: partitions need the remaining open files; raise their limit");
-            }
-            Ok((stream, peer)) => match places.take(peer.ip()) {
-                Ok(place) => return (stream, peer, place),
-                Err(config) => {
-                    plane.metrics.connection_refused(config);
-                    tracing::warn!(%peer, "connection closed: limit {config} reached");
+            Ok((stream, peer)) => match make_room(plane, places, peer.ip()) {
+                Ok(()) => return (places.take(stream, peer.ip()), peer),
+                Err(limit) => {
+                    plane.metrics.connection_refused(limit);
+                    match limit {
+                        OPEN_FILES => tracing::warn!(
+                            %peer, "connection closed: partitions need the remaining open files; raise their limit"
+                        ),
+                        _ => tracing::warn!(%peer, "connection closed: limit {limit} reached"),
+                    }
                 }
             },
             Err(error) if is_about_one_connection(&error) => {}
@@ -194,6 +143,24 @@ async fn accept(port: &dyn Port, plane: &Arc<DataPlane>, places: &Arc<Places>) -
             }
         }
     }
+}
+
+/// Checks that the limits allow a connection from `ip`, or fails with the name of the one that does not. While logins
+/// are required, a connection without one gives way, so that such connections cannot lock out the users.
+fn make_room(plane: &DataPlane, places: &Places, ip: IpAddr) -> Result<(), &'static str> {
+    let (limit, of_ip) = match places.limit_for(ip) {
+        Some(Limit::PerIp) => ("connections_per_ip_max", Some(ip)),
+        Some(Limit::All) => ("connections_max", None),
+        None if plane.has_descriptor_for_connection() => return Ok(()),
+        None => (OPEN_FILES, None),
+    };
+    let gives_way = plane.gate.requirement() == Requirement::Login;
+    let client = gives_way.then(|| places.close_anonymous(of_ip)).flatten().ok_or(limit)?;
+    plane.metrics.connection_refused(limit);
+    if let Some(connections) = plane.extensions.get_or_init(Displaced::default).0.count() {
+        tracing::warn!(%client, connections, "connection without a login closed: limit {limit} reached");
+    }
+    Ok(())
 }
 
 /// Returns whether an error from `accept` affects only one connection. Other errors, such as a lack of file
@@ -207,7 +174,7 @@ impl Connected for Connection {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
-        self.attached.caller.clone()
+        self.attached.clone()
     }
 }
 
@@ -278,26 +245,6 @@ mod tests {
         open.remove(0);
         let _fourth = connect(address).await;
         open.push(incoming.next().await.unwrap().unwrap());
-    }
-
-    #[test]
-    fn counters_of_disconnected_addresses_are_removed() {
-        let places = Arc::new(Places {
-            all: Arc::new(Semaphore::new(3)),
-            per_ip_max: 2,
-            by_ip: Mutex::default(),
-            open: Gauge::default(),
-        });
-        let (near, far) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([10, 0, 0, 1]));
-        let taken = [places.take(near).unwrap(), places.take(near).unwrap()];
-        assert_eq!(places.take(near).unwrap_err(), "connections_per_ip_max");
-        let other = places.take(far).unwrap();
-        assert_eq!(places.take(far).unwrap_err(), "connections_max");
-        drop(taken);
-        assert_eq!(places.by_ip.lock().keys().collect::<Vec<_>>(), [&far]);
-        drop(other);
-        assert!(places.by_ip.lock().is_empty());
-        assert_eq!(places.all.available_permits(), 3);
     }
 
     #[tokio::test]

@@ -4,12 +4,14 @@
 //! - `authority`: the cluster's own certificate authority, whose key follows from the cluster secret
 //! - `certificate`: the names and the validity of a certificate
 //! - `acceptor`: TLS on the broker's ports, with certificates that are reloaded
+//! - `clients`: the certificates of clients, and the connections that depend on them
 //! - `dialer`: TLS on connections to other brokers
 //! - `web`: HTTP and HTTPS requests to webhooks and issuers of JWTs
 
 pub mod acceptor;
 pub mod authority;
 mod certificate;
+mod clients;
 pub mod dialer;
 pub mod provider;
 

@@ -11,6 +11,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Fuse, FusedFuture as _};
 use tidelog_broker::access::Access;
 use tidelog_broker::access::audit::Kind;
+use tidelog_broker::access::identity::Identity;
 use tidelog_broker::access::quota::{Rate, Usage, take};
 use tidelog_broker::config::TlsMode;
 use tidelog_broker::connections::{ByteStream, Caller};
@@ -228,8 +229,8 @@ impl Client {
                 let response = fetch::fetch(call, fetching, turn, header.request(rest)?).await;
                 return Ok(header.response::<fetch_messages::Request>(&response));
             }
-            // The quota allows at least one request in a second, so this wait is short.
-            if let Some(user) = call.access.identity().user().filter(|_| usage == Usage::Request)
+            // A request that has to wait has taken nothing, and other connections of the user may be faster.
+            while let Some(user) = call.access.identity().user().filter(|_| usage == Usage::Request)
                 && let (_, Some(wait)) = take(&call.node.plane.gate, user, Rate::Requests, 1)
             {
                 wait.pass().await;
@@ -253,9 +254,16 @@ impl Client {
         let caller = match self.sasl.caller() {
             _ if self.sasl.is_in_progress() => return Err(refused("the login is not complete")),
             Some(caller) => caller.clone(),
-            None => gate.authenticate(None, origin, call, false).map_err(|_| refused("a login by SASL is required"))?,
+            None => gate.authenticate(None, origin, call, false).map_err(|error| {
+                match origin.certificate.is_some() || origin.certificate_fault.is_some() {
+                    true => refused(&error.message),
+                    false => refused("a login by SASL is required"),
+                }
+            })?,
         };
-        gate.note_if_anonymous(&caller.0, origin.address);
+        if caller.identity == Identity::Anonymous {
+            gate.note_anonymous(origin);
+        }
         let access = Access::new(gate, caller, Some(origin.address), call);
         access.authenticated().map(|()| access).map_err(|_| refused("its credentials have expired or are revoked"))
     }

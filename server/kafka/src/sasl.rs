@@ -1,7 +1,10 @@
-//! Logins of Kafka clients, with the users and tokens of gRPC. A client may log in again before its session ends.
+//! Logins of Kafka clients, with the users and tokens of gRPC. Before its session ends, a client may log in again as
+//! the same user (KIP-368).
 
 use bytes::Bytes;
-use tidelog_broker::access::gate::Authenticated;
+use tidelog_broker::access::audit::Kind;
+use tidelog_broker::access::gate::{Authenticated, Gate};
+use tidelog_broker::access::identity::{Credential, Identity};
 use tidelog_broker::access::origin::Origin;
 use tidelog_broker::access::scram::Scram;
 use tidelog_broker::access::tokens;
@@ -18,6 +21,9 @@ use super::failure::{Failure, ILLEGAL_SASL_STATE, UNSUPPORTED_SASL_MECHANISM};
 use super::frames::{Closing, Header};
 
 const CALL: &str = "SaslAuthenticate";
+
+/// The challenge that reports a refused bearer token (RFC 7628, section 3.2.2).
+const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
 
 const MECHANISMS: [&str; 4] = ["SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "PLAIN"];
 
@@ -36,6 +42,8 @@ enum Expected {
     ScramLast(Box<Scram>),
     Bearer,
     Plain,
+    /// The acknowledgement of a refused bearer token, after which the login fails with this error (RFC 7628, 3.2.3).
+    Acknowledgement(Box<v1::Error>),
 }
 
 impl Sasl {
@@ -92,8 +100,7 @@ impl Sasl {
             }
             Err(error) => (Bytes::new(), error.into()),
         };
-        let expires_ms =
-            self.caller.as_ref().and_then(|(_, expires_ms)| *expires_ms).filter(|_| !self.is_in_progress());
+        let expires_ms = self.caller.as_ref().and_then(|caller| caller.expires_ms).filter(|_| !self.is_in_progress());
         // Java's client computes with nanoseconds, which overflow after 292 years.
         let session_lifetime_ms = expires_ms.map_or(0, |at| at.saturating_sub(now_ms()).clamp(1, i32::MAX.into()));
         let outcome = message.clone().map_or(Ok(()), |reason| Err(Closing::Unauthenticated(reason)));
@@ -122,19 +129,54 @@ impl Sasl {
                 return Ok(challenge.into());
             }
             Some(Expected::ScramLast(scram)) => scram.finish(text.expose()).await?,
-            Some(Expected::Bearer) => {
-                let token = text.expose().split('\x01').find_map(|pair| pair.strip_prefix("auth=")?.split_once(' '));
-                (String::new(), Secret::new(token.unwrap_or_default().1.trim()))
-            }
+            Some(Expected::Bearer) => return self.bearer(gate, origin, text.expose()),
+            Some(Expected::Acknowledgement(error)) => return Err(*error),
             Some(Expected::Plain) => {
-                let mut fields = text.expose().splitn(3, '\0').skip(1);
-                let (user, password) =
-                    (fields.next().unwrap_or_default(), Secret::new(fields.next().unwrap_or_default()));
-                let is_token = user == "token" || password.expose().starts_with(tokens::PREFIX);
-                (String::new(), if is_token { password } else { gate.check_password(user, password, from).await? })
+                let mut fields = text.expose().splitn(3, '\0');
+                let [acts_as, user, password] = [(); 3].map(|()| fields.next().unwrap_or_default());
+                let (is_token, password) =
+                    (user == "token" || password.starts_with(tokens::PREFIX), Secret::new(password));
+                let token = if is_token { password } else { gate.check_password(user, password, from).await? };
+                // Some clients repeat the user, which is arbitrary beside a token.
+                self.log_in(gate, origin, token.expose(), if acts_as == user { "" } else { acts_as })?;
+                return Ok(Bytes::new());
             }
         };
-        self.caller = Some(gate.authenticate(Some(token.expose()), origin, CALL, false)?);
-        Ok(answer.into())
+        self.log_in(gate, origin, token.expose(), "").map(|()| answer.into())
+    }
+
+    fn bearer(&mut self, gate: &Gate, origin: &Origin, message: &str) -> Result<Bytes, v1::Error> {
+        let (header, pairs) = message.split_once('\x01').unwrap_or_default();
+        let acts_as = header.split(',').nth(1).and_then(|field| field.strip_prefix("a=")).unwrap_or_default();
+        let acts_as = acts_as.replace("=2C", ",").replace("=3D", "=");
+        let token = pairs.split('\x01').find_map(|pair| pair.strip_prefix("auth=")?.split_once(' '));
+        match self.log_in(gate, origin, token.unwrap_or_default().1.trim(), &acts_as) {
+            // Without headers, clients take any answer for a success.
+            Err(error) if !error.retriable && !self.is_bare => {
+                self.expected = Some(Expected::Acknowledgement(Box::new(error)));
+                Ok(INVALID_TOKEN.into())
+            }
+            logged_in => logged_in.map(|()| Bytes::new()),
+        }
+    }
+
+    /// Makes the holder of a token the caller. `acts_as` is the authorization identity of SASL, which may be empty.
+    fn log_in(&mut self, gate: &Gate, origin: &Origin, token: &str, acts_as: &str) -> Result<(), v1::Error> {
+        let caller = gate.authenticate(Some(token), origin, CALL, false)?;
+        let is_named = match &caller.identity {
+            Identity::User { credential: Credential::Jwt { subject }, .. } if subject == acts_as => true,
+            identity => acts_as.is_empty() || identity.user().is_none_or(|user| user.as_str() == acts_as),
+        };
+        let before = self.caller.as_ref().and_then(|before| before.identity.user());
+        let reason = if !is_named {
+            "a user cannot act as another one; leave out the authorization identity"
+        } else if before.is_some_and(|before| Some(before) != caller.identity.user()) {
+            "a second login cannot change the user of a connection"
+        } else {
+            self.caller = Some(caller);
+            return Ok(());
+        };
+        gate.record_login(Kind::Unauthenticated, caller.identity.user(), origin.address, CALL, reason);
+        Err(v1::Error::new(ErrorCode::AuthenticationFailed, reason))
     }
 }

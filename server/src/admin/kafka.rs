@@ -9,6 +9,7 @@ mod topic_configs;
 mod topics;
 
 use bytes::Bytes;
+use tidelog_broker::access::changes::Outcome;
 use tidelog_kafka::administration::{Administration, Served};
 use tidelog_kafka::call::Call;
 use tidelog_kafka::codec::{self, Api as _};
@@ -25,7 +26,11 @@ macro_rules! handlers {
         fn serve<'a>(call: &'a Call, header: &'a Header, rest: Bytes) -> Served<'a> {
             $(if header.key == codec::$module::Request::KEY {
                 let response = $serve(call, header.request(rest)?);
-                return Ok(Box::pin(async { header.response::<codec::$module::Request>(&response.await) }));
+                return Ok(Box::pin(async {
+                    let response = response.await;
+                    call.access.conclude(Outcome::Answered, format_args!("{response:?}"));
+                    header.response::<codec::$module::Request>(&response)
+                }));
             })*
             Err(Closing::Unsupported { key: header.key, version: header.version })
         }

@@ -79,12 +79,12 @@ fn check_rules(node: &Node) -> Vec<Finding> {
         wrong(AlertRule::OpenAccess, warning);
     }
 
-    let days_left = Acceptor::of(&node.plane).map(|tls| tls.expires_ms().saturating_sub(now_ms()) / 86_400_000);
-    if let Some(days) = days_left.filter(|days| *days < CERTIFICATE_DAYS_MIN) {
-        wrong(
-            AlertRule::Certificate,
-            format!("the certificate has {} days left: replace tls_cert_file and tls_key_file", days.max(0)),
-        );
+    if let Some(message) = Acceptor::of(&node.plane).and_then(near_expiry) {
+        wrong(AlertRule::Certificate, message);
+    }
+
+    if let Some(message) = node.plane.gate.jwt.problem() {
+        wrong(AlertRule::JwtKeys, message);
     }
 
     if let Some(ahead_ms) = clock_skew::deviation_ms(node) {
@@ -144,6 +144,16 @@ fn check_rules(node: &Node) -> Vec<Finding> {
     findings.extend(tidelog_broker::queues::owner::findings(node));
     findings.extend(lagging_groups(node, config.alert_group_lag_seconds));
     findings
+}
+
+/// Describes the certificate that expires first, if it does so soon.
+fn near_expiry(tls: &Acceptor) -> Option<String> {
+    let (expires_ms, certificate) = tls.expiry();
+    match expires_ms.saturating_sub(now_ms()).div_euclid(86_400_000) {
+        ..0 => Some(format!("{certificate} has expired: replace it")),
+        days @ ..CERTIFICATE_DAYS_MIN => Some(format!("{certificate} has {days} days left: replace it")),
+        _ => None,
+    }
 }
 
 /// Describes the free space of the disk, if there is too little.

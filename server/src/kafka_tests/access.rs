@@ -1,14 +1,17 @@
 //! Every API, without a login and without permissions.
 
+use std::num::NonZeroU64;
 use std::os::unix::fs::PermissionsExt as _;
+use std::time::Instant;
 
+use futures_util::future::join_all;
 use tempfile::TempDir;
 use tidelog_broker::access::tokens::new_api_token;
 use tidelog_broker::clock::now_ms;
 use tidelog_kafka::apis::APIS;
 use tidelog_kafka::codec::*;
 use tidelog_proto::security::scram::{ClientLogin, Mechanism};
-use tidelog_proto::security::{Name, Secret};
+use tidelog_proto::security::{Name, Quota, Secret};
 use tidelog_raft::metadata::MetadataCommand;
 use tidelog_raft::metadata::security::{SecurityCommand, Token};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -126,11 +129,22 @@ async fn a_token_logs_in_after_a_handshake_of_either_version() {
     let create_token = MetadataCommand::Security(SecurityCommand::CreateToken { id, token, now_ms: now_ms() });
     broker.node().metadata().propose(&create_token).await.unwrap();
     let handshake = sasl_handshake::Request { mechanism: "OAUTHBEARER".to_owned() };
+    for (acts_as, is_accepted) in [("admin", true), ("ana", false)] {
+        let (mut client, message) =
+            (Client::of(&broker).await, format!("n,a={acts_as},\x01auth=Bearer {}\x01\x01", valid.expose()));
+        client.call(handshake.clone()).await;
+        let response = client.call(sasl_authenticate::Request { auth_bytes: message.into() }).await;
+        assert_eq!(response.session_lifetime_ms > 0, is_accepted, "{acts_as}");
+    }
     for (token, is_valid) in [(valid, true), (unknown, false)] {
         let message = format!("n,,\x01auth=Bearer {}\x01\x01", token.expose());
         let (mut new, mut old) = (Client::of(&broker).await, Client::of(&broker).await);
         new.call(handshake.clone()).await;
-        let response = new.call(sasl_authenticate::Request { auth_bytes: message.clone().into() }).await;
+        let mut response = new.call(sasl_authenticate::Request { auth_bytes: message.clone().into() }).await;
+        if !is_valid {
+            assert_eq!(response.auth_bytes, r#"{"status":"invalid_token"}"#);
+            response = new.call(sasl_authenticate::Request { auth_bytes: "\x01".into() }).await;
+        }
         assert_eq!((response.error_code, response.session_lifetime_ms > 0), (if is_valid { 0 } else { 58 }, is_valid));
         // After version 0, a token and its answer have no header.
         old.0.write_all(&[framed(&encoded(0, &handshake)), framed(message.as_bytes())].concat()).await.unwrap();
@@ -169,12 +183,42 @@ async fn every_api_needs_a_login_and_its_permission() {
     matrix.cluster().await;
     matrix.groups().await;
     APIS.iter().for_each(|api| assert!(matrix.checked.contains(&api.name), "{api:?}"));
-    // A login replaces the one before it, also for the batches of a connection.
-    assert_eq!(errors(&admin.call(produce("t", 0, batch("a", 1))).await), [0; 0]);
-    log_in(&mut admin, "ana", PASSWORD).await;
-    assert_eq!(errors(&admin.call(produce("t", 0, batch("a", 1))).await), [29]);
+    let creations = vec![create_acls::AclCreation { principal: "User:*".to_owned(), ..acl("t", 3) }];
+    assert_eq!(errors(&admin.call(create_acls::Request { creations }).await), [0; 0]);
+    assert_eq!(errors(&matrix.ana.call(fetch("t", 0, 0)).await), [0; 0]);
+    let deleted = admin.call(delete_acls::Request { filters: vec![filter(None, 1)] }).await;
+    assert_eq!(deleted.filter_results[0].matching_acls[0].principal, "User:*");
+    assert_eq!(errors(&matrix.ana.call(fetch("t", 0, 0)).await), [29]);
+    // A second login cannot change the user.
+    assert_eq!([log_in(&mut admin, "admin", PASSWORD).await, log_in(&mut admin, "ana", PASSWORD).await], [0, 58]);
     change(SecurityCommand::DeleteUser { name }).await;
-    admin.send(&metadata::Request::default()).await;
-    assert_eq!(admin.frame().await, None);
+    for client in [&mut admin, &mut matrix.ana] {
+        drop(client.0.write_all(&framed(&encoded(0, &list_groups::Request::default()))).await);
+        assert_eq!(client.frame().await, None);
+    }
+    broker.stop().await.unwrap();
+}
+
+/// A request that had to wait was served without being counted, so each connection added to the quota.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connections_share_the_quota_of_requests() {
+    let ((broker, _dir), mut clients) = (secured().await, Vec::new());
+    for _ in 0..8 {
+        let mut client = Client::of(&broker).await;
+        log_in(&mut client, "admin", PASSWORD).await;
+        clients.push(client);
+    }
+    let quota = Some(Quota { requests: NonZeroU64::new(8), ..Quota::default() });
+    broker
+        .node()
+        .metadata()
+        .propose(&MetadataCommand::Security(SecurityCommand::SetQuota { user: None, quota }))
+        .await
+        .unwrap();
+    let started = Instant::now();
+    for _ in 0..2 {
+        join_all(clients.iter_mut().map(|client| client.call(list_groups::Request::default()))).await;
+    }
+    assert!(started.elapsed().as_millis() >= 900, "the bucket holds 8 of the 16 requests");
     broker.stop().await.unwrap();
 }

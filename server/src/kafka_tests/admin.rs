@@ -63,7 +63,7 @@ async fn acls_are_the_rules_of_users() {
         acl("a/b", 3),
         acl("orders", 2),
         edited(|it| it.host = "10.0.0.1".to_owned()),
-        edited(|it| it.principal = "User:*".to_owned()),
+        edited(|it| it.principal = "Role:*".to_owned()),
         edited(|it| it.resource_type = 5),
         edited(|it| it.operation = 12),
         edited(|it| it.permission_type = 1),

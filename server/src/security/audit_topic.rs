@@ -17,8 +17,8 @@ use tokio::time::{sleep, timeout};
 /// How often repeated events are summed up.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The maximum number of records in a batch. A record has a few kilobytes at most.
-const RECORDS_MAX: usize = 100;
+/// A batch takes no further record once it has this size. A record has a few hundred kilobytes at most.
+const BATCH_BYTES: usize = 256 * 1024;
 
 /// The timeout of a write, and the longest pause after a failed one.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -50,7 +50,13 @@ pub(crate) async fn run(node: Arc<Node>) {
 async fn write_all(node: &Node) {
     let Some(mut unwritten) = node.plane.gate.audit.unwritten.lock().take() else { return };
     let mut records = Vec::new();
-    while unwritten.recv_many(&mut records, RECORDS_MAX).await > 0 {
+    while let Some(first) = unwritten.recv().await {
+        let mut bytes = first.len();
+        records.push(first);
+        while let Some(record) = (bytes < BATCH_BYTES).then(|| unwritten.try_recv().ok()).flatten() {
+            bytes += record.len();
+            records.push(record);
+        }
         drop(node.metadata.security().wait_for(|security| security.version > 0).await);
         let mut pause = Duration::from_millis(50);
         while let Err(error) = timeout(PATIENCE, write(node, &records)).await.unwrap_or_else(|_| Err(failed("timeout")))

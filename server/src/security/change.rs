@@ -1,20 +1,25 @@
 //! Changes the security settings of the cluster.
 
+use std::sync::Arc;
+
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tidelog_broker::access::ClusterSecret;
+use tidelog_broker::access::identity::Identity;
 use tidelog_broker::access::permission::Permission;
 use tidelog_broker::access::permit::Permit;
+use tidelog_broker::clock::now_ms;
 use tidelog_broker::cluster::change;
+use tidelog_broker::config::BrokerConfig;
 use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::{CallError, invalid_request};
 use tidelog_proto::api::peer::trust_client::TrustClient;
 use tidelog_proto::api::{peer, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, RaftIndex};
-use tidelog_proto::security::Name;
+use tidelog_proto::security::{AccessMode, Effect, JWT_PREFIX, Name, Operation, Resource};
 use tidelog_raft::blocking;
-use tidelog_raft::metadata::security::SecurityCommand;
+use tidelog_raft::metadata::security::{Roles, Security, SecurityCommand, Token};
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataState};
 use tokio::time::timeout;
 
@@ -28,8 +33,13 @@ pub(crate) async fn apply(
     permit: &Permit<impl Permission>,
     command: SecurityCommand,
 ) -> Result<v1::SecurityChanged, CallError> {
+    permit.describe(super::audited::parts(&command));
     let state = node.metadata.state().borrow().clone();
-    let command = if node.config.jwt_issuer.is_some() { closed_to_jwts(&state, command)? } else { command };
+    let checked = if node.config.jwt_issuer.is_some() { closed_to_jwts(&state, command) } else { Ok(command) };
+    let checked = checked.and_then(|command| keeps_an_admin(node, permit.changer(), &command).map(|()| command));
+    let command = checked.inspect_err(|error| {
+        permit.conclude(Some(&v1::Error::new(ErrorCode::InvalidRequest, error.to_string())));
+    })?;
     // `apply` checks the cluster version first. A broker of the first release would stop at this command.
     change::apply(node, permit, &MetadataCommand::Security(command), false).await?;
     // A broker that fails to confirm applies the change as soon as it can.
@@ -58,10 +68,59 @@ fn closed_to_jwts(state: &MetadataState, command: SecurityCommand) -> Result<Sec
 }
 
 fn opened_to_jwts(state: &MetadataState, command: &SecurityCommand) -> Option<Name> {
-    let mut next = (state.cluster_version() < Some(ClusterVersion::THIRD)).then(|| state.clone())?;
-    next.apply(RaftIndex::new(state.metadata_version().get() + 1), &MetadataCommand::Security(command.clone())).ok()?;
-    let (before, after) = (state.security(), next.security());
+    let after = (state.cluster_version() < Some(ClusterVersion::THIRD)).then(|| applied(state, command))??;
+    let before = state.security();
     after.jwt_namesakes().difference(before.jwt_namesakes()).find(|user| before.users.contains_key(*user)).cloned()
+}
+
+/// Returns the settings after a command; `None` if it is rejected.
+fn applied(state: &MetadataState, command: &SecurityCommand) -> Option<Arc<Security>> {
+    let mut next = state.clone();
+    next.apply(RaftIndex::new(state.metadata_version().get() + 1), &MetadataCommand::Security(command.clone())).ok()?;
+    Some(Arc::clone(next.security()))
+}
+
+/// Rejects a command after which no caller could alter `security` any more.
+fn keeps_an_admin(node: &Node, caller: Option<&Identity>, command: &SecurityCommand) -> Result<(), CallError> {
+    let (config, state) = (&node.config, &node.metadata.state().borrow().clone());
+    // The caller may have its roles from a JWT, which the settings do not show.
+    let is_kept = |security: &Security, caller: &Identity| {
+        !caller.is_revoked(security)
+            && caller.effect(security, Operation::Alter, Resource::Security) == Some(Effect::Allow)
+    };
+    let is_locked = |security: &Security| {
+        (security.mode == AccessMode::Login || security.has_admin())
+            && !caller.is_some_and(|caller| is_kept(security, caller))
+            && !has_keyholder(config, security)
+    };
+    if applied(state, command).is_none_or(|after| !is_locked(&after)) || is_locked(state.security()) {
+        return Ok(());
+    }
+    let message = "no user that can log in could alter security afterwards; first create another admin: tidelog user \
+                   create NAME --role admin";
+    Err(invalid_request(message, None))
+}
+
+/// Checks whether some credentials that this broker accepts allow altering `security`.
+fn has_keyholder(config: &BrokerConfig, security: &Security) -> bool {
+    let may_alter = |name: &Name, roles: &Roles| {
+        let decision = security.decide(name, roles, Operation::Alter, Resource::Security);
+        decision.is_some_and(|decision| decision.rule.effect == Effect::Allow)
+    };
+    let is_accepted = |name: &String| match name.starts_with(JWT_PREFIX) {
+        true => config.jwt_issuer.is_some(),
+        false => config.tls_client_ca_file.is_some(),
+    };
+    let by_user = security.users.iter().any(|(name, user)| {
+        let is_namesake = config.jwt_issuer.is_some() && security.jwt_namesakes().contains(name);
+        let logs_in = !user.verifiers.is_empty() || is_namesake || user.certificate_names.iter().any(is_accepted);
+        user.enabled && logs_in && may_alter(name, &Roles::Own)
+    });
+    let by_token = |token: &Arc<Token>| {
+        let roles = if token.roles.is_empty() { Roles::Own } else { Roles::Only(token.roles.clone()) };
+        token.expires_ms > now_ms() && security.enabled_user(&token.user).is_some() && may_alter(&token.user, &roles)
+    };
+    by_user || security.tokens.values().any(by_token)
 }
 
 /// Asks every other broker to confirm that it has this broker's metadata. Returns for each whether it has the same
@@ -115,8 +174,6 @@ pub(super) fn lacks_secret(broker: BrokerId) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_raft::metadata::security::Token;
-
     use super::*;
     use crate::testing::metadata::{apply, cluster};
 

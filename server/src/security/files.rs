@@ -41,6 +41,12 @@ impl Files {
         self.write(ClusterSecret::FILE, secret.text().expose())
     }
 
+    /// Removes both files, after the broker has left its cluster.
+    pub(super) fn clear(&self) -> Result<(), SecurityStartError> {
+        self.remember(Requirement::Nothing)?;
+        if self.read(ClusterSecret::FILE)?.is_some() { self.remove(ClusterSecret::FILE) } else { Ok(()) }
+    }
+
     /// Returns the remembered requirement, and whether the cluster's first admin has yet to be created. A damaged file
     /// counts as the strictest requirement.
     pub(super) fn requirement(&self) -> Result<(Requirement, bool), SecurityStartError> {
@@ -61,12 +67,14 @@ impl Files {
             _ if self.requirement()? == (requirement, false) => Ok(()),
             Requirement::Login => self.write(ACCESS_FILE, "login\n"),
             Requirement::Secret => self.write(ACCESS_FILE, "secret\n"),
-            Requirement::Nothing => {
-                let path = self.dir.join(ACCESS_FILE);
-                let removed = self.environment.remove_file(&path).and_then(|()| self.environment.sync_dir(&self.dir));
-                removed.map_err(|error| SecurityStartError::Io { path, error })
-            }
+            Requirement::Nothing => self.remove(ACCESS_FILE),
         }
+    }
+
+    fn remove(&self, name: &str) -> Result<(), SecurityStartError> {
+        let path = self.dir.join(name);
+        let removed = self.environment.remove_file(&path).and_then(|()| self.environment.sync_dir(&self.dir));
+        removed.map_err(|error| SecurityStartError::Io { path, error })
     }
 
     fn read(&self, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, SecurityStartError> {

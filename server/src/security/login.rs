@@ -1,17 +1,20 @@
-//! `Security.Login` and `Security.DescribeCaller`.
+//! `Security.Login`, `Security.DescribeCaller`, and the logout of the console.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt as _, stream};
 use tidelog_broker::access::Access;
-use tidelog_broker::access::identity::Identity;
+use tidelog_broker::access::identity::{Credential, Identity};
 use tidelog_broker::access::scram::Scram;
+use tidelog_broker::clock::now_ms;
 use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::{CallError, CallStream, invalid_request};
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::scram::Mechanism;
+use tidelog_raft::metadata::ClusterVersion;
+use tidelog_raft::metadata::security::{SecurityCommand, UserChange};
 use tokio::time::timeout;
 
 use super::change;
@@ -60,6 +63,32 @@ async fn next(requests: &mut CallStream<v1::LoginRequest>) -> Result<v1::LoginRe
         .await
         .map_err(late)??
         .ok_or_else(|| invalid_request("a login has two requests", None))
+}
+
+/// Ends the caller's session on all brokers. Below cluster version 3, the user's other sessions end with it.
+pub(crate) async fn log_out(node: &Node, access: Access) -> Result<(), CallError> {
+    let Identity::User { name, credential: Credential::Session { expires_ms, .. }, .. } = access.identity().clone()
+    else {
+        return Ok(());
+    };
+    let permit = access.about(&"Logout").credentials_of(Some(&name), super::tokens::CENTURY)?;
+    let command = if node.metadata.state().borrow().cluster_version() >= Some(ClusterVersion::THIRD) {
+        SecurityCommand::EndSession { name, expires_ms, now_ms: now_ms() }
+    } else {
+        let (verifiers, enabled, add_roles, remove_roles, add_certificate_names, remove_certificate_names) =
+            Default::default();
+        SecurityCommand::AlterUser(UserChange {
+            name,
+            verifiers,
+            enabled,
+            add_roles,
+            remove_roles,
+            add_certificate_names,
+            remove_certificate_names,
+            end_sessions: true,
+        })
+    };
+    change::apply(node, &permit, command).await.map(drop)
 }
 
 pub(super) async fn describe_caller(

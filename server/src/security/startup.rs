@@ -12,8 +12,10 @@
 use std::sync::Arc;
 
 use tidelog_broker::access::gate::Requirement;
+use tidelog_broker::access::jwt::JwtKeys;
+use tidelog_broker::access::tokens::JoinToken;
 use tidelog_broker::access::{ClusterSecret, read_secret_file};
-use tidelog_broker::config::TlsMode;
+use tidelog_broker::config::{BrokerConfig, TlsMode};
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_grpc::dial;
 use tidelog_grpc::dial::start_error::SecurityStartError;
@@ -21,13 +23,15 @@ use tidelog_grpc::tls::acceptor::Acceptor;
 use tidelog_grpc::tls::authority::authorities;
 use tidelog_grpc::tls::dialer::Dialer;
 use tidelog_grpc::tls::provider::provider;
-use tidelog_log::environment::Environment;
+use tidelog_log::environment::{Environment, RealEnvironment};
 use tidelog_proto::security::scram::Verifier;
 use tidelog_raft::metadata::Address;
 use tidelog_raft::peers::Connector;
 use tidelog_raft::{DirectoryIdentity, lone_founder};
+use tokio::time::Instant;
 
 use super::files::Files;
+use super::{joining, upkeep};
 
 /// What the rest of the start needs.
 pub(crate) struct Prepared {
@@ -48,6 +52,7 @@ pub(crate) async fn prepare(
 ) -> Result<Prepared, SecurityStartError> {
     let (config, gate) = (&plane.config, &plane.gate);
     let files = Files { environment: Arc::clone(environment), dir: config.data_dir.clone() };
+    joining::leave_for_token(config, &files).await?;
     let is_new = matches!(DirectoryIdentity::read(environment.as_ref(), &files.dir), Ok(None));
     let is_founder = is_new && config.join.is_empty();
     let (remembered, was_founding) = files.requirement()?;
@@ -97,13 +102,50 @@ pub(crate) async fn prepare(
         }
         drop(gate.secret.set(secret));
     }
-    if let Some(source) = &config.jwt_keys {
-        provider()?;
-        // An issuer that is offline must not keep the broker from starting, but a wrong file must.
-        if !super::upkeep::is_url(source) {
-            gate.jwt.replace(super::upkeep::fetch_jwt_keys(source).await).map_err(SecurityStartError::JwtKeys)?;
-        }
-    }
+    read_jwt_keys(config, &gate.jwt).await?;
     let connector = dial::authenticating(gate, dial::over(&dialer, connector));
+    if gate.secret.get().is_some() && joining::stray(config, &files).is_some() {
+        let others: Vec<Address> = config.join.iter().filter(|address| *address != advertised).cloned().collect();
+        joining::compare_secrets(&others, &dialer, &connector).await?;
+    }
     Ok(Prepared { connector, dialer, first_admin })
+}
+
+/// Reads the files that the configs name, as the next start would, and changes nothing. Blocks on the disk.
+///
+/// # Errors
+/// A file cannot be used.
+pub async fn check_files(config: &BrokerConfig) -> Result<(), SecurityStartError> {
+    let files = Files { environment: Arc::new(RealEnvironment::new()), dir: config.data_dir.clone() };
+    let is_new = matches!(DirectoryIdentity::read(files.environment.as_ref(), &files.dir), Ok(None));
+    if let Some(file) = config.admin_password_file.as_ref().filter(|_| is_new && config.join.is_empty()) {
+        Verifier::all_of(&read_secret_file(file)?)?;
+    }
+    // An account other than the broker's cannot read the data directory.
+    let has_secret = match &config.cluster_secret_file {
+        Some(file) => ClusterSecret::read(file).map(|_| true)?,
+        None => !matches!(files.secret(), Ok(None)),
+    };
+    if let Some(file) = config.join_token_file.as_ref().filter(|_| !has_secret) {
+        let malformed = || SecurityStartError::JoinToken("this is not the output of tidelog cluster join-token".into());
+        JoinToken::read(&read_secret_file(file)?).ok_or_else(malformed)?;
+    }
+    if let Some(file) = &config.alert_webhook_token_file {
+        read_secret_file(file)?;
+    }
+    if config.tls != TlsMode::Off {
+        Acceptor::new(&Arc::new(config.clone()), &ClusterSecret::generate(), "localhost")?;
+    }
+    read_jwt_keys(config, &JwtKeys::default()).await
+}
+
+async fn read_jwt_keys(config: &BrokerConfig, keys: &JwtKeys) -> Result<(), SecurityStartError> {
+    let Some(source) = &config.jwt_keys else { return Ok(()) };
+    provider()?;
+    // An issuer that is offline must not keep the broker from starting, but a wrong file must.
+    if upkeep::is_url(source) {
+        return Ok(());
+    }
+    let began_at = Instant::now();
+    keys.replace(upkeep::fetch_jwt_keys(source).await, began_at).map_err(SecurityStartError::JwtKeys)
 }

@@ -14,6 +14,7 @@ use tidelog_proto::api::v1;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::crypto::random;
 use tidelog_proto::security::{Name, Operation, Resource};
+use tidelog_proto::text::DurationText;
 use tidelog_raft::metadata::security::{SecurityCommand, Token};
 
 use super::change;
@@ -22,8 +23,8 @@ use super::users::{invalid, names, parsed};
 const HOUR: Duration = Duration::from_secs(60 * 60);
 const YEAR: Duration = Duration::from_secs(365 * 24 * HOUR.as_secs());
 
-/// The longest lifetime of a token.
-const CENTURY: Duration = Duration::from_secs(100 * YEAR.as_secs());
+/// Longer than any session lasts.
+pub(super) const CENTURY: Duration = Duration::from_secs(100 * YEAR.as_secs());
 
 pub(super) async fn create_token(
     node: &Node,
@@ -41,7 +42,7 @@ pub(super) async fn create_token(
         return Err(invalid("description", "the description must be one line of text"));
     }
     let ((id, hash, text), now_ms) = (new_api_token(), now_ms());
-    let (roles, expires_ms) = (names("roles", &request.roles)?, expiry(now_ms, request.lifetime_ms, YEAR)?);
+    let (roles, expires_ms) = (names("roles", &request.roles)?, expiry(node, now_ms, request.lifetime_ms, YEAR)?);
     let token = Token { user, hash, roles, expires_ms, description: request.description };
     let listed = Some(listed(id, &token));
     change::apply(node, &permit, SecurityCommand::CreateToken { id, token, now_ms }).await?;
@@ -80,18 +81,23 @@ pub(super) async fn create_join_token(
     // A join token is as good as the cluster secret, which must stay secret while the cluster is still open.
     super::settings::check_admin(node, &access, "to create a join token")?;
     let (secret, id, now_ms) = (change::secret(node).await?, u64::from_be_bytes(random()), now_ms());
-    let (broker_id, expires_ms) = (request.broker_id.map(BrokerId::new), expiry(now_ms, request.lifetime_ms, HOUR)?);
+    let (broker_id, expires_ms) =
+        (request.broker_id.map(BrokerId::new), expiry(node, now_ms, request.lifetime_ms, HOUR)?);
     change::apply(node, &permit, SecurityCommand::CreateJoinToken { id, broker_id, expires_ms, now_ms }).await?;
     let authority = authorities(secret).ok().and_then(|all| Some(all.first()?.to_vec())).unwrap_or_default();
     let token = JoinToken::of(id, &secret.key(Purpose::JoinToken), authority).text();
     Ok(v1::CreateJoinTokenResponse { token: token.expose().to_owned(), expires_ms })
 }
 
-fn expiry(now_ms: i64, lifetime_ms: u64, default: Duration) -> Result<i64, CallError> {
+fn expiry(node: &Node, now_ms: i64, lifetime_ms: u64, default: Duration) -> Result<i64, CallError> {
+    let longest = node.config.token_lifetime_max;
     match Duration::from_millis(lifetime_ms) {
-        Duration::ZERO => Ok(after(now_ms, default)),
-        lifetime if lifetime <= CENTURY => Ok(after(now_ms, lifetime)),
-        _ => Err(invalid("lifetime_ms", "a token is valid for at most 100 years")),
+        Duration::ZERO => Ok(after(now_ms, default.min(longest))),
+        lifetime if lifetime <= longest => Ok(after(now_ms, lifetime)),
+        _ => {
+            let longest = DurationText(longest);
+            Err(invalid("lifetime_ms", format!("a token is valid for at most {longest} (token_lifetime_max_ms)")))
+        }
     }
 }
 

@@ -19,7 +19,7 @@ use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305};
 use tidelog_broker::access::Access;
 use tidelog_broker::access::audit::Kind;
 use tidelog_broker::access::cluster_secret::Purpose;
-use tidelog_broker::access::gate::{Requirement, not_ready};
+use tidelog_broker::access::gate::{Requirement, UNREGISTERED, not_ready};
 use tidelog_broker::access::identity::Identity;
 use tidelog_broker::access::origin::Origin;
 use tidelog_broker::access::permission::AlterSecurity;
@@ -116,7 +116,7 @@ impl Trust for TrustService {
         let (secret, token) =
             proven.ok_or_else(|| self.refuse(address, "Redeem", "the join token is not of this cluster"))?;
         if !gate.is_current() {
-            return Err(status(not_ready("it is starting")));
+            return Err(status(not_ready(UNREGISTERED)));
         }
         let command = SecurityCommand::RedeemJoinToken { id, broker_id: BrokerId::new(broker_id), now_ms: now_ms() };
         let permit = Access::own(gate).permit::<AlterSecurity>(()).map_err(status)?;

@@ -4,17 +4,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use http::Request;
 use http_body_util::Full;
 use parking_lot::Mutex;
 use tidelog_broker::access::gate::Requirement;
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::config::expanded_path;
+use tidelog_broker::connections::Attempts;
 use tidelog_broker::replicas::Node;
 use tidelog_grpc::tls::acceptor::Acceptor;
 use tidelog_raft::blocking;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::files::Files;
 use crate::web_client as web;
@@ -33,14 +35,22 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
 /// How often keys are fetched from an issuer of JWTs, so that revoked keys end.
 const FETCH_INTERVAL: Duration = Duration::from_secs(600);
 
+/// The shortest time between two fetches that tokens with unknown keys cause.
+const FETCH_PAUSE: Duration = Duration::from_secs(2);
+
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The maximum size of a set of keys.
 const KEYS_BYTES_MAX: usize = 1024 * 1024;
 
-/// Runs the tasks until the node stops.
-pub(crate) async fn run(node: Arc<Node>) {
-    tokio::join!(follow_requirement(&node), follow_quotas(&node), reload_certificates(&node), reload_jwt_keys(&node));
+/// Follows the settings of the cluster until the node stops.
+pub(crate) async fn follow(node: Arc<Node>) {
+    tokio::join!(follow_requirement(&node), follow_quotas(&node));
+}
+
+/// Reloads certificates and keys until the node stops. A broker needs them even while it has no cluster.
+pub(crate) async fn reload(node: Arc<Node>) {
+    tokio::join!(reload_certificates(&node), reload_jwt_keys(&node));
 }
 
 async fn follow_requirement(node: &Node) {
@@ -84,7 +94,7 @@ pub(super) async fn remember_requirement(node: &Node) {
 async fn reload_certificates(node: &Node) {
     let (Some(acceptor), mut reloads) = (Acceptor::of(&node.plane), reloads(node).subscribe()) else { return };
     loop {
-        node.plane.metrics.certificate_expires_seconds.set(acceptor.expires_ms().saturating_sub(now_ms()) / 1000);
+        node.plane.metrics.certificate_expires_seconds.set(acceptor.expiry().0.saturating_sub(now_ms()) / 1000);
         drop(timeout(RELOAD_INTERVAL, reloads.changed()).await);
         let plane = Arc::clone(&node.plane);
         match blocking(move || Acceptor::of(&plane).map(Acceptor::reload)).await {
@@ -99,19 +109,22 @@ async fn reload_certificates(node: &Node) {
 
 async fn reload_jwt_keys(node: &Node) {
     let (Some(source), mut reloads) = (&node.config.jwt_keys, reloads(node).subscribe()) else { return };
-    let keys = &node.plane.gate.jwt;
+    let (keys, failures) = (&node.plane.gate.jwt, Attempts::default());
     loop {
-        let interval = match keys.replace(fetch_jwt_keys(source).await) {
+        let began_at = Instant::now();
+        let interval = match keys.replace(fetch_jwt_keys(source).await, began_at) {
             Ok(()) if is_url(source) => FETCH_INTERVAL,
             Ok(()) => RELOAD_INTERVAL,
             Err(error) => {
-                tracing::error!(%error, "failed to read jwt_keys; the previous keys stay in use");
+                if let Some(attempts) = failures.count() {
+                    tracing::error!(%error, attempts, "failed to read jwt_keys; the previous keys stay in use");
+                }
                 RELOAD_INTERVAL
             }
         };
         tokio::select! {
             () = sleep(interval) => {}
-            () = keys.wanted.notified() => {}
+            () = sleep(FETCH_PAUSE).then(|()| keys.wanted.notified()) => {}
             _ = reloads.changed() => {}
         }
     }

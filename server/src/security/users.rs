@@ -75,6 +75,7 @@ pub(super) async fn list_users(
     Ok(v1::ListUsersResponse {
         users: security.users.iter().map(listed).collect(),
         default_quota: security.default_quota.map(Into::into),
+        common_rules: security.common_rules.iter().map(Into::into).collect(),
     })
 }
 

@@ -1,6 +1,7 @@
 //! Finds settings that still work but should be changed, for `tidelog cluster health`.
 
 use tidelog_broker::access::Access;
+use tidelog_broker::clock::{after, now_ms};
 use tidelog_broker::queues::{holds, owner};
 use tidelog_broker::replicas::Node;
 use tidelog_proto::security::{AccessMode, Operation, Resource};
@@ -8,6 +9,9 @@ use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue};
 
 /// How many users or queues a warning names.
 const NAMED_MAX: usize = 5;
+
+/// The tolerated difference between the clocks of brokers.
+const CLOCK_SKEW_MS: i64 = 60_000;
 
 /// Returns the warnings, each with its remedy. They name only the users and queues that the caller may describe.
 pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
@@ -44,6 +48,13 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
         let remedy = format!("for each, run: {upgrade}tidelog user alter NAME --add-jwt SUBJECT");
         format!("JWTs stand for users by their name alone ({names}); {remedy}")
     }));
+    let latest_ms = after(now_ms(), node.config.token_lifetime_max);
+    let outlasting = security.tokens.iter().filter(|(_, token)| token.expires_ms > latest_ms + CLOCK_SKEW_MS);
+    let outlasting: Vec<String> = outlasting.map(|(id, _)| format!("{id:016x}")).collect();
+    warnings.extend(listed(outlasting.iter().map(|id| (id.as_str(), sees_users))).map(|ids| {
+        format!("tokens last longer than token_lifetime_max_ms ({ids}); replace each, and run: tidelog token revoke ID")
+    }));
+    warnings.extend(node.plane.gate.jwt.problem());
     warnings
 }
 

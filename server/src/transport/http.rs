@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::fmt;
-use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,11 +15,12 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tidelog_broker::access::audit::Kind;
-use tidelog_broker::access::gate::Gate;
 use tidelog_broker::access::origin::Origin;
 use tidelog_broker::access::permission::DescribeCluster;
 use tidelog_broker::config::TlsMode;
-use tidelog_broker::connections::ByteStream;
+use tidelog_broker::connections::places::Places;
+use tidelog_broker::connections::socket::Socket;
+use tidelog_broker::connections::{Attempts, ByteStream};
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_grpc::listener::rewound::Rewound;
 use tidelog_grpc::platform::Port;
@@ -28,12 +28,12 @@ use tidelog_grpc::tls::acceptor::{Acceptor, Service};
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tokio::io::AsyncReadExt as _;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::transport::health::Readiness;
-use crate::transport::visitors;
+use crate::transport::visitors::{self, METRICS};
 
 pub use http::StatusCode;
 
@@ -127,7 +127,7 @@ pub(crate) struct Observed {
 /// Serves the port until `stop` resolves, then closes all connections.
 pub(crate) async fn serve(port: Box<dyn Port>, observed: Observed, stop: impl Future<Output = ()>) {
     let connections_max = observed.plane.config.http_connections_max;
-    let places = Arc::new(Semaphore::new(connections_max.clamp(1, Semaphore::MAX_PERMITS)));
+    let (places, displaced) = (Places::new(connections_max, usize::MAX, Default::default()), Attempts::default());
     let mut connections = JoinSet::new();
     let mut stop = std::pin::pin!(stop);
     loop {
@@ -143,27 +143,28 @@ pub(crate) async fn serve(port: Box<dyn Port>, observed: Observed, stop: impl Fu
             () = &mut stop => break,
         };
         while connections.join_next().now_or_never().flatten().is_some() {}
-        // If there are too many connections, drop the stream, which closes the new connection.
-        if let Ok(place) = Arc::clone(&places).try_acquire_owned() {
-            let observed = observed.clone();
-            connections.spawn(async move {
-                serve_connection(stream, peer.ip(), observed).await;
-                drop(place);
-            });
+        // The new connection may be a health check, so an old one gives way.
+        if places.limit_for(peer.ip()).is_some()
+            && let Some(client) = places.close_anonymous(None).or_else(|| places.close_oldest())
+            && let Some(connections) = displaced.count()
+        {
+            tracing::warn!(%client, connections, "connection closed: limit http_connections_max reached");
         }
+        let (stream, socket) = places.take(stream, peer.ip());
+        connections.spawn(serve_connection(stream, socket, observed.clone()));
     }
     connections.shutdown().await;
 }
 
-async fn serve_connection(mut stream: Box<dyn ByteStream>, address: IpAddr, observed: Observed) {
+async fn serve_connection(mut stream: Box<dyn ByteStream>, socket: Arc<Socket>, observed: Observed) {
     let greeting = async {
-        let Some(tls) = Acceptor::of(&observed.plane) else { return Ok((stream, Origin::new(address, false, None))) };
+        let Some(tls) = Acceptor::of(&observed.plane) else { return Ok((stream, Origin::of(&socket))) };
         let first = stream.read_u8().await?;
         let stream = Rewound::boxed(&[first], stream);
         if first == TLS_HANDSHAKE {
-            tls.accept(Service::Http, stream, address).await
+            tls.accept(Service::Http, stream, &socket).await
         } else {
-            Ok((stream, Origin::new(address, false, None)))
+            Ok((stream, Origin::of(&socket)))
         }
     };
     let Ok(Ok((stream, origin))) = timeout(HEADER_TIMEOUT, greeting).await else { return };
@@ -206,14 +207,14 @@ async fn answer(request: Request<Incoming>, origin: &Origin, observed: &Observed
             text(StatusCode::FORBIDDEN, "this broker requires TLS: write https:// before its address\n")
         }
         ("/metrics", _) => metrics(request.headers(), origin, &observed.plane).unwrap_or_else(|error| refusal(&error)),
-        (_, Some(pages)) => console(request, is_form, origin, gate, pages.as_ref()).await,
+        (_, Some(pages)) => console(request, is_form, origin, &observed.plane, pages.as_ref()).await,
         (_, None) => text(StatusCode::NOT_FOUND, "there are /metrics, /health/live and /health/ready\n"),
     }
 }
 
 fn metrics(headers: &HeaderMap, origin: &Origin, plane: &DataPlane) -> Result<Response<Full<Bytes>>, v1::Error> {
     if !plane.config.metrics_open {
-        Visitor::of(&plane.gate, headers, origin, "/metrics")?.access.permit::<DescribeCluster>(())?;
+        Visitor::of(plane, headers, origin, METRICS)?.access.permit::<DescribeCluster>(())?;
     }
     let mut response = text(StatusCode::OK, plane.metrics_text());
     let open_metrics = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -226,7 +227,7 @@ async fn console(
     request: Request<Incoming>,
     is_form: bool,
     origin: &Origin,
-    gate: &Arc<Gate>,
+    plane: &DataPlane,
     pages: &dyn Pages,
 ) -> Response<Full<Bytes>> {
     let path = request.uri().path();
@@ -234,7 +235,7 @@ async fn console(
     let visitor = if is_about_login || (!is_form && PUBLIC_FILES.contains(&path)) {
         None
     } else {
-        match Visitor::of(gate, request.headers(), origin, "(console)") {
+        match Visitor::of(plane, request.headers(), origin, "(console)") {
             Ok(visitor) => Some(visitor),
             Err(error)
                 if error.retriable
@@ -252,12 +253,13 @@ async fn console(
             "the form comes from another origin; a proxy must forward the header Host\n",
         );
     }
+    let headers = request.headers().clone();
     let Some(request) = page_request(request, is_form).await else {
         return text(StatusCode::PAYLOAD_TOO_LARGE, format!("the form is invalid or exceeds {FORM_BYTES_MAX} bytes\n"));
     };
     match visitor {
         Some(visitor) => page(pages.answer_visitor(request, visitor).await),
-        None if is_about_login => login(request, origin, gate).await,
+        None if is_about_login => login(request, &headers, origin, plane).await,
         None => page(pages.answer(request).await),
     }
 }
@@ -268,7 +270,7 @@ fn is_basic(headers: &HeaderMap) -> bool {
 }
 
 /// Shows the login form, or begins or ends a session.
-async fn login(request: PageRequest, origin: &Origin, gate: &Gate) -> Response<Full<Bytes>> {
+async fn login(request: PageRequest, headers: &HeaderMap, origin: &Origin, plane: &DataPlane) -> Response<Full<Bytes>> {
     let form = |status, problem, has_form| {
         let body = visitors::login_page(problem, has_form).into();
         page(Page { status, content_type: "text/html; charset=utf-8", body, location: None })
@@ -280,9 +282,22 @@ async fn login(request: PageRequest, origin: &Origin, gate: &Gate) -> Response<F
     }
     match (request.path.as_str(), request.form) {
         (_, None) => form(StatusCode::OK, None, true),
-        ("/logout", Some(_)) => redirect("/login", visitors::set_cookie(origin, None)),
-        (_, Some(sent)) => match visitors::log_in(gate, origin, &sent.fields).await {
-            Ok(token) => redirect("/", visitors::set_cookie(origin, Some(&token))),
+        ("/logout", Some(_)) => {
+            let mut response = match visitors::log_out(plane, headers, origin).await {
+                true => redirect("/login", None),
+                false => {
+                    let problem = "This browser is logged out, but the cluster could not end the session. A copy of \
+                                   its cookie stays valid until it expires, or the password changes.";
+                    form(StatusCode::SERVICE_UNAVAILABLE, Some(problem), true)
+                }
+            };
+            for removal in visitors::remove_cookies() {
+                response.headers_mut().append(header::SET_COOKIE, removal);
+            }
+            response
+        }
+        (_, Some(sent)) => match visitors::log_in(&plane.gate, origin, &sent.fields).await {
+            Ok(token) => redirect("/", visitors::set_cookie(&sent.origin, &token)),
             Err(error) => form(refusal(&error).status(), Some(&error.message), true),
         },
     }
@@ -400,7 +415,10 @@ mod tests {
             let answer = get(address, request).await;
             assert!(answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains(body), "{request}: {answer}");
         }
+        let mut oldest = TcpStream::connect(address).await.unwrap();
         let mut idle = TcpStream::connect(address).await.unwrap();
+        assert!(get(address, "GET /health/live").await.contains("200 OK"), "idle connections give way");
+        assert_eq!(timeout(HEADER_TIMEOUT / 2, oldest.read(&mut [0; 1])).await.unwrap().unwrap_or(0), 0, "closed");
         drop(stop);
         timeout(Duration::from_secs(20), server).await.unwrap().unwrap();
         assert_eq!(idle.read(&mut [0; 1]).await.unwrap_or(0), 0, "closed");

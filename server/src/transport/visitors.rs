@@ -2,27 +2,44 @@
 //!
 //! The cookie is `SameSite=Strict`, and each form must come from this origin, so other websites cannot use a session.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, header};
 use percent_encoding::percent_decode_str;
 use tidelog_broker::access::Access;
 use tidelog_broker::access::gate::Gate;
 use tidelog_broker::access::origin::Origin;
+use tidelog_broker::data_plane::DataPlane;
+use tidelog_broker::replicas::Node;
 use tidelog_grpc::access_layer::bearer_token;
 use tidelog_proto::api::v1;
 use tidelog_proto::security::{AccessMode, Operation, Resource, Secret};
+use tidelog_raft::metadata::ClusterVersion;
+use tokio::time::timeout;
 
-/// The cookie over TLS. Its prefix makes browsers refuse it from other hosts and over plain HTTP.
+use crate::security::login;
+
+/// The cookie of pages over HTTPS. Its prefix makes browsers refuse it from other hosts and over plain HTTP.
 const SECURE_COOKIE: &str = "__Host-tidelog";
 
 /// The cookie over plain HTTP, which is only for the same machine.
 const LOCAL_COOKIE: &str = "tidelog-local";
 
+/// The path of the metrics. Operators need them most while the cluster has no majority, so the last known users count.
+pub(super) const METRICS: &str = "/metrics";
+
+/// How long a logout waits for the cluster.
+const LOGOUT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The node behind the port.
+struct Attached(Weak<Node>);
+
 /// The caller of a console page.
 #[derive(Clone, Debug)]
 pub struct Visitor {
-    /// The token with which the page must call the cluster; `None` if the visitor is anonymous.
+    /// The token with which the page must call the cluster; `None` if the visitor is anonymous. It may also tell
+    /// the cluster the address of the visitor.
     pub token: Option<Secret>,
     /// The name of the user.
     pub user: Option<String>,
@@ -36,17 +53,18 @@ pub struct Visitor {
 impl Visitor {
     /// Identifies the caller of a request.
     pub(super) fn of(
-        gate: &Arc<Gate>,
+        plane: &DataPlane,
         headers: &HeaderMap,
         origin: &Origin,
         call: &'static str,
     ) -> Result<Self, v1::Error> {
+        let (gate, is_rescue) = (&plane.gate, call == METRICS);
         let token = bearer_token(gate, headers);
         let is_login_required = gate.settings().0 == AccessMode::Login;
         let anonymous = || gate.authenticate(None, origin, call, true).map(|authenticated| (None, authenticated));
         let (token, authenticated) = match (token, cookie(headers, origin)) {
-            (Some(token), _) => (Some(token), gate.authenticate(Some(token), origin, call, false)?),
-            (None, Some(cookie)) => match gate.authenticate(Some(cookie), origin, call, false) {
+            (Some(token), _) => (Some(token), gate.authenticate(Some(token), origin, call, is_rescue)?),
+            (None, Some(cookie)) => match gate.authenticate(Some(cookie), origin, call, is_rescue) {
                 Ok(authenticated) => (Some(cookie), authenticated),
                 // Browsers send a cookie to all ports of a host, so it may belong to another cluster.
                 Err(_) if !is_login_required => anonymous()?,
@@ -54,9 +72,16 @@ impl Visitor {
             },
             (None, None) => anonymous()?,
         };
+        // A broker of an earlier release, or with another secret, would refuse a forwarded token.
+        let version = node(plane).and_then(|node| node.metadata.state().borrow().cluster_version());
+        let is_shared = version >= Some(ClusterVersion::THIRD) && gate.settings().1.brokers_authenticate;
+        let forwarded = |token| match gate.secret.get().filter(|_| is_shared) {
+            Some(secret) => secret.forwarded(token, origin.address),
+            None => Secret::new(token),
+        };
         Ok(Self {
-            token: token.map(Secret::new),
-            user: token.map(|_| authenticated.0.to_string()),
+            token: token.map(forwarded),
+            user: token.map(|_| authenticated.identity.to_string()),
             is_login_required,
             exposure: gate.exposure(),
             access: Access::new(gate, authenticated, Some(origin.address), call),
@@ -68,6 +93,15 @@ impl Visitor {
     pub fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.access.may(operation, resource)
     }
+}
+
+/// Lets the port reach the cluster of a node.
+pub(crate) fn attach(node: &Arc<Node>) {
+    node.plane.extensions.get_or_init(|| Attached(Arc::downgrade(node)));
+}
+
+fn node(plane: &DataPlane) -> Option<Arc<Node>> {
+    plane.extensions.get::<Attached>()?.0.upgrade()
 }
 
 /// Checks that a form was sent by a page of this host. Any website can submit a form, but cannot forge `Origin`.
@@ -92,18 +126,39 @@ pub(super) async fn log_in(gate: &Gate, origin: &Origin, fields: &str) -> Result
     gate.check_password(field("user").expose(), field("password"), (origin.address, "/login")).await
 }
 
-/// Returns the header that stores a session in the browser, or removes it.
-pub(super) fn set_cookie(origin: &Origin, token: Option<&Secret>) -> Option<HeaderValue> {
-    let (name, secure) = if origin.is_encrypted { (SECURE_COOKIE, "; Secure") } else { (LOCAL_COOKIE, "") };
-    let (token, age) = token.map_or(("", "; Max-Age=0"), |token| (token.expose(), ""));
-    HeaderValue::try_from(format!("{name}={token}; Path=/; HttpOnly; SameSite=Strict{secure}{age}")).ok()
+/// Ends the session of a request's cookie. Returns `false` if it may still be valid.
+pub(super) async fn log_out(plane: &DataPlane, headers: &HeaderMap, origin: &Origin) -> bool {
+    let (Some(cookie), Some(node)) = (cookie(headers, origin), node(plane)) else { return true };
+    let access = match plane.gate.authenticate(Some(cookie), origin, "/logout", false) {
+        Ok(authenticated) => Access::new(&plane.gate, authenticated, Some(origin.address), "/logout"),
+        Err(error) => return !error.retriable,
+    };
+    timeout(LOGOUT_TIMEOUT, login::log_out(&node, access)).await.is_ok_and(|ended| ended.is_ok())
+}
+
+/// Returns the header that stores a session in the browser. The origin of the form decides, not the connection, because
+/// a proxy may add HTTPS.
+pub(super) fn set_cookie(form_origin: &str, token: &Secret) -> Option<HeaderValue> {
+    cookie_header(form_origin.starts_with("https://"), token.expose())
+}
+
+/// Returns the headers that remove the session from the browser.
+pub(super) fn remove_cookies() -> impl Iterator<Item = HeaderValue> {
+    [true, false].into_iter().filter_map(|is_secure| cookie_header(is_secure, "; Max-Age=0"))
+}
+
+fn cookie_header(is_secure: bool, value: &str) -> Option<HeaderValue> {
+    let (name, secure) = if is_secure { (SECURE_COOKIE, "; Secure") } else { (LOCAL_COOKIE, "") };
+    HeaderValue::try_from(format!("{name}={value}; Path=/; HttpOnly; SameSite=Strict{secure}")).ok()
 }
 
 fn cookie<'a>(headers: &'a HeaderMap, origin: &Origin) -> Option<&'a str> {
-    let name = if origin.is_encrypted { SECURE_COOKIE } else { LOCAL_COOKIE };
-    let cookies = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
-    let mut cookies = cookies.flat_map(|cookies| cookies.split(';')).filter(|_| is_private(origin));
-    cookies.find_map(|cookie| cookie.trim().strip_prefix(name)?.strip_prefix('='))
+    let named = |name: &str| {
+        let cookies = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
+        let mut cookies = cookies.flat_map(|cookies| cookies.split(';')).filter(|_| is_private(origin));
+        cookies.find_map(|cookie| cookie.trim().strip_prefix(name)?.strip_prefix('='))
+    };
+    named(SECURE_COOKIE).or_else(|| named(LOCAL_COOKIE).filter(|_| !origin.is_encrypted))
 }
 
 /// Returns the page with the login form. `problem` is a fixed text of the broker, never one of a client.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidelog_client::{Admin, AdminError, BrokerDescription, BrokerId, BrokerStatus, ClusterDescription};
+use tidelog_client::{Admin, AdminError, BrokerDescription, BrokerId, BrokerStatus, ClusterDescription, ErrorCode};
 use tokio::time::timeout;
 
 /// How long commands wait for a broker before they treat it as unreachable.
@@ -19,24 +19,29 @@ pub struct Brokers {
     pub cluster: ClusterDescription,
     /// The status of each broker, in the order of `cluster.brokers`; `None` for a broker that does not answer.
     pub statuses: Vec<Option<BrokerStatus>>,
+    /// Set if the statuses are missing because the caller may not see them.
+    pub refusal: Option<AdminError>,
 }
 
 impl Brokers {
     /// Requests the status of all brokers at once, and waits at most `patience` for each answer.
     ///
     /// # Errors
-    /// The cluster cannot be described.
+    /// The cluster cannot be described, or the caller may not see the statuses.
     pub async fn ask(admin: &Admin, patience: Duration) -> Result<Self, AdminError> {
         let cluster = admin.describe_cluster().await?;
-        Ok(Self::of(admin, cluster, patience).await)
+        let mut brokers = Self::of(admin, cluster, patience).await;
+        brokers.refusal.take().map_or(Ok(brokers), Err)
     }
 
     /// Requests the status of every broker listed in `cluster`.
     pub async fn of(admin: &Admin, cluster: ClusterDescription, patience: Duration) -> Self {
         let asked = cluster.brokers.iter().map(|broker| timeout(patience, admin.describe_broker(broker.id)));
         let asked: Vec<_> = asked.collect();
-        let statuses = join_all(asked).await.into_iter().map(|status| status.ok()?.ok()).collect();
-        Self { cluster, statuses }
+        let answers = join_all(asked).await;
+        let is_refusal = |error: &&AdminError| matches!(error, AdminError::Refused { error, .. } if error.code == Some(ErrorCode::ClusterAuthorizationFailed));
+        let refusal = answers.iter().flatten().filter_map(|answer| answer.as_ref().err()).find(is_refusal).cloned();
+        Self { cluster, statuses: answers.into_iter().map(|status| status.ok()?.ok()).collect(), refusal }
     }
 
     /// Returns each broker with its status.

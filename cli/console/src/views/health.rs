@@ -34,6 +34,8 @@ pub struct Findings {
     pub hint: Option<(String, Value)>,
     /// Warnings about security. They do not make the cluster unhealthy either.
     pub warnings: BTreeSet<String>,
+    /// Whether the caller lacks the permission for the check, so that the health is unknown.
+    pub is_refused: bool,
 }
 
 impl Findings {
@@ -44,8 +46,9 @@ impl Findings {
         let broker_count = Counted(brokers as u64, "broker", "brokers");
         let partition_count = Counted(partitions as u64, "partition", "partitions");
         let state = if is_healthy { "healthy" } else { "not healthy" };
+        let text = format!("{state}: {broker_count}, {partition_count}");
         (
-            format!("{state}: {broker_count}, {partition_count}"),
+            if self.is_refused { "health unknown: a permission is missing".to_owned() } else { text },
             json!({ "type": "health", "healthy": is_healthy, "brokers": brokers, "partitions": partitions }),
         )
     }
@@ -140,6 +143,7 @@ pub async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Replicatio
             }
             Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::ClusterAuthorizationFailed) => {
                 findings.problem("cluster", format!("the health cannot be checked: {}", error.message));
+                findings.is_refused = true;
                 return None;
             }
             Err(error) => {

@@ -2,15 +2,18 @@
 
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
+use tidelog_server::BrokerError;
 use tidelog_server::config::{BrokerConfig, BrokerConfigKey, ConfigValue, Kind, Settings, print_default};
+use tidelog_server::security::check_files;
 
 use crate::commands::broker::serve::{ConfigFile, LogSettings};
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
+use crate::session::running;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Check a broker's config file and environment without starting the broker.
+    /// Check a broker's config file, its environment and the files that they name, without starting the broker.
     #[command(after_help = "Example:
   tidelog config check --config tidelog.toml")]
     Check(Check),
@@ -33,6 +36,12 @@ impl ConfigCommand {
                 let settings = check.file.settings()?;
                 let config = BrokerConfig::new(&settings)?;
                 LogSettings::from_environment()?;
+                running::run(async {
+                    check_files(&config)
+                        .await
+                        .map_err(|error| CommandError::Broker(Box::new(BrokerError::Security(error))))?;
+                    Ok(Outcome::Done)
+                })?;
                 for ignored in settings.ignored_variables() {
                     eprintln!("note: {ignored}");
                 }

@@ -45,6 +45,9 @@ impl Health {
             let is_healthy = findings.problems.is_empty();
             let is_over = deadline.is_some_and(|deadline| Instant::now() >= deadline);
             let mut continues = if self.exit_when_healthy { !is_healthy && !is_over } else { self.watch };
+            if findings.is_refused {
+                return print(&findings, options).map(|_| Outcome::Denied);
+            }
             if (self.watch || !continues) && printed.as_ref() != Some(&findings) {
                 continues &= !print(&findings, options)?;
                 printed = Some(findings);

@@ -19,12 +19,13 @@ pub(super) async fn list(connection: Connection, options: Options) -> Result<Out
 pub(super) async fn table(admin: &Admin, cluster: ClusterDescription) -> Table<7> {
     let mut table = Table::new(&["BROKER", "ADDRESS", "RACK", "METADATA", "LEADS", "REPLICAS", "VERSION"]);
     let brokers = Brokers::of(admin, cluster, ANSWER_TIMEOUT).await;
+    let missing = if brokers.refusal.is_some() { "needs describe on cluster" } else { "does not answer" };
     for (broker, status) in brokers.all() {
         let (id, address, rack) = (broker.id, &broker.address, &broker.rack);
         let role = brokers.role(id, ["leads", "votes", "follows"]);
         let (leads, replicas) = status.map(|status| (status.leader_count, status.replica_count)).unzip();
         let version = status.map(|status| &status.version);
-        let shown = version.map_or("does not answer", String::as_str).to_owned();
+        let shown = version.map_or(missing, String::as_str).to_owned();
         table.row(
             [
                 id.to_string(),
@@ -41,7 +42,7 @@ pub(super) async fn table(admin: &Admin, cluster: ClusterDescription) -> Table<7
                 "address": address,
                 "rack": rack,
                 "metadata": role,
-                "answers": status.is_some(),
+                "answers": status.is_some() || brokers.refusal.is_some(),
                 "leads": leads,
                 "replicas": replicas,
                 "version": version,

@@ -1,20 +1,28 @@
 //! `tidelog acl`: the rules of users and roles.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use tidelog_client::{Admin, Effect, Grantee, Name, Operation, ResourcePattern, Rule};
+use tidelog_client::{AccessMode, Admin, Effect, Grantee, Name, Operation, ResourcePattern, Rule};
 
+use super::transfer;
 use crate::error::{CommandError, SecurityError};
+use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, running};
-use crate::terminal::Table;
+use crate::terminal::{Table, note};
+
+/// The warning for a cluster that does not require logins.
+pub(super) const NOT_ENFORCED: &str = "rules are not enforced until you run: tidelog cluster require-login";
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum AclCommand {
     /// Allow operations. What no rule allows is denied. Read, write, delete and alter include describe.
     #[command(after_help = "Examples:
   tidelog acl allow ana write topic:orders
-  tidelog acl allow role:team-a read 'topic:team-a.*' 'group:team-a.*'")]
+  tidelog acl allow role:team-a read 'topic:team-a.*' 'group:team-a.*'
+  tidelog acl allow '*' describe cluster")]
     Allow(Rules),
     /// Deny operations, whatever other rules allow.
     #[command(after_help = "Example:
@@ -28,7 +36,7 @@ pub(crate) enum AclCommand {
     #[command(after_help = "Example:
   tidelog acl list ana")]
     List {
-        /// A user, or role:NAME.
+        /// A user, role:NAME, or * for all users.
         #[arg(value_name = "USER")]
         grantee: Option<Grantee>,
         #[command(flatten)]
@@ -47,11 +55,27 @@ pub(crate) enum AclCommand {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Print all users, roles, rules and quotas as JSON, without passwords and tokens.
+    #[command(after_help = "Example:
+  tidelog acl export > access.json")]
+    Export(Connection),
+    /// Add the users, roles, rules and quotas of an export. Nothing is removed, so the command can be repeated.
+    ///
+    /// New users get no password and no token. Existing ones keep theirs, and stay disabled if they are.
+    #[command(after_help = "Example:
+  tidelog acl import access.json")]
+    Import {
+        /// File from `tidelog acl export`.
+        #[arg(value_parser = values::path())]
+        file: PathBuf,
+        #[command(flatten)]
+        connection: Connection,
+    },
 }
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Rules {
-    /// A user, or role:NAME.
+    /// A user, role:NAME, or * for all users.
     #[arg(value_name = "USER")]
     grantee: Grantee,
     /// One or more of read, write, create, delete, alter, describe, describe-configs, alter-configs and all, separated
@@ -72,14 +96,20 @@ fn operations(text: &str) -> Result<Vec<Operation>, tidelog_proto::security::Par
 impl AclCommand {
     pub(crate) fn run(self, options: Options) -> Result<Outcome, CommandError> {
         running::run(async {
+            let admin = self.connection().admin().await?;
+            if !matches!(self, Self::Export(_)) {
+                note_if_open(&admin).await;
+            }
             let rules = match self {
-                Self::Allow(rules) => rules.add(Effect::Allow).await?,
-                Self::Deny(rules) => rules.add(Effect::Deny).await?,
-                Self::Remove(rules) => return rules.remove(options).await,
-                Self::List { grantee, connection } => all_rules(&connection.admin().await?, grantee.as_ref()).await?,
-                Self::Check { user, operation, resource, connection } => {
-                    return check(&connection.admin().await?, (&user, operation, &resource), options).await;
+                Self::Allow(rules) => rules.add(&admin, Effect::Allow).await?,
+                Self::Deny(rules) => rules.add(&admin, Effect::Deny).await?,
+                Self::Remove(rules) => return rules.remove(&admin, options).await,
+                Self::List { grantee, .. } => all_rules(&admin, grantee.as_ref()).await?,
+                Self::Check { user, operation, resource, .. } => {
+                    return check(&admin, (&user, operation, &resource), options).await;
                 }
+                Self::Export(_) => return transfer::export(&admin, options).await,
+                Self::Import { file, .. } => return transfer::import(&admin, &file, options).await,
             };
             let mut table = Table::new(&["HOLDER", "EFFECT", "OPERATION", "RESOURCE"]);
             for (holder, rule) in rules {
@@ -89,6 +119,23 @@ impl AclCommand {
             }
             options.print(|output| table.write(output))
         })
+    }
+
+    const fn connection(&self) -> &Connection {
+        match self {
+            Self::Allow(rules) | Self::Deny(rules) | Self::Remove(rules) => &rules.connection,
+            Self::List { connection, .. }
+            | Self::Check { connection, .. }
+            | Self::Export(connection)
+            | Self::Import { connection, .. } => connection,
+        }
+    }
+}
+
+/// Warns that rules have no effect yet, if that is so.
+pub(super) async fn note_if_open(admin: &Admin) {
+    if admin.describe_caller().await.is_ok_and(|caller| caller.mode != AccessMode::Login) {
+        note(NOT_ENFORCED);
     }
 }
 
@@ -103,15 +150,15 @@ impl Rules {
         self.resources.iter().flat_map(on).collect()
     }
 
-    async fn add(&self, effect: Effect) -> Result<Vec<(String, Rule)>, CommandError> {
+    async fn add(&self, admin: &Admin, effect: Effect) -> Result<Vec<(String, Rule)>, CommandError> {
         let rules = self.with(effect);
-        self.connection.admin().await?.change_rules(&self.grantee, &rules, &[]).await?;
+        admin.change_rules(&self.grantee, &rules, &[]).await?;
         Ok(rules.into_iter().map(|rule| (self.grantee.to_string(), rule)).collect())
     }
 
-    async fn remove(&self, options: Options) -> Result<Outcome, CommandError> {
-        let (admin, holder) = (self.connection.admin().await?, self.grantee.to_string());
-        let held = all_rules(&admin, Some(&self.grantee)).await?;
+    async fn remove(&self, admin: &Admin, options: Options) -> Result<Outcome, CommandError> {
+        let holder = self.grantee.to_string();
+        let held = all_rules(admin, Some(&self.grantee)).await?;
         let mut rules = [self.with(Effect::Allow), self.with(Effect::Deny)].concat();
         rules.retain(|rule| held.iter().any(|held| held.0 == holder && held.1 == *rule));
         // An admin must not believe that a permission is gone while a role or a prefix still grants it.
@@ -127,7 +174,7 @@ impl Rules {
     }
 }
 
-/// Lists rules with their holders. For a user, includes the rules of its roles.
+/// Lists rules with their holders. For a user, includes the rules of its roles and of all users.
 async fn all_rules(admin: &Admin, of: Option<&Grantee>) -> Result<Vec<(String, Rule)>, CommandError> {
     let (of, mut rules, mut held_roles) = (of.map(Grantee::to_string), Vec::new(), Vec::new());
     for user in admin.list_users().await?.users {
@@ -142,6 +189,9 @@ async fn all_rules(admin: &Admin, of: Option<&Grantee>) -> Result<Vec<(String, R
         if held_roles.contains(&role.name) || of.as_ref().map_or(!role.is_built_in, |of| *of == holder) {
             rules.extend(role.rules.into_iter().map(|rule| (holder.clone(), rule)));
         }
+    }
+    if of.is_none_or(|of| of.starts_with("user:")) {
+        rules.extend(admin.list_common_rules().await?.into_iter().map(|rule| (Grantee::all_users().to_string(), rule)));
     }
     Ok(rules)
 }

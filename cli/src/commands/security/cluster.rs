@@ -10,6 +10,7 @@ use tidelog_client::{AccessMode, BrokerId, UnauthorizedCaller};
 use tidelog_proto::text::Timestamp;
 use tidelog_records::RunError;
 use tidelog_server::access::ClusterSecret;
+use tidelog_server::security::recovery;
 use tidelog_server::tls::authority_pem;
 
 use super::token::hand_over;
@@ -101,6 +102,11 @@ pub(crate) struct SecretLocation {
 }
 
 impl SecretLocation {
+    /// Returns the address of the broker whose data directory this is.
+    pub(super) fn broker_address(&self) -> Option<String> {
+        recovery::advertised_address(self.data_dir.as_ref()?)
+    }
+
     pub(super) fn read(&self) -> Result<ClusterSecret, SecurityError> {
         let path = self.data_dir.as_ref().map(|dir| dir.join(ClusterSecret::FILE)).or_else(|| self.secret_file.clone());
         Ok(ClusterSecret::read(&path.unwrap_or_default())?)
@@ -178,7 +184,11 @@ async fn logins(connection: &Connection, options: Options) -> Result<Outcome, Co
     for (broker, answer) in brokers.iter().zip(answers) {
         let callers = answer.inspect_err(|error| note(format!("the clients of {error}"))).map(|access| access.callers);
         for UnauthorizedCaller { address, user, permission, calls, last_ms } in callers.unwrap_or_default() {
-            let lacks = if user.is_some() { permission } else { "credentials".to_owned() };
+            let lacks = match (&user, permission.as_str()) {
+                (Some(_), _) => permission,
+                (None, "") => "credentials".to_owned(),
+                (None, reason) => format!("credentials: {reason}"),
+            };
             let object = json!({
                 "type": "caller",
                 "broker": broker.id.get(),

@@ -4,14 +4,15 @@ use std::io::{self, IsTerminal as _};
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{Caller, Credentials, Name};
+use tidelog_client::{AccessMode, Caller, Credentials, Name};
 use tidelog_proto::text::Timestamp;
 use tidelog_records::RunError;
 
+use super::acl::NOT_ENFORCED;
 use super::password;
 use crate::error::{CommandError, SecurityError};
 use crate::options::{Options, Outcome};
-use crate::session::{Connection, Trust, running, sessions};
+use crate::session::{ChosenBy, Connection, Trust, running, sessions};
 use crate::terminal::note;
 
 #[derive(Clone, Debug, Args)]
@@ -62,7 +63,14 @@ pub(crate) fn logout(connection: &Connection, options: Options) -> Result<Outcom
 }
 
 pub(crate) fn whoami(connection: &Connection, options: Options) -> Result<Outcome, CommandError> {
-    running::run(async { print(&connection.admin().await?.describe_caller().await?, options) })
+    running::run(async {
+        let caller = connection.admin().await?.describe_caller().await?;
+        let is_local = matches!(connection.chosen_by()?, ChosenBy::LocalCluster(_));
+        if is_local && Credentials::from_environment().is_some() {
+            note("TIDELOG_TOKEN and TIDELOG_TOKEN_FILE do not apply to the cluster of tidelog dev; use --token-file");
+        }
+        print(&caller, options)
+    })
 }
 
 fn print(caller: &Caller, options: Options) -> Result<Outcome, CommandError> {
@@ -72,7 +80,8 @@ fn print(caller: &Caller, options: Options) -> Result<Outcome, CommandError> {
         Some(user) => {
             let roles = if roles.is_empty() { "no roles".to_owned() } else { format!("roles: {}", roles.join(", ")) };
             let until = expires_ms.map(|ms| format!(" until {}", Timestamp(ms))).unwrap_or_default();
-            format!("logged in as {user} ({roles}) by {method}{until}")
+            let open = if *mode == AccessMode::Login { String::new() } else { format!("; {NOT_ENFORCED}") };
+            format!("logged in as {user} ({roles}) by {method}{until}{open}")
         }
     };
     options.print_line(text, || {

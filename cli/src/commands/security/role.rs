@@ -54,7 +54,11 @@ impl RoleCommand {
                 Self::Create { name, prefix, connection } => {
                     let rule = |resource| Rule { effect: Effect::Allow, resource, operation: Operation::All };
                     let rules: Vec<Rule> = prefix.into_iter().flatten().map(rule).collect();
-                    connection.admin().await?.create_role(&name, &rules).await?;
+                    let admin = connection.admin().await?;
+                    admin.create_role(&name, &rules).await?;
+                    if !rules.is_empty() {
+                        super::acl::note_if_open(&admin).await;
+                    }
                     done("created", &name)
                 }
                 Self::List(connection) => {

@@ -27,7 +27,8 @@ pub(crate) enum TokenCommand {
         /// Restrict the token to this role of the user; repeat it for several.
         #[arg(long = "role", value_name = "ROLE", value_delimiter = ',')]
         roles: Vec<Name>,
-        /// How long the token is valid, such as 30d [default: 365d].
+        /// How long the token is valid, such as 30d [default: 365d, or the broker's `token_lifetime_max_ms` if that is
+        /// less].
         #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
         ttl: Option<Duration>,
         /// What the token is for.

@@ -2,15 +2,19 @@
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use tidelog_client::{Credentials, Name, UserChange};
+use tidelog_client::{Client, ClientBuilder, Credentials, Name, UserChange};
 use tidelog_proto::security::{JWT_PREFIX, Secret};
+use tidelog_server::security::recovery;
 
 use super::cluster::SecretLocation;
 use super::password::{PasswordSource, shown};
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
-use crate::session::{Connection, running};
+use crate::session::{ChosenBy, Connection, running};
 use crate::terminal::{Table, or_dash};
+
+/// The retry limit for a request of `reset-admin`, which outlasts an election.
+const RETRIES_MAX: u32 = 5;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum UserCommand {
@@ -64,6 +68,8 @@ pub(crate) enum UserCommand {
     /// The user gets a new password and the role admin, and loses its other roles, its rules, tokens, certificates and
     /// JWT subjects. It is created if it does not exist. The audit log records the reset, and `tidelog cluster health`
     /// shows it for a week.
+    ///
+    /// The command needs no context and no CA file: it calls the address that the data directory records.
     #[command(override_usage = "tidelog user reset-admin [OPTIONS] --data-dir <DIR> [NAME]")]
     #[command(after_help = "Example:
   tidelog user reset-admin --data-dir /var/lib/tidelog")]
@@ -151,15 +157,33 @@ impl UserCommand {
                     done("deleted", &name, "was deleted", None)
                 }
                 Self::ResetAdmin { name, secret, source, connection } => {
-                    let (secret, (password, generated)) = (secret.read()?, source.password()?);
-                    let credentials = Credentials::token(secret.recovery_token().expose());
-                    let client = connection.connect_with(|builder| builder.credentials(credentials)).await?;
+                    let (password, generated) = source.password()?;
+                    let client = recover(&secret, &connection).await?;
                     client.admin().alter_user(&name, [UserChange::Password(password)]).await?;
                     done("altered", &name, "is an admin", generated)
                 }
             }
         })
     }
+}
+
+/// Connects with the cluster secret. Unless flags or variables say otherwise, the data directory names the address, and
+/// the secret names the authority.
+async fn recover(location: &SecretLocation, connection: &Connection) -> Result<Client, CommandError> {
+    let (secret, cluster) = (location.read()?, connection.cluster()?);
+    let credentials = Credentials::token(secret.recovery_token().expose());
+    let is_default =
+        matches!(cluster.chosen_by, ChosenBy::ContextInUse(_) | ChosenBy::LocalCluster(_) | ChosenBy::Default);
+    if let Some(addresses) = location.broker_address().filter(|_| is_default) {
+        let builder = Client::builder(addresses.clone()).connect_by(recovery::connector(&secret));
+        let connected = builder.credentials(credentials).retries_max(RETRIES_MAX).connect().await;
+        return connected.map_err(|error| {
+            CommandError::unauthenticated(&error).unwrap_or(CommandError::Connect { addresses, error })
+        });
+    }
+    let has_tls = connection.trust(&cluster)?.tls.is_some();
+    let set = |builder: ClientBuilder| if has_tls { builder } else { builder.connect_by(recovery::connector(&secret)) };
+    connection.connect_with(|builder| set(builder.credentials(credentials))).await
 }
 
 impl Changes {

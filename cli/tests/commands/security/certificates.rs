@@ -1,6 +1,6 @@
 //! Certificates and JWTs that OpenSSL has signed, and HTTPS servers that it runs.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -82,12 +82,87 @@ fn a_client_certificate_identifies_the_user_with_its_name() {
         broker.run(&format!("whoami --ca-file {ca} --cert-file {file}.pem --key-file {file}.key"))
     };
     admin.done("user create billing --no-password");
-    whoami("billing").is_refused("invalid");
+    whoami("billing").is_refused("no user has a name of the client certificate (dns:billing.example.org)");
     admin.done("user alter billing --add-certificate DNS:billing.example.org");
     assert!(whoami("billing").stdout.starts_with("logged in as billing (no roles) by certificate"));
-    assert_eq!(whoami("forged").code, 1);
+    whoami("forged").is_refused("its authority is not in tls_client_ca_file");
     admin.done("user alter billing --remove-certificate dns:billing.example.org");
-    whoami("billing").is_refused("invalid");
+    whoami("billing").is_refused("no user has a name of the client certificate (dns:billing.example.org)");
+
+    // A dry run refused such clients.
+    admin.done("cluster require-login --off");
+    admin.done("cluster require-login --dry-run");
+    for (name, lacks) in [("billing", "dns:billing.example.org"), ("forged", "tls_client_ca_file")] {
+        assert!(whoami(name).stdout.starts_with("not logged in") && admin.done("cluster logins").contains(lacks));
+    }
+}
+
+/// Open connections outlived the removal of their authority, and clients never read their renewed files.
+#[test]
+fn a_client_is_served_only_while_its_current_certificate_is_trusted() {
+    let dir = TempDir::new().unwrap();
+    issue(dir.path(), ("clients", "billing"), EC, "DNS:billing");
+    issue(dir.path(), ("next", "renewed"), EC, "DNS:billing");
+    let broker = secured_in(dir, "tls=optional tls_client_ca_file=DIR/clients.pem");
+    let (dir, admin) = (broker.dir.path(), logged_in(broker.shell("")));
+    let ca = broker.file("ca.pem", crate::shell::run(&format!("cluster ca --data-dir {}", broker.path("data"))).stdout);
+    admin.done("user create billing --no-password --role writer");
+    admin.done("user alter billing --add-certificate dns:billing");
+    admin.done("topic create orders -p 1");
+    let file = broker.path("billing");
+    let billing = broker.shell(&format!("ca_file={ca} cert_file={file}.pem key_file={file}.key"));
+    let mut producer = Process::spawn(billing.command("produce orders").stdin(Stdio::piped()));
+    let mut input = producer.0.stdin.take().unwrap();
+    writeln!(input, "before").unwrap();
+    admin.done("consume orders -o start -n 1");
+
+    // A client reads its files at most once a second.
+    sh(dir, "cp renewed.pem billing.pem; cp renewed.key billing.key; cp next.pem clients.pem; sleep 1");
+    broker.signal(Signal::HUP);
+    poll("the connection is closed", || sh(dir, "grep 'no longer trusted' log || true").first().map(drop));
+    writeln!(input, "after").unwrap();
+    drop(input);
+    assert_eq!((producer.wait(), admin.done("consume orders -o :end").as_str()), (0, "before\nafter\n"));
+}
+
+/// Only the first certificate of the broker's chain counted.
+#[test]
+fn the_alert_names_the_certificate_that_expires_first() {
+    for (file, expected) in
+        [("broker", "certificate 2 in tls_cert_file"), ("ca", "certificate 2 in tls_client_ca_file")]
+    {
+        let dir = TempDir::new().unwrap();
+        issue(dir.path(), ("ca", "broker"), EC, "IP:127.0.0.1");
+        sh(dir.path(), &format!("openssl req -x509 -key ca.key -subj /CN=short -days 3 >> {file}.pem"));
+        let files = "tls_cert_file=DIR/broker.pem tls_key_file=DIR/broker.key tls_client_ca_file=DIR/ca.pem";
+        let broker = secured_in(dir, &format!("tls=optional {files}"));
+        let admin = logged_in(broker.shell(""));
+        poll(expected, || admin.done("alert list").contains(&format!("{expected} has 2 days left")).then_some(()));
+    }
+}
+
+#[test]
+fn config_check_reads_the_files_that_a_start_reads() {
+    let dir = TempDir::new().unwrap();
+    issue(dir.path(), ("ca", "good"), EC, "IP:127.0.0.1");
+    issue(dir.path(), ("ca", "large"), &EC.replace("256", "521"), "IP:127.0.0.1");
+    let check = |configs: &str| {
+        let configs = format!("data_dir=DIR/data tls=required {configs}").replace("DIR", dir.path().to_str().unwrap());
+        Shell::with(&configs).run("config check")
+    };
+    assert_eq!(check("tls_cert_file=DIR/good.pem tls_key_file=DIR/good.key").code, 0);
+    for (configs, message) in [
+        ("tls_cert_file=DIR/good.pem tls_key_file=DIR/ca.key", "not the key of the first certificate"),
+        ("tls_cert_file=DIR/large.pem tls_key_file=DIR/large.key", "the key must be ECDSA with P-256"),
+        ("tls_client_ca_file=DIR/names", "no certificate found"),
+        ("jwt_issuer=me jwt_audience=a jwt_keys=DIR/names", "jwt_keys: not JSON"),
+        ("cluster_secret_file=DIR/names", "at least 32 characters"),
+        ("admin_password_file=DIR/missing", "missing"),
+        ("join=127.0.0.1:1 join_token_file=DIR/names", "cluster join-token"),
+    ] {
+        check(configs).is_refused(message);
+    }
+    assert!(!dir.path().join("data").exists());
 }
 
 /// Signs claims with `rsa.key` or `ec.key`.
@@ -180,6 +255,28 @@ fn a_jwt_stands_for_a_stored_user_only_if_its_subject_is_linked() {
     bearer(&broker, subject, &json!(["reader"])).refuses("whoami", "invalid");
     admin.done(&format!("user alter billing --enable --remove-jwt {subject}"));
     billing.refuses("whoami", "--add-jwt");
+}
+
+#[test]
+fn a_stream_ends_when_the_issuer_withdraws_its_key() {
+    let (broker, admin) = with_issuer();
+    admin.done("topic create orders -p 1");
+    admin.done("produce orders --value first");
+    let mut command = bearer(&broker, "ana", &json!("reader")).command("consume orders -o start");
+    let mut consumer = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::null()));
+    let mut output = consumer.0.stdout.take().unwrap();
+    output.read_exact(&mut [0; 6]).unwrap();
+    let public = sh(broker.dir.path(), "openssl pkey -in ca.key -pubout -outform DER");
+    let [x, y] = [&public[27..59], &public[59..]].map(|number| BASE64.encode(number));
+    let key = json!({ "kty": "EC", "kid": "ec", "crv": "P-256", "x": x, "y": y });
+    private(broker.dir.path(), "keys", json!({ "keys": [key] }).to_string());
+    broker.signal(Signal::HUP);
+    let refusal = "grep 'call=.Fetch.*JWT is invalid' log || true";
+    poll("the consumer must authenticate again", || sh(broker.dir.path(), refusal).first().map(drop));
+
+    private(broker.dir.path(), "keys", "broken");
+    broker.signal(Signal::HUP);
+    poll("the failure is shown", || admin.run("cluster health").stdout.contains("jwt_keys cannot").then_some(()));
 }
 
 /// Only subjects that were valid names of users were accepted, and only lists of plain roles.

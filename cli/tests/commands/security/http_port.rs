@@ -1,5 +1,7 @@
 //! Every path of the HTTP port, for each kind of caller.
 
+use std::time::Instant;
+
 use serde_json::Value;
 use tidelog_testkit::poll;
 
@@ -152,10 +154,20 @@ fn the_console_has_a_login_and_slows_down_guessing() {
     assert!(status == 303 && cookie.contains("; HttpOnly; SameSite=Strict"), "{answer}");
     let cookie = format!("cookie: {}", cookie.split(';').next().unwrap());
     assert!(get(&broker, "/", &cookie).1.contains("action=\"/logout\""));
-    assert!(submit(&broker, ("/logout", ""), http, &cookie).1.contains("Max-Age=0"));
-    admin.done("user alter admin --end-sessions");
-    assert_eq!(get(&broker, "/", &cookie).0, 303);
 
-    let statuses: Vec<u16> = (0..6).map(|_| post(http, "/login", http, "user=admin&password=wrong").0).collect();
-    assert!(statuses.starts_with(&[401, 401, 401]) && statuses.contains(&429), "{statuses:?}");
+    // Behind a proxy that adds HTTPS, the cookie lacked `Secure`.
+    let answer = ask(http, &format!("POST /login HTTP/1.1\r\nhost: {http}\r\norigin: https://{http}"), &right).1;
+    let secure = answer.lines().find_map(|line| line.strip_prefix("set-cookie: ")).unwrap();
+    assert!(secure.starts_with("__Host-") && secure.ends_with("; Secure"), "{secure}");
+    let secure = format!("cookie: {}", secure.split(';').next().unwrap());
+
+    // A copy of the cookie outlived the logout.
+    assert!(submit(&broker, ("/logout", ""), http, &cookie).1.contains("tidelog-local=; Max-Age=0"));
+    assert_eq!([&cookie, &secure].map(|cookie| get(&broker, "/", cookie).0), [303, 200]);
+    admin.done("user alter admin --end-sessions");
+    assert_eq!(get(&broker, "/", &secure).0, 303);
+
+    let started = Instant::now();
+    assert_eq!([(); 3].map(|()| post(http, "/login", http, "user=admin&password=wrong").0), [401; 3]);
+    assert!(post(http, "/login", http, &right).0 == 303 && started.elapsed().as_secs() >= 2);
 }

@@ -2,13 +2,17 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::process::Stdio;
 use std::sync::{Arc, Mutex};
-use std::thread;
+use std::{fs, thread};
 
+use rustix::process::Signal;
 use tempfile::TempDir;
+use tidelog_testkit::{Process, poll};
 
-use super::{private, secured};
-use crate::broker::{Broker, serve};
+use super::{private, secured, token};
+use crate::broker::{Broker, free_addresses, serve};
+use crate::http::ask;
 use crate::shell::Run;
 
 #[test]
@@ -32,6 +36,57 @@ fn a_broker_joins_only_with_the_secret_or_a_token_of_its_own() {
     let _third = Broker::start_by(start("f", &copied), TempDir::new().unwrap());
     admin.done("topic create orders -r 3");
     admin.done("produce orders --value replicated");
+}
+
+/// Such a broker counted as used, ignored its token, and served as a cluster of its own.
+#[test]
+fn a_secured_broker_that_was_started_alone_joins_with_a_token_unless_it_was_used() {
+    let (first, admin) = secured("tls=optional");
+    let alone = |node_id: u32, command: &str| {
+        let (broker, own_admin) = secured(&format!("node_id={node_id}"));
+        own_admin.done(command);
+        poll("the audit log exists", || (own_admin.run("topic describe __audit").code == 0).then_some(()));
+        broker.end(Signal::TERM).1
+    };
+    let again =
+        |dir: &TempDir, configs: &str| serve(&dir.path().join("data"), &format!("join={} {configs}", first.address));
+    let token = |dir: &TempDir| private(dir.path(), "token", admin.run("cluster join-token").stdout);
+
+    let (unused, used) = (alone(2, "whoami"), alone(3, "topic create orders"));
+    for tls in ["off", "required"] {
+        Run::of(&mut again(&unused, &format!("node_id=2 tls={tls}"))).is_refused("this broker's cluster secret");
+    }
+    let key = fs::read(used.path().join("data/cluster.key")).unwrap();
+    Run::of(&mut again(&used, &format!("node_id=3 join_token_file={}", token(&used)))).is_refused("topics or users");
+    assert_eq!(fs::read(used.path().join("data/cluster.key")).unwrap(), key);
+    let _second = Broker::start_by(again(&unused, &format!("node_id=2 join_token_file={}", token(&unused))), unused);
+    admin.done("topic create orders -r 2");
+}
+
+/// Prometheus was blind during the worst outage.
+#[test]
+fn a_restarted_broker_without_a_majority_serves_its_metrics() {
+    let ((first, admin), [http]) = (secured(""), free_addresses());
+    let others = [2, 3].map(|id| {
+        let configs =
+            format!("node_id={id} join={} cluster_secret_file={}", first.address, first.path("data/cluster.key"));
+        let dir = TempDir::new().unwrap();
+        Broker::start_by(serve(&dir.path().join("data"), &configs), dir)
+    });
+    poll("all vote", || {
+        admin.json("cluster members", "member").iter().all(|it| it["metadata"] != "follows").then_some(())
+    });
+    let bearer = format!("host: localhost\r\nauthorization: Bearer {}", token(&admin, "prometheus --role monitor"));
+    admin.done("role create later");
+    drop(others);
+    let dir = first.end(Signal::KILL).1;
+    let _restarted =
+        Process::spawn(serve(&dir.path().join("data"), &format!("http_listen={http}")).stderr(Stdio::null()));
+    poll("the port listens", || TcpStream::connect(&http).ok());
+    poll("metrics are served", || {
+        (ask(&http, &format!("GET /metrics HTTP/1.1\r\n{bearer}"), "").0 == 200).then_some(())
+    });
+    assert!(ask(&http, "GET /metrics HTTP/1.1\r\nhost: localhost", "").0 == 401);
 }
 
 /// A program at a broker's former address could pass the handshake on to a real broker, and keep the connection.

@@ -3,7 +3,7 @@
 pub struct SecurityCommand {
     #[prost(
         oneof = "security_command::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
     )]
     pub change: ::core::option::Option<security_command::Change>,
 }
@@ -39,6 +39,9 @@ pub mod security_command {
         SetQuota(super::SetQuota),
         #[prost(message, tag = "14")]
         Recover(super::Recover),
+        /// since cluster version 3
+        #[prost(message, tag = "15")]
+        EndSession(super::EndSession),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -96,6 +99,7 @@ pub struct DeleteRole {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeRules {
+    /// user:NAME, role:NAME, and since cluster version 3 user:*
     #[prost(string, tag = "1")]
     pub grantee: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
@@ -160,6 +164,15 @@ pub struct Recover {
     #[prost(int64, tag = "3")]
     pub now_ms: i64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndSession {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(int64, tag = "2")]
+    pub expires_ms: i64,
+    #[prost(int64, tag = "3")]
+    pub now_ms: i64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Security {
     /// number of changes
@@ -183,6 +196,9 @@ pub struct Security {
     pub default_quota: ::core::option::Option<Quota>,
     #[prost(int64, optional, tag = "9")]
     pub recovered_ms: ::core::option::Option<i64>,
+    /// of all users; since cluster version 3
+    #[prost(message, repeated, tag = "10")]
+    pub common_rules: ::prost::alloc::vec::Vec<Rule>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct User {
@@ -207,6 +223,9 @@ pub struct User {
     /// since cluster version 3; a JWT does not stand for the user by its name alone
     #[prost(bool, tag = "9")]
     pub needs_jwt_link: bool,
+    /// since cluster version 3; when each would have expired
+    #[prost(int64, repeated, tag = "10")]
+    pub ended_sessions: ::prost::alloc::vec::Vec<i64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Role {

@@ -119,7 +119,7 @@ impl MetadataState {
 
     fn change_security(&mut self, cluster: Cluster, command: &SecurityCommand) -> Applied {
         cluster.require(ClusterVersion::SECOND)?;
-        if command.links_jwt() {
+        if command.needs_third_version() {
             cluster.require(ClusterVersion::THIRD)?;
         }
         let mut next = self.security.changed(command, &self.brokers)?;

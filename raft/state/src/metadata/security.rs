@@ -36,6 +36,8 @@ pub struct Security {
     pub users: BTreeMap<Name, Arc<User>>,
     /// The roles that are not built in.
     pub roles: BTreeMap<Name, Arc<Role>>,
+    /// The rules of all users. Empty below cluster version 3.
+    pub common_rules: BTreeSet<Rule>,
     /// The API tokens, by ID. Each belongs to an existing user.
     pub tokens: BTreeMap<u64, Arc<Token>>,
     /// The join tokens, by ID.
@@ -71,6 +73,8 @@ pub struct User {
     pub quota: Option<Quota>,
     /// Whether only a linked subject identifies the user in a JWT. Never `true` below cluster version 3.
     pub needs_jwt_link: bool,
+    /// The sessions that have logged out, each by the time at which it expires. Empty below cluster version 3.
+    pub ended_sessions: Vec<i64>,
 }
 
 /// A named set of rules.
@@ -110,7 +114,7 @@ pub enum Roles {
     /// The user has its own roles and rules.
     #[default]
     Own,
-    /// Only these of the user's roles allow anything. All rules of the user and its roles still deny.
+    /// Only these of the user's roles allow anything. All other rules still deny.
     Only(BTreeSet<Name>),
     /// The user has these roles in addition to its own. It need not exist.
     Further(BTreeSet<Name>),
@@ -175,7 +179,15 @@ impl Security {
         operation: Operation,
         resource: Resource<'_>,
     ) -> Option<Decision<'a>> {
-        let own = self.users.get(name).map(|user| (None, &user.rules, !matches!(roles, Roles::Only(_))));
+        let is_unrestricted = !matches!(roles, Roles::Only(_));
+        let common = |effect| {
+            let rule = self.common_rules.iter().find(|rule| rule.effect == effect && rule.applies(operation, resource));
+            rule.map(|rule| Decision { rule, grantee: Grantee::all_users() })
+        };
+        if let Some(denied) = common(Effect::Deny) {
+            return Some(denied);
+        }
+        let own = self.users.get(name).map(|user| (None, &user.rules, is_unrestricted));
         let of_roles = self.roles_of(name, roles);
         let of_roles = of_roles.filter_map(|(role, allows)| Some((Some(role), &self.role(role)?.rules, allows)));
         let mut allowed = None;
@@ -189,6 +201,7 @@ impl Security {
                 }
             }
         }
+        let allowed = allowed.or_else(|| common(Effect::Allow).filter(|_| is_unrestricted));
         // As in Kafka, `create` on the cluster allows creating every topic.
         let creates_topic = operation == Operation::Create && matches!(resource, Resource::Topic(_));
         allowed.or_else(|| creates_topic.then(|| self.decide(name, roles, operation, Resource::Cluster))?)

@@ -7,6 +7,7 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::TopicSelector;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, ProducerId, RaftIndex, TopicId, TopicName};
+use tidelog_proto::security::{AUDIT_TOPIC, AccessMode};
 use tidelog_proto::sorted_map::SortedMap;
 
 use super::changes::Totals;
@@ -125,13 +126,17 @@ impl MetadataState {
         self.cluster.map(|cluster| known.min().unwrap_or(cluster.version).min(ClusterVersion::NEWEST))
     }
 
-    /// Checks whether the cluster is unused: no topics, consumer groups or users, and never more than one broker.
+    /// Checks whether the cluster is unused: no topics, consumer groups or users, and never more than one broker. The
+    /// admin with which the cluster was created and its audit log do not count.
     #[must_use]
     pub fn holds_nothing(&self) -> bool {
+        // Only the creation of the cluster adds an admin and requires logins in a single change.
+        let is_new = self.security.version == 1 && self.security.mode == AccessMode::Login;
+        let has_only_admin = is_new && self.security.has_admin();
         self.brokers.len() <= 1
-            && self.security.version == 0
+            && (self.security.version == 0 || has_only_admin)
             && self.removed.is_empty()
-            && self.topics.is_empty()
+            && self.topics().all(|topic| topic.internal && topic.name.as_str() == AUDIT_TOPIC)
             && self.deleted.is_empty()
     }
 

@@ -12,6 +12,7 @@ use serde_json::json;
 use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::mpsc;
 
+use super::changes::Conclusion;
 use crate::clock::now_ms;
 
 /// The maximum number of records that wait for the topic, and of different events whose repetitions are counted.
@@ -35,7 +36,7 @@ pub enum Kind {
     Refused,
     /// In a dry run, a caller lacked a permission and was served.
     WouldRefuse,
-    /// A change was permitted. It may have failed afterwards.
+    /// A change was permitted. Its conclusion tells whether it took effect.
     Change,
     /// Reading records was permitted.
     Read,
@@ -48,6 +49,8 @@ pub enum Kind {
 pub(crate) struct Event {
     pub(crate) kind: Kind,
     pub(crate) principal: String,
+    /// What the caller has authenticated with, such as `token:ID`; empty if that is unknown.
+    pub(crate) credential: String,
     pub(crate) address: Option<IpAddr>,
     /// The gRPC method, or the HTTP path.
     pub(crate) call: &'static str,
@@ -106,55 +109,66 @@ impl AuditLog {
     }
 
     /// Records an event. Repetitions are only counted until the next flush, so that a retrying client cannot flood the
-    /// log. A change with details is always recorded. `is_stored` also queues the event for the topic.
+    /// log. `is_stored` also queues the event for the topic.
     pub(crate) fn record(&self, event: &Event, is_stored: bool) {
         let mut event = Cow::Borrowed(event);
-        if event.kind != Kind::Change || event.detail.is_empty() {
-            let Recent { repeated, by_caller } = &mut *self.recent.lock();
-            let caller = (event.principal.clone(), event.address);
-            let is_flooding = by_caller.get(&caller).is_some_and(|count| *count >= CALLER_EVENTS_MAX);
-            if is_flooding && !event.kind.is_essential() && !repeated.contains_key(&*event) {
-                let event = event.to_mut();
-                (event.permission, event.detail) = ("(others)".to_owned(), String::new());
-            }
-            if let Some(count) = repeated.get_mut(&*event) {
-                *count += 1;
-                return;
-            }
-            if repeated.len() < EVENTS_MAX {
-                repeated.insert((*event).clone(), 0);
-                *by_caller.get_or_default(caller) += 1;
-            } else if !event.kind.is_essential() {
-                return self.note_dropped();
-            }
+        let mut recent = self.recent.lock();
+        let Recent { repeated, by_caller } = &mut *recent;
+        let caller = (event.principal.clone(), event.address);
+        let is_flooding = by_caller.get(&caller).is_some_and(|count| *count >= CALLER_EVENTS_MAX);
+        if is_flooding && !event.kind.is_essential() && !repeated.contains_key(&*event) {
+            let event = event.to_mut();
+            event.permission = "(others)".to_owned();
+            (event.credential, event.detail) = Default::default();
         }
-        self.write(&event, 1, is_stored);
+        if let Some(count) = repeated.get_mut(&*event) {
+            *count += 1;
+            return;
+        }
+        if repeated.len() < EVENTS_MAX {
+            repeated.insert((*event).clone(), 0);
+            *by_caller.get_or_default(caller) += 1;
+        } else if !event.kind.is_essential() {
+            return self.note_dropped();
+        }
+        drop(recent);
+        self.write(&event, None, 1, is_stored);
     }
 
     /// Records how often each event was repeated, and how many were dropped.
     pub fn flush(&self, is_stored: bool) {
         let repeated = std::mem::take(&mut *self.recent.lock()).repeated;
-        let (principal, permission, detail) = Default::default();
-        let gap = Event { kind: Kind::Gap, principal, address: None, call: "", permission, detail };
+        let (principal, credential, permission, detail) = Default::default();
+        let gap = Event { kind: Kind::Gap, principal, credential, address: None, call: "", permission, detail };
         let all = [(gap, self.gap.swap(0, Ordering::Relaxed))].into_iter().chain(repeated);
-        all.filter(|(_, count)| *count > 0).for_each(|(event, count)| self.write(&event, count, is_stored));
+        all.filter(|(_, count)| *count > 0).for_each(|(event, count)| self.write(&event, None, count, is_stored));
     }
 
-    fn write(&self, event: &Event, count: u64, is_stored: bool) {
-        let Event { kind, principal, address, call, permission, detail } = event;
+    /// Writes an event, whether or not it repeats another one.
+    pub(super) fn write(&self, event: &Event, conclusion: Option<&Conclusion<'_>>, count: u64, is_stored: bool) {
+        let Event { kind, principal, credential, address, call, permission, detail } = event;
         let (event, address) = (kind.as_str(), address.map(|address| address.to_string()).unwrap_or_default());
-        tracing::info!(target: "tidelog::audit", principal, address, call, permission, detail, count, "{event}");
+        let (outcome, result) = conclusion.map(|it| (it.outcome.as_str(), it.result)).unzip();
+        let change = conclusion.and_then(|it| it.change);
+        tracing::info!(
+            target: "tidelog::audit", principal, credential, address, call, permission, detail, count, outcome, result,
+            change = change.map(ToString::to_string), "{event}"
+        );
         let record = || {
             json!({
                 "time_ms": now_ms(),
                 "broker": self.broker_id,
                 "event": event,
                 "principal": principal,
+                "credential": credential,
                 "address": address,
                 "call": call,
                 "permission": permission,
                 "detail": detail,
                 "count": count,
+                "outcome": outcome,
+                "result": result,
+                "change": change,
             })
         };
         let has_room = kind.is_essential() || self.records.capacity() > RESERVED;
@@ -175,7 +189,8 @@ mod tests {
 
     fn refusal(number: usize) -> Event {
         let (principal, permission) = ("ana".to_owned(), format!("read topic:{number}"));
-        Event { kind: Kind::Refused, principal, address: None, call: "Fetch", permission, detail: String::new() }
+        let (credential, detail) = Default::default();
+        Event { kind: Kind::Refused, principal, credential, address: None, call: "Fetch", permission, detail }
     }
 
     fn written(records: &mut mpsc::Receiver<String>) -> Vec<(String, u64)> {

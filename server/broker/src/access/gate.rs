@@ -1,6 +1,5 @@
 //! The state that a broker needs to authenticate its callers.
 
-use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -17,10 +16,10 @@ use tokio::sync::{Semaphore, watch};
 
 use super::audit::{AuditLog, Event, Kind};
 use super::cluster_secret::{ClusterSecret, Purpose};
-use super::failed_logins::FailedLogins;
+use super::failed_logins::{FailedLogins, PAUSE};
 use super::identity::{Credential, Identity};
 use super::jwt::{JwtError, JwtKeys};
-use super::origin::Origin;
+use super::origin::{ClientCertificate, Origin};
 use super::quota::Buckets;
 use super::tokens::{self, Holder, Session};
 use super::unauthorized::Unauthorized;
@@ -36,6 +35,9 @@ const UNLINKED: &str = "the JWT is valid, but gives no access to this cluster; a
                         user: tidelog user alter NAME --add-jwt SUBJECT";
 
 const NO_LOGIN: &str = "this cluster requires authentication: run tidelog login, or set TIDELOG_TOKEN_FILE";
+
+/// Why a broker cannot check credentials until it has registered.
+pub const UNREGISTERED: &str = "it is starting, or reaches no majority of its cluster";
 
 /// Authenticates the callers of one broker.
 #[derive(Debug)]
@@ -68,18 +70,37 @@ pub enum Requirement {
     Login,
 }
 
-/// An identity, and when its credentials expire.
-pub type Authenticated = (Identity, Option<i64>);
+/// An identity, and how long its credentials last.
+#[derive(Clone, Debug)]
+pub struct Authenticated {
+    pub identity: Identity,
+    /// `None` if there are no credentials that expire.
+    pub expires_ms: Option<i64>,
+    /// The fingerprint of the key that has signed the caller's JWT.
+    pub(super) jwt_key: Option<u64>,
+}
 
 /// Why a caller is not authenticated.
 enum Rejection {
     Missing,
-    /// Holds the claimed user, if it is known, and the reason for the audit log.
-    Invalid(Option<Name>, &'static str),
-    /// A JWT is valid, but stands for no user. Holds the reason for the audit log.
-    Unlinked(String),
+    /// Holds the claimed user if it is known, its credential, and the reason for the audit log.
+    Invalid(Option<Name>, String, &'static str),
+    /// A certificate or JWT identifies no user. Holds the reason for the audit log, and the message for the caller.
+    Unlinked(String, String),
     /// The broker cannot decide yet.
     NotReady(&'static str),
+}
+
+impl From<Identity> for Authenticated {
+    fn from(identity: Identity) -> Self {
+        Self { identity, expires_ms: None, jwt_key: None }
+    }
+}
+
+impl Rejection {
+    const fn unknown(reason: &'static str) -> Self {
+        Self::Invalid(None, String::new(), reason)
+    }
 }
 
 impl Requirement {
@@ -158,11 +179,12 @@ impl Gate {
         })
     }
 
-    /// Counts a call without credentials, which a required login would refuse.
-    pub fn note_if_anonymous(&self, identity: &Identity, address: IpAddr) {
-        if *identity == Identity::Anonymous {
-            self.metrics.anonymous_calls.inc();
-            self.unauthorized.note(address, None);
+    /// Counts a call without credentials, which a required login would refuse. A caller whose certificate identifies no
+    /// user is listed with that certificate instead.
+    pub fn note_anonymous(&self, origin: &Origin) {
+        self.metrics.anonymous_calls.inc();
+        if origin.certificate.is_none() && origin.certificate_fault.is_none() {
+            self.unauthorized.note(origin.address, None, String::new());
         }
     }
 
@@ -172,16 +194,18 @@ impl Gate {
             let reason = if event.kind == Kind::Refused { "permission" } else { "credentials" };
             self.metrics.refusals.get_or_create(&Label("lacking", reason.to_owned())).inc();
         }
-        // A cluster without users gets no topic, but the change that creates the first user belongs into it.
-        let is_stored = self.security().borrow().version > 0 || event.permission == "alter security";
-        self.audit.record(event, is_stored);
+        self.audit.record(event, self.is_stored(event));
+    }
+
+    /// Checks whether an event belongs into the topic. A cluster without users gets no topic, but the change that
+    /// creates the first user belongs into it.
+    pub(super) fn is_stored(&self, event: &Event) -> bool {
+        self.security().borrow().version > 0 || event.permission == "alter security"
     }
 
     /// Records a login, or why credentials were refused.
     pub fn record_login(&self, kind: Kind, user: Option<&Name>, address: IpAddr, call: &'static str, detail: &str) {
-        let principal = user.map_or_else(|| Identity::Anonymous.to_string(), Name::to_string);
-        let (address, permission, detail) = (Some(address), String::new(), detail.to_owned());
-        self.record(&Event { kind, principal, address, call, permission, detail });
+        self.record(&login_event(kind, user, (address, call), detail));
     }
 
     /// Identifies a caller by its token, or else by its certificate. With `is_rescue`, the last known users count even
@@ -196,56 +220,67 @@ impl Gate {
         call: &'static str,
         is_rescue: bool,
     ) -> Result<Authenticated, v1::Error> {
-        let (user, reason, message) = match self.identify(token, origin, is_rescue) {
-            Ok(authenticated) => return Ok(authenticated),
-            Err(Rejection::NotReady(reason)) => return Err(not_ready(reason)),
-            Err(Rejection::Missing) => (None, Cow::from("no credentials"), NO_LOGIN),
-            Err(Rejection::Invalid(user, reason)) => (user, reason.into(), INVALID),
-            Err(Rejection::Unlinked(reason)) => (None, reason.into(), UNLINKED),
+        let refusal = |user: Option<Name>, credential, reason: &str, message: &str| {
+            let event = login_event(Kind::Unauthenticated, user.as_ref(), (origin.address, call), reason);
+            self.record(&Event { credential, ..event });
+            v1::Error::new(ErrorCode::AuthenticationFailed, message)
         };
-        self.record_login(Kind::Unauthenticated, user.as_ref(), origin.address, call, &reason);
-        Err(v1::Error::new(ErrorCode::AuthenticationFailed, message))
+        let authenticated = match self.identify(token, origin, is_rescue) {
+            Ok(authenticated) => authenticated,
+            // Such a caller would be served without its credentials, and a dry run must refuse nothing.
+            Err(Rejection::Unlinked(reason, _)) if self.settings().0 != AccessMode::Login => {
+                self.record_login(Kind::WouldRefuse, None, origin.address, call, &reason);
+                self.unauthorized.note(origin.address, None, reason);
+                Identity::Anonymous.into()
+            }
+            Err(Rejection::Unlinked(reason, message)) => return Err(refusal(None, String::new(), &reason, &message)),
+            Err(Rejection::NotReady(reason)) => return Err(not_ready(reason)),
+            Err(Rejection::Missing) => return Err(refusal(None, String::new(), "no credentials", NO_LOGIN)),
+            Err(Rejection::Invalid(user, credential, reason)) => {
+                return Err(refusal(user, credential, reason, INVALID));
+            }
+        };
+        origin.admit();
+        Ok(authenticated)
     }
 
     fn identify(&self, token: Option<&str>, origin: &Origin, is_rescue: bool) -> Result<Authenticated, Rejection> {
         let is_ready = self.is_current() || is_rescue;
         let (mode, security) = self.settings();
-        let (identity, expires_ms) = match (token, &origin.certificate) {
-            (None, None) if mode != AccessMode::Login => return Ok((Identity::Anonymous, None)),
-            _ if !is_ready => return Err(Rejection::NotReady("it is starting")),
-            (None, None) => return Err(Rejection::Missing),
-            (Some(token), _) => self.read_token(token, &security)?,
-            (None, Some(certificate)) => {
-                let known = certificate.names.iter().find_map(|name| Some((name, security.user_of_certificate(name)?)));
-                let (name, user) = known.ok_or(Rejection::Invalid(None, "no user has a name of the certificate"))?;
-                let credential = Credential::Certificate { name: name.clone() };
-                (Identity::User { name: user.clone(), roles: Roles::Own, credential }, certificate.expires_ms)
+        let authenticated = match (token, &origin.certificate, &origin.certificate_fault) {
+            (None, None, Some(fault)) => {
+                let reason = format!("the client certificate is refused: {fault}");
+                return Err(Rejection::Unlinked(reason.clone(), reason));
             }
+            (None, None, _) if mode != AccessMode::Login => return Ok(Identity::Anonymous.into()),
+            _ if !is_ready => return Err(Rejection::NotReady(UNREGISTERED)),
+            (None, None, _) => return Err(Rejection::Missing),
+            (Some(token), ..) => self.read_token(token, &security)?,
+            (None, Some(certificate), _) => read_certificate(certificate, &security)?,
         };
-        if expires_ms <= now_ms() {
-            return Err(Rejection::Invalid(identity.user().cloned(), "the credentials have expired"));
+        let identity = &authenticated.identity;
+        let invalid = |reason| Rejection::Invalid(identity.user().cloned(), identity.credential(), reason);
+        if authenticated.expires_ms.is_some_and(|at| at <= now_ms()) {
+            return Err(invalid("the credentials have expired"));
         }
         if identity.is_revoked(&security) {
             if let Some(subject) = identity.unlinked_subject(&security) {
                 let is_taken = identity.user().is_some_and(|name| security.users.contains_key(name));
                 let more = if is_taken { "a user has its name" } else { "the JWT names no role of this cluster" };
-                return Err(Rejection::Unlinked(format!(
-                    "the JWT subject {subject:?} is linked to no user, and {more}"
-                )));
+                let reason = format!("the JWT subject {subject:?} is linked to no user, and {more}");
+                return Err(Rejection::Unlinked(reason, UNLINKED.to_owned()));
             }
-            return Err(Rejection::Invalid(
-                identity.user().cloned(),
-                "the user is unknown or disabled, or has logged out",
-            ));
+            return Err(invalid("the user is unknown or disabled, or has logged out"));
         }
-        Ok((identity, Some(expires_ms)))
+        Ok(authenticated)
     }
 
-    fn read_token(&self, token: &str, security: &Security) -> Result<(Identity, i64), Rejection> {
+    fn read_token(&self, token: &str, security: &Security) -> Result<Authenticated, Rejection> {
+        let until = |identity, expires_ms| Authenticated { identity, expires_ms: Some(expires_ms), jwt_key: None };
         if token.starts_with(tokens::SESSION_PREFIX) {
             let session = self.secret.get().and_then(|secret| Session::read(token, secret));
-            let Session { holder, issued_ms, expires_ms } = session
-                .ok_or(Rejection::Invalid(None, "the session was not signed with this broker's cluster secret"))?;
+            let Session { holder, issued_ms, expires_ms } =
+                session.ok_or(Rejection::unknown("the session was not signed with this broker's cluster secret"))?;
             let identity = match holder {
                 Holder::User(_, generation) if generation > security.version => {
                     return Err(Rejection::NotReady("its metadata lags behind"));
@@ -253,27 +288,28 @@ impl Gate {
                 Holder::User(name, generation) => Identity::User {
                     name,
                     roles: Roles::Own,
-                    credential: Credential::Session { generation, issued_ms },
+                    credential: Credential::Session { generation, issued_ms, expires_ms },
                 },
                 Holder::Recovery => Identity::Recovery,
                 Holder::Console => Identity::Console,
             };
-            return Ok((identity, expires_ms));
+            return Ok(until(identity, expires_ms));
         }
         if token.starts_with(tokens::PREFIX) {
-            let found = tokens::read_api_token(token).and_then(|(id, hash)| {
-                Some((id, security.tokens.get(&id).filter(|stored| is_equal(&stored.hash, &hash))?))
-            });
-            let (id, stored) = found.ok_or(Rejection::Invalid(None, "the token is unknown"))?;
+            let unknown = "the token is unknown";
+            let (id, hash) = tokens::read_api_token(token).ok_or(Rejection::unknown(unknown))?;
+            let stored = security.tokens.get(&id).filter(|stored| is_equal(&stored.hash, &hash));
+            let stored = stored.ok_or_else(|| Rejection::Invalid(None, format!("token:{id:016x}"), unknown))?;
             let roles = if stored.roles.is_empty() { Roles::Own } else { Roles::Only(stored.roles.clone()) };
             let identity = Identity::User { name: stored.user.clone(), roles, credential: Credential::Token { id } };
-            return Ok((identity, stored.expires_ms));
+            return Ok(until(identity, stored.expires_ms));
         }
-        let (claims, expires_ms) = self.jwt.verify(token, &self.config, now_ms()).map_err(|error| match error {
-            JwtError::Invalid(reason) => Rejection::Invalid(None, reason),
-            JwtError::Fetching => Rejection::NotReady("it is fetching the keys of the JWT issuer"),
-        })?;
-        Ok((Identity::of_jwt(claims, security), expires_ms))
+        let (claims, expires_ms, key) =
+            self.jwt.verify(token, &self.config, now_ms()).map_err(|error| match error {
+                JwtError::Invalid(reason) => Rejection::unknown(reason),
+                JwtError::Fetching => Rejection::NotReady("it is fetching the keys of the JWT issuer"),
+            })?;
+        Ok(Authenticated { jwt_key: Some(key), ..until(Identity::of_jwt(claims, security), expires_ms) })
     }
 
     /// Returns the verifier against which a login is checked, and the user's generation. A user that cannot log in gets
@@ -296,7 +332,7 @@ impl Gate {
         /// Limits the passwords that are hashed at the same time. Each takes a processor for tens of milliseconds.
         static HASHING: Semaphore = Semaphore::const_new(2);
         if !self.is_current() {
-            return Err(not_ready("it is starting"));
+            return Err(not_ready(UNREGISTERED));
         }
         let (Ok(user), Some(secret)) = (Name::new(user), self.secret.get()) else {
             return Err(v1::Error::new(ErrorCode::AuthenticationFailed, "invalid user or password"));
@@ -310,10 +346,10 @@ impl Gate {
         self.log_in(secret, (user, generation), from, check).await.map(|((), token)| token)
     }
 
-    /// Runs the check of a password, unless the address has failed too often, and returns a session token.
+    /// Runs the check of a password when its turn has come, and returns a session token.
     ///
     /// # Errors
-    /// The address must wait, or `check` returns `None`.
+    /// Too many logins of the address are waiting, or `check` returns `None`.
     pub(crate) async fn log_in<T>(
         &self,
         secret: &ClusterSecret,
@@ -321,23 +357,41 @@ impl Gate {
         (address, call): (IpAddr, &'static str),
         check: impl Future<Output = Option<T>>,
     ) -> Result<(T, Secret), v1::Error> {
-        if let Err(wait) = self.failed_logins.attempt(address, &user) {
-            self.record_login(Kind::Unauthenticated, None, address, call, "too many failed logins");
-            let seconds = wait.as_millis().div_ceil(1000);
-            return Err(throttled(format!("too many failed logins from this address: try again in {seconds} s"), wait));
-        }
+        let Some(turn) = self.failed_logins.turn(address, &user).await else {
+            let reason = "too many logins from this address are waiting";
+            self.record_login(Kind::Unauthenticated, None, address, call, reason);
+            return Err(throttled(format!("{reason}; try again"), PAUSE));
+        };
         let Some(checked) = check.await else {
             // An unknown name is not recorded: it may be a password that was typed into the wrong field.
             let known = Some(&user).filter(|user| self.security().borrow().users.contains_key(user));
             self.record_login(Kind::Unauthenticated, known, address, call, "invalid user or password");
             return Err(v1::Error::new(ErrorCode::AuthenticationFailed, "invalid user or password"));
         };
-        self.failed_logins.succeeded(address, &user);
+        turn.succeeded();
         self.record_login(Kind::Login, Some(&user), address, call, "");
         let issued_ms = now_ms();
         let expires_ms = after(issued_ms, self.config.session_lifetime);
         Ok((checked, Session { holder: Holder::User(user, generation), issued_ms, expires_ms }.token(secret)))
     }
+}
+
+fn read_certificate(certificate: &ClientCertificate, security: &Security) -> Result<Authenticated, Rejection> {
+    let known = certificate.names.iter().find_map(|name| Some((name, security.user_of_certificate(name)?)));
+    let (name, user) = known.ok_or_else(|| {
+        let reason = format!("no user has a name of the client certificate ({:.500})", certificate.names.join(", "));
+        let message = format!("{reason}; an admin can add one: tidelog user alter USER --add-certificate NAME");
+        Rejection::Unlinked(reason, message)
+    })?;
+    let credential = Credential::Certificate { name: name.clone() };
+    let identity = Identity::User { name: user.clone(), roles: Roles::Own, credential };
+    Ok(Authenticated { identity, expires_ms: Some(certificate.expires_ms), jwt_key: None })
+}
+
+fn login_event(kind: Kind, user: Option<&Name>, (address, call): (IpAddr, &'static str), detail: &str) -> Event {
+    let principal = user.map_or_else(|| Identity::Anonymous.to_string(), Name::to_string);
+    let (credential, permission) = Default::default();
+    Event { kind, principal, credential, address: Some(address), call, permission, detail: detail.to_owned() }
 }
 
 /// Returns the error of a broker that cannot check credentials yet. Clients retry it at another broker.
@@ -382,6 +436,6 @@ mod tests {
         assert!(gate.authenticate(None, &origin, "Fetch", false).unwrap_err().retriable);
         assert!(!gate.authenticate(None, &origin, "RecoverPartition", true).unwrap_err().retriable);
         gate.set_current();
-        assert_eq!(gate.authenticate(None, &origin, "Fetch", false).unwrap().0, Identity::Anonymous);
+        assert_eq!(gate.authenticate(None, &origin, "Fetch", false).unwrap().identity, Identity::Anonymous);
     }
 }

@@ -28,7 +28,7 @@ pub enum Identity {
 /// How a user has authenticated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credential {
-    Session { generation: u64, issued_ms: i64 },
+    Session { generation: u64, issued_ms: i64, expires_ms: i64 },
     Token { id: u64 },
     Certificate { name: String },
     Jwt { subject: String },
@@ -58,8 +58,18 @@ impl Identity {
         }
     }
 
+    /// Names the credentials for the audit log, without a secret.
+    pub(super) fn credential(&self) -> String {
+        match self {
+            Self::User { credential: Credential::Token { id }, .. } => format!("token:{id:016x}"),
+            Self::User { credential: Credential::Certificate { name }, .. } => format!("certificate:{name}"),
+            Self::User { credential: Credential::Jwt { subject }, .. } => format!("jwt:{subject}"),
+            _ => self.method().to_owned(),
+        }
+    }
+
     /// Checks whether the user was disabled or deleted, or its credential revoked.
-    pub(crate) fn is_revoked(&self, security: &Security) -> bool {
+    pub fn is_revoked(&self, security: &Security) -> bool {
         let Self::User { name, roles, credential } = self else { return false };
         let Some(user) = security.users.get(name) else {
             // The issuer of a JWT may vouch for a user that the cluster does not know, by naming a role that it knows.
@@ -70,7 +80,9 @@ impl Identity {
         };
         !user.enabled
             || match credential {
-                Credential::Session { generation, .. } => user.generation != *generation,
+                Credential::Session { generation, expires_ms, .. } => {
+                    user.generation != *generation || user.ended_sessions.contains(expires_ms)
+                }
                 Credential::Token { id } => !security.tokens.contains_key(id),
                 Credential::Certificate { name } => !user.certificate_names.contains(name),
                 Credential::Jwt { subject } => security.user_of_jwt(subject) != Some(name),

@@ -12,6 +12,8 @@ use graviola::hashing::Sha256;
 use graviola::signing::{ecdsa, eddsa, rsa};
 use parking_lot::Mutex;
 use serde_json::Value;
+use tidelog_proto::security::crypto::sha256;
+use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -21,18 +23,32 @@ use crate::config::BrokerConfig;
 /// The tolerated difference between the clocks of issuer and broker, in milliseconds.
 const SKEW_MS: i64 = 60_000;
 
-/// A token with an unknown key makes the broker fetch the keys again, but no more often than this.
-const FETCH_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a key counts as unknown after it was missed, if a fetch since then has not brought it.
+const UNKNOWN_FOR: Duration = Duration::from_secs(60);
+
+/// The maximum number of missed keys that are remembered.
+const MISSED_MAX: usize = 1000;
 
 /// The public keys of the issuer.
 #[derive(Debug, Default)]
 pub struct JwtKeys {
     /// Replaced by each successful fetch.
     keys: ArcSwap<Vec<PublicKey>>,
-    /// When the last fetch ended; `None` before the first one has.
-    fetched_at: Mutex<Option<Instant>>,
+    fetches: Mutex<Fetches>,
     /// Wakes the task that fetches the keys.
     pub wanted: Notify,
+    /// Wakes the streams that depend on a key.
+    replaced: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Fetches {
+    /// When the last successful fetch began.
+    began_at: Option<Instant>,
+    /// Why the last fetch has failed, if it has.
+    error: Option<String>,
+    /// When each unknown key was first missed, by the fingerprint of its ID.
+    missed_at: SortedMap<u64, Instant>,
 }
 
 /// Why a token is not accepted.
@@ -40,7 +56,7 @@ pub struct JwtKeys {
 pub(crate) enum JwtError {
     /// Holds the reason for the audit log.
     Invalid(&'static str),
-    /// The key is unknown, and the keys are being fetched.
+    /// The key is unknown, but the broker's keys may be outdated.
     Fetching,
 }
 
@@ -48,17 +64,20 @@ type Verify = Box<dyn Fn(&[u8], &[u8]) -> bool + Send + Sync>;
 
 struct PublicKey {
     id: Option<String>,
+    /// Tells the key apart from a later one with the same ID.
+    fingerprint: u64,
     algorithm: &'static str,
     /// Checks the signature (second argument) of a message.
     verify: Verify,
 }
 
 impl JwtKeys {
-    /// Replaces the keys with those of a JSON Web Key Set (RFC 7517). After a failure, the last good keys stay.
+    /// Replaces the keys with those of a JSON Web Key Set (RFC 7517), whose fetch began at `began_at`. After a
+    /// failure, the last good keys stay.
     ///
     /// # Errors
     /// The fetch has failed, or the set has no usable key.
-    pub fn replace(&self, fetched: Result<Vec<u8>, String>) -> Result<(), String> {
+    pub fn replace(&self, fetched: Result<Vec<u8>, String>, began_at: Instant) -> Result<(), String> {
         let keys = fetched.and_then(|bytes| {
             let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
             let set: Value = serde_json::from_slice(text).map_err(|error| format!("not JSON in UTF-8: {error}"))?;
@@ -66,15 +85,48 @@ impl JwtKeys {
             if keys.is_empty() { Err("\"keys\" has no key for RS256, ES256 or EdDSA".to_owned()) } else { Ok(keys) }
         });
         let replaced = keys.map(|keys| self.keys.store(Arc::new(keys)));
-        *self.fetched_at.lock() = Some(Instant::now());
+        self.replaced.notify_waiters();
+        let mut fetches = self.fetches.lock();
+        fetches.error = replaced.clone().err();
+        if replaced.is_ok() {
+            fetches.began_at = Some(began_at);
+        }
         replaced
     }
 
-    /// Returns the claims of a token, and when the token expires.
-    pub(crate) fn verify(&self, token: &str, config: &BrokerConfig, now_ms: i64) -> Result<(Claims, i64), JwtError> {
+    /// Describes the failure of the last fetch, if it has failed.
+    pub fn problem(&self) -> Option<String> {
+        let (error, has_keys) = (self.fetches.lock().error.clone()?, !self.keys.load().is_empty());
+        let effect = if has_keys { "the broker misses new and withdrawn keys" } else { "no JWT can be checked" };
+        Some(format!("jwt_keys cannot be read, so {effect}: {error}"))
+    }
+
+    /// Checks whether the issuer still publishes the key with this fingerprint.
+    pub(super) fn has(&self, fingerprint: u64) -> bool {
+        self.keys.load().iter().any(|key| key.fingerprint == fingerprint)
+    }
+
+    /// Waits until the issuer no longer publishes a key.
+    pub(super) async fn withdrawn(&self, fingerprint: u64) {
+        loop {
+            let replaced = self.replaced.notified();
+            if !self.has(fingerprint) {
+                return;
+            }
+            replaced.await;
+        }
+    }
+
+    /// Returns the claims of a token, when the token expires, and the fingerprint of its key.
+    pub(crate) fn verify(
+        &self,
+        token: &str,
+        config: &BrokerConfig,
+        now_ms: i64,
+    ) -> Result<(Claims, i64, u64), JwtError> {
         let (issuer, audience) =
             config.jwt_issuer.as_ref().zip(config.jwt_audience.as_ref()).ok_or(invalid("the token is unknown"))?;
-        let claims = self.signed_claims(token)?;
+        let (claims, key) = self.signed_claims(token)?;
         let is_meant = |value: &Value| value.as_str() == Some(audience);
         let has_audience =
             claims["aud"].as_array().map_or_else(|| is_meant(&claims["aud"]), |all| all.iter().any(is_meant));
@@ -90,32 +142,44 @@ impl JwtKeys {
             return Err(invalid("the JWT is not valid yet"));
         }
         let claims = Claims::read(&claims, &config.jwt_user_claim, config.jwt_roles_claim.as_deref());
-        Ok((claims.ok_or(invalid("the JWT has no valid claim for jwt_user_claim"))?, expires_ms))
+        Ok((claims.ok_or(invalid("the JWT has no valid claim for jwt_user_claim"))?, expires_ms, key))
     }
 
-    /// Checks the signature, and returns the claims.
-    fn signed_claims(&self, token: &str) -> Result<Value, JwtError> {
+    /// Checks the signature, and returns the claims and the fingerprint of the key.
+    fn signed_claims(&self, token: &str) -> Result<(Value, u64), JwtError> {
         let malformed = invalid("the token is not a JWT");
         let json = |part: &str| serde_json::from_slice::<Value>(&BASE64.decode(part).ok()?).ok();
         let (signed, signature) = token.rsplit_once('.').ok_or(malformed)?;
         let (header, claims) = signed.split_once('.').ok_or(malformed)?;
         let (header, signature) = json(header).zip(BASE64.decode(signature).ok()).ok_or(malformed)?;
         let (keys, id) = (self.keys.load(), header["kid"].as_str());
-        let mut named = keys.iter().filter(|key| id.is_none() || key.id.as_deref() == id).peekable();
-        if named.peek().is_none() {
-            if self.fetched_at.lock().is_some_and(|at| at.elapsed() < FETCH_INTERVAL) {
-                return Err(invalid("the key of the JWT is unknown"));
-            }
-            self.wanted.notify_waiters();
-            return Err(JwtError::Fetching);
+        let named = || keys.iter().filter(|key| id.is_none() || key.id.as_deref() == id);
+        let signer = named().find(|key| header["alg"] == key.algorithm && (key.verify)(signed.as_bytes(), &signature));
+        match signer {
+            // `crit` lists extensions that a verifier must understand. This one understands none.
+            Some(key) if header["crit"].is_null() => Ok((json(claims).ok_or(malformed)?, key.fingerprint)),
+            None if id.is_none() || named().next().is_none() => Err(self.miss(id)),
+            _ => Err(invalid("the signature of the JWT is invalid")),
         }
-        let is_signed = named.any(|key| header["alg"] == key.algorithm && (key.verify)(signed.as_bytes(), &signature));
-        // `crit` lists extensions that a verifier must understand. This one understands none.
-        if !is_signed || !header["crit"].is_null() {
-            return Err(invalid("the signature of the JWT is invalid"));
-        }
-        json(claims).ok_or(malformed)
     }
+
+    /// Returns the error for an unknown key. It is final only if a fetch has succeeded since the key was first missed.
+    fn miss(&self, id: Option<&str>) -> JwtError {
+        let (now, id, mut fetches) = (Instant::now(), fingerprint(id.unwrap_or_default()), self.fetches.lock());
+        fetches.missed_at.retain(|_, at| now < *at + UNKNOWN_FOR);
+        match fetches.missed_at.get(&id).copied() {
+            Some(at) if fetches.began_at > Some(at) => return invalid("the key of the JWT is unknown"),
+            None if fetches.missed_at.len() < MISSED_MAX => drop(fetches.missed_at.insert(id, now)),
+            _ => {}
+        }
+        self.wanted.notify_one();
+        JwtError::Fetching
+    }
+}
+
+fn fingerprint(text: &str) -> u64 {
+    let [a, b, c, d, e, f, g, h, ..] = sha256(text.as_bytes());
+    u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }
 
 const fn invalid(reason: &'static str) -> JwtError {
@@ -144,7 +208,9 @@ impl PublicKey {
             _ => return None,
         };
         let is_usable = key["alg"].as_str().is_none_or(|named| named == algorithm) && key["use"] != "enc";
-        is_usable.then(|| Self { id: key["kid"].as_str().map(str::to_owned), algorithm, verify })
+        let fingerprint =
+            fingerprint(&["n", "e", "x", "y"].map(|name| key[name].as_str().unwrap_or_default()).join("."));
+        is_usable.then(|| Self { id: key["kid"].as_str().map(str::to_owned), fingerprint, algorithm, verify })
     }
 }
 
@@ -192,13 +258,36 @@ mod tests {
         format!("{signed}.{}", BASE64.encode(key.sign(signed.as_bytes())))
     }
 
+    fn published(keys: &[(&str, &eddsa::Ed25519SigningKey)]) -> Result<Vec<u8>, String> {
+        let public = |(id, key): &(&str, &eddsa::Ed25519SigningKey)| json!({"kty": "OKP", "crv": "Ed25519", "kid": id, "x": BASE64.encode(key.public_key().as_bytes())});
+        Ok(json!({"keys": keys.iter().map(public).collect::<Vec<_>>()}).to_string().into())
+    }
+
+    /// A failed or recent fetch made the refusal final, so that clients gave up.
+    #[tokio::test(start_paused = true)]
+    async fn an_unknown_key_is_refused_for_good_only_after_a_later_fetch() {
+        let ([old, new], keys) = ([(); 2].map(|()| eddsa::Ed25519SigningKey::generate().unwrap()), JwtKeys::default());
+        let check =
+            |id, key| keys.signed_claims(&token(key, &json!({"alg": "EdDSA", "kid": id}), &json!({}))).map(|it| it.1);
+        let fetch = async |fetched| {
+            tokio::time::advance(Duration::from_secs(1)).await;
+            keys.replace(fetched, Instant::now()).is_ok()
+        };
+        assert_eq!(check("old", &old), Err(JwtError::Fetching));
+        assert!(!fetch(Err("503".to_owned())).await && keys.problem().unwrap().contains("no JWT can be checked: 503"));
+        assert_eq!(check("old", &old), Err(JwtError::Fetching));
+        assert!(fetch(published(&[("old", &old)])).await && keys.problem().is_none());
+        let fingerprint = check("old", &old).unwrap();
+        assert_eq!([check("new", &new), check("other", &new)], [Err(JwtError::Fetching); 2]);
+        tokio::join!(biased; keys.withdrawn(fingerprint), fetch(published(&[("new", &new)])));
+        assert!(check("new", &new).is_ok() && matches!(check("other", &new), Err(JwtError::Invalid(_))));
+    }
+
     #[tokio::test(start_paused = true)]
     async fn only_a_token_with_all_claims_and_the_algorithm_of_its_key_is_accepted() {
         let (key, keys, config) = (eddsa::Ed25519SigningKey::generate().unwrap(), JwtKeys::default(), config());
-        let public =
-            json!({"kty": "OKP", "crv": "Ed25519", "kid": "1", "x": BASE64.encode(key.public_key().as_bytes())});
-        keys.replace(Ok(json!({"keys": [public]}).to_string().into())).unwrap();
-        keys.replace(Ok(b"{}".to_vec())).unwrap_err();
+        keys.replace(published(&[("1", &key)]), Instant::now()).unwrap();
+        keys.replace(Ok(b"{}".to_vec()), Instant::now()).unwrap_err();
         let header = json!({"alg": "EdDSA", "kid": "1"});
         let claims = json!({
             "iss": "https://issuer", "aud": ["a", "tidelog"], "exp": 2000, "sub": "ana", "realm": {"roles": ["reader"]},
@@ -206,7 +295,7 @@ mod tests {
         let verify = |header: &Value, claims: &Value| keys.verify(&token(&key, header, claims), &config, NOW_MS);
         let roles = [Name::new("reader").unwrap()].into();
         let ana = Claims { subject: "ana".to_owned(), name: Name::new("ana").unwrap(), roles };
-        assert_eq!(verify(&header, &claims), Ok((ana, 2_060_000)));
+        assert_eq!(verify(&header, &claims), Ok((ana, 2_060_000, keys.keys.load()[0].fingerprint)));
 
         let with = |object: &Value, name: &str, value: Value| {
             let mut object = object.clone();
@@ -224,14 +313,10 @@ mod tests {
         for (name, value) in wrong {
             assert!(matches!(verify(&header, &with(&claims, name, value)), Err(JwtError::Invalid(_))), "{name}");
         }
-        for (name, value) in
-            [("alg", json!("none")), ("alg", json!("HS256")), ("crit", json!(["b64"])), ("kid", json!("2"))]
-        {
+        for (name, value) in [("alg", json!("none")), ("alg", json!("HS256")), ("crit", json!(["b64"]))] {
             assert!(matches!(verify(&with(&header, name, value), &claims), Err(JwtError::Invalid(_))), "{name}");
         }
         let foreign = token(&eddsa::Ed25519SigningKey::generate().unwrap(), &header, &claims);
         assert!(keys.verify(&foreign, &config, NOW_MS).is_err());
-        tokio::time::advance(FETCH_INTERVAL).await;
-        assert_eq!(verify(&with(&header, "kid", json!("2")), &claims), Err(JwtError::Fetching));
     }
 }

@@ -1,10 +1,12 @@
 //! What a broker knows about the other end of a connection.
 
 use std::net::IpAddr;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tidelog_proto::security::crypto::is_equal;
+
+use crate::connections::socket::Socket;
 
 /// The other end of a connection. All requests on the connection share it.
 #[derive(Debug)]
@@ -13,6 +15,10 @@ pub struct Origin {
     pub is_encrypted: bool,
     /// The verified certificate of the client, if it has sent one.
     pub certificate: Option<ClientCertificate>,
+    /// Why the certificate of the client is not trusted, if it has sent such a one.
+    pub certificate_fault: Option<String>,
+    /// `None` for a connection that no port has accepted.
+    pub socket: Option<Arc<Socket>>,
     /// The transcript of a broker's authentication, between its two calls.
     pub transcript: Mutex<Option<[u8; 32]>>,
     /// The `user-agent` of the broker that has authenticated. It is random for each connection. A proxy may send the
@@ -31,11 +37,23 @@ pub struct ClientCertificate {
 impl Origin {
     pub fn new(address: IpAddr, is_encrypted: bool, certificate: Option<ClientCertificate>) -> Self {
         let address = address.to_canonical();
-        Self { address, is_encrypted, certificate, transcript: Mutex::new(None), broker_agent: OnceLock::new() }
+        let (certificate_fault, socket, transcript, broker_agent) = Default::default();
+        Self { address, is_encrypted, certificate, certificate_fault, socket, transcript, broker_agent }
+    }
+
+    /// Returns the origin of a connection that a port has accepted, before any TLS handshake.
+    pub fn of(socket: &Arc<Socket>) -> Self {
+        Self { socket: Some(Arc::clone(socket)), ..Self::new(socket.address, false, None) }
+    }
+
+    /// Records that a caller on this connection has authenticated, so that it does not give way to new connections.
+    pub(super) fn admit(&self) {
+        self.socket.iter().for_each(|socket| socket.admit());
     }
 
     /// Records that the sender of a request has proven that it knows the cluster secret.
     pub fn trust(&self, agent: Option<&[u8]>) {
+        self.admit();
         if let Some(agent) = agent {
             // A connection belongs to at most one broker.
             drop(self.broker_agent.set(agent.to_vec()));

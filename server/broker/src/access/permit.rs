@@ -6,22 +6,22 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use serde_json::Value;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::{AccessMode, Effect, Name, Operation, Resource};
 use tidelog_raft::metadata::security::Security;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::audit::{Event, Kind};
+use super::changes::{Outcome, PermittedChange, beginning};
 use super::gate::{Authenticated, Gate};
 use super::identity::{Credential, Identity};
 use super::permission::{AlterSecurity, DescribeSecurity, NamedTopic, Permission};
 use crate::clock::{after, now_ms};
 use crate::reply_error::CallError;
-
-/// The approximate maximum length of a request in the audit log, in bytes.
-const DETAIL_BYTES: usize = 1000;
 
 /// The longest sleep until credentials expire. The wall clock may be set meanwhile.
 const EXPIRY_CHECK: Duration = Duration::from_secs(600);
@@ -37,11 +37,12 @@ pub struct Access {
 
 #[derive(Debug)]
 struct Caller {
-    identity: Identity,
-    expires_ms: Option<i64>,
+    authenticated: Authenticated,
     /// `None` for a call from within the process.
     address: Option<IpAddr>,
     call: &'static str,
+    /// The changes that the call was permitted, until [`Access::conclude`] records them.
+    changes: Mutex<Vec<Arc<PermittedChange>>>,
 }
 
 /// Proof that a caller may use one resource in one way.
@@ -50,6 +51,8 @@ pub struct Permit<P: Permission> {
     target: P::Target,
     /// The version of the rules that granted the permit.
     version: u64,
+    /// Set if the audit log waits for the outcome of a change.
+    change: Option<Arc<PermittedChange>>,
     permission: PhantomData<P>,
 }
 
@@ -61,33 +64,67 @@ impl<P: Permission> Permit<P> {
     pub const fn target(&self) -> &P::Target {
         &self.target
     }
+
+    /// Returns the caller that makes a change with this permit, unless that is a broker.
+    pub fn changer(&self) -> Option<&Identity> {
+        self.change.as_ref().map(|change| &change.caller)
+    }
+
+    /// Sets the fields with which the audit log describes the next change, in parts that each fit an event.
+    pub fn describe(&self, parts: Vec<Value>) {
+        if let Some(change) = &self.change {
+            *change.parts.lock() = parts;
+        }
+    }
+
+    /// Records in the audit log that a change is done, or why it is not.
+    pub fn conclude(&self, error: Option<&v1::Error>) {
+        let outcome =
+            error.map_or(Outcome::Done, |error| if error.retriable { Outcome::Unknown } else { Outcome::Failed });
+        if let Some(change) = &self.change {
+            change.record(outcome, &beginning(format_args!("{}", error.map_or("", |error| &error.message))));
+        }
+    }
 }
 
 impl Access {
     pub fn new(gate: &Arc<Gate>, authenticated: Authenticated, address: Option<IpAddr>, call: &'static str) -> Self {
-        let (identity, expires_ms) = authenticated;
-        Self { gate: Arc::clone(gate), caller: Arc::new(Caller { identity, expires_ms, address, call }), detail: None }
+        let caller = Arc::new(Caller { authenticated, address, call, changes: Mutex::default() });
+        Self { gate: Arc::clone(gate), caller, detail: None }
     }
 
     /// Returns the access of the broker itself, for its background tasks.
     pub fn own(gate: &Arc<Gate>) -> Self {
-        Self::new(gate, (Identity::Broker, None), None, "")
+        Self::new(gate, Identity::Broker.into(), None, "")
     }
 
     /// Adds the beginning of a request to the events of the audit log. Messages with secrets print none of them.
     pub fn about(self, request: &dyn fmt::Debug) -> Self {
-        let mut text = Beginning(String::new());
-        // The write fails at the length limit, which truncates the text as intended.
-        let _ = write!(text, "{request:?}");
-        Self { detail: Some(text.0.into()), ..self }
+        Self { detail: Some(beginning(format_args!("{request:?}")).into()), ..self }
+    }
+
+    /// Records the end of the call for those of its changes that have no outcome yet.
+    pub fn conclude(&self, outcome: Outcome, result: fmt::Arguments<'_>) {
+        let mut changes = std::mem::take(&mut *self.caller.changes.lock());
+        changes.retain(|change| !change.is_recorded());
+        if !changes.is_empty() {
+            let result = beginning(result);
+            changes.iter().for_each(|change| change.record(outcome, &result));
+        }
     }
 
     pub fn identity(&self) -> &Identity {
-        &self.caller.identity
+        &self.caller.authenticated.identity
     }
 
     pub fn expires_ms(&self) -> Option<i64> {
-        self.caller.expires_ms
+        self.caller.authenticated.expires_ms
+    }
+
+    /// Checks whether the credentials have expired, or the issuer has withdrawn the key that signed them.
+    fn has_lapsed(&self) -> bool {
+        self.expires_ms().is_some_and(|at| at <= now_ms())
+            || self.caller.authenticated.jwt_key.is_some_and(|key| !self.gate.jwt.has(key))
     }
 
     /// Checks whether the caller has a permission, without recording anything. Lists use it to leave out entries.
@@ -112,7 +149,7 @@ impl Access {
         let (mode, security) = self.gate.settings();
         let is_refused = match self.identity() {
             Identity::Anonymous => mode == AccessMode::Login,
-            identity => identity.is_revoked(&security) || self.expires_ms().is_some_and(|at| at <= now_ms()),
+            identity => identity.is_revoked(&security) || self.has_lapsed(),
         };
         if is_refused { Err(Denied::session_ended()) } else { Ok(()) }
     }
@@ -162,9 +199,9 @@ impl Access {
         (*self.identity() == Identity::Recovery && self.authenticated().is_ok()).then(|| self.granted((), 0))
     }
 
-    /// Checks cheaply that a permit is still valid: the rules have not changed, and the credentials have not expired.
+    /// Checks cheaply that a permit is still valid: the rules have not changed, and the credentials have not lapsed.
     pub(crate) fn holds<P: Permission>(&self, permit: &Permit<P>) -> bool {
-        self.gate.security().borrow().version == permit.version && self.expires_ms().is_none_or(|at| now_ms() < at)
+        self.gate.security().borrow().version == permit.version && !self.has_lapsed()
     }
 
     /// Evaluates the rules again for a permit, unless it still holds.
@@ -182,7 +219,7 @@ impl Access {
         self.until(move |access| access.renew(&mut permit))
     }
 
-    /// Waits until `check` fails. Calls it at once, whenever the rules change, and when the credentials expire.
+    /// Waits until `check` fails. Calls it at once, whenever the rules change, and when the credentials lapse.
     pub fn until<F>(&self, mut check: F) -> impl Future<Output = Denied> + Send + use<F>
     where
         F: FnMut(&Self) -> Result<(), Denied> + Send,
@@ -198,13 +235,21 @@ impl Access {
                     .expires_ms()
                     .map(|at| Duration::from_millis(at.saturating_sub(now_ms()).max(1).unsigned_abs()));
                 // Boxed, because every open partition has such a future, and most need no timer.
-                let expired = async { Box::pin(sleep(left.unwrap_or_default().min(EXPIRY_CHECK))).await };
+                let expired = async { Box::pin(access.lapse(left.unwrap_or_default().min(EXPIRY_CHECK))).await };
                 tokio::select! {
                     Ok(()) = changes.changed() => {}
                     () = expired, if left.is_some() => {}
                     else => std::future::pending().await,
                 }
             }
+        }
+    }
+
+    /// Waits for `left`, or until the issuer withdraws the key of the caller's JWT.
+    async fn lapse(&self, left: Duration) {
+        match self.caller.authenticated.jwt_key {
+            Some(key) => drop(timeout(left, self.gate.jwt.withdrawn(key)).await),
+            None => sleep(left).await,
         }
     }
 
@@ -223,14 +268,14 @@ impl Access {
         match (identity.effect(&security, operation, resource), mode) {
             (Some(Effect::Allow), _) => {}
             (effect, AccessMode::Login) => {
-                self.record(Kind::Refused, operation, resource);
+                self.gate.record(&self.event(Kind::Refused, operation, resource));
                 return Err(Denied::lacking(identity, operation, shown, effect.is_none()));
             }
             // The layer has recorded an anonymous call already.
             _ => {
                 if let Some((user, address)) = identity.user().zip(self.caller.address) {
-                    self.gate.unauthorized.note(address, Some((user.clone(), format!("{operation} {resource}"))));
-                    self.record(Kind::WouldRefuse, operation, resource);
+                    self.gate.unauthorized.note(address, Some(user), format!("{operation} {resource}"));
+                    self.gate.record(&self.event(Kind::WouldRefuse, operation, resource));
                 }
             }
         }
@@ -245,17 +290,24 @@ impl Access {
 
     fn granted<P: Permission>(&self, target: P::Target, version: u64) -> Permit<P> {
         let audited = P::AUDITED.filter(|kind| *kind != Kind::Read || self.gate.config.audit_reads);
+        let mut change = None;
         if let Some(kind) = audited.filter(|_| *self.identity() != Identity::Broker) {
-            self.record(kind, P::OPERATION, P::resource(&target));
+            let event = self.event(kind, P::OPERATION, P::resource(&target));
+            if event.detail.is_empty() {
+                self.gate.record(&event);
+            } else {
+                let permitted = change.insert(PermittedChange::new(&self.gate, self.identity().clone(), event));
+                self.caller.changes.lock().push(Arc::clone(permitted));
+            }
         }
-        Permit { target, version, permission: PhantomData }
+        Permit { target, version, change, permission: PhantomData }
     }
 
-    fn record(&self, kind: Kind, operation: Operation, resource: Resource<'_>) {
-        let Caller { identity, address, call, .. } = &*self.caller;
+    fn event(&self, kind: Kind, operation: Operation, resource: Resource<'_>) -> Event {
+        let (Caller { address, call, .. }, identity) = (&*self.caller, self.identity());
         let detail = self.detail.as_deref().filter(|_| kind == Kind::Change).unwrap_or_default().to_owned();
         let (principal, permission) = (identity.to_string(), format!("{operation} {resource}"));
-        self.gate.record(&Event { kind, principal, address: *address, call, permission, detail });
+        Event { kind, principal, credential: identity.credential(), address: *address, call, permission, detail }
     }
 }
 
@@ -321,15 +373,5 @@ impl From<Denied> for v1::Error {
 impl From<Denied> for CallError {
     fn from(denied: Denied) -> Self {
         Self::Refused(denied.0)
-    }
-}
-
-/// A buffer that keeps only the beginning of a text: writes fail once it holds about `DETAIL_BYTES`.
-struct Beginning(String);
-
-impl fmt::Write for Beginning {
-    fn write_str(&mut self, text: &str) -> fmt::Result {
-        self.0.extend(text.chars().take(DETAIL_BYTES));
-        if self.0.len() < DETAIL_BYTES { Ok(()) } else { Err(fmt::Error) }
     }
 }

@@ -10,7 +10,7 @@ use tidelog_proto::security::scram::{Mechanism, ServerLogin};
 
 use super::ClusterSecret;
 use super::audit::Kind;
-use super::gate::{Gate, not_ready};
+use super::gate::{Gate, UNREGISTERED, not_ready};
 use crate::reply_error::CallError;
 
 /// A login by SCRAM, between the client's two messages. Both protocols use it.
@@ -34,7 +34,7 @@ impl Scram {
     ) -> Result<(Self, String), v1::Error> {
         let gate = Arc::clone(gate);
         if !gate.is_current() {
-            return Err(not_ready("it is starting"));
+            return Err(not_ready(UNREGISTERED));
         }
         let refuse = |message: &str| {
             gate.record_login(Kind::Unauthenticated, None, from.0, from.1, message);

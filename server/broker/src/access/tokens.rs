@@ -1,6 +1,7 @@
 //! The text of session tokens, API tokens and join tokens. Each begins with `tidelog_`, so that scanners of source
 //! repositories find them.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -16,6 +17,7 @@ use crate::clock::{after, now_ms};
 pub const PREFIX: &str = "tidelog_";
 pub(crate) const SESSION_PREFIX: &str = "tidelog_session_";
 const JOIN_PREFIX: &str = "tidelog_join_";
+const FORWARDED_PREFIX: &str = "tidelog_for_";
 
 /// How long the token of `tidelog user reset-admin` is valid.
 const RECOVERY_LIFETIME: Duration = Duration::from_secs(300);
@@ -87,6 +89,25 @@ impl ClusterSecret {
     pub fn recovery_token(&self) -> Secret {
         let issued_ms = now_ms();
         Session { holder: Holder::Recovery, issued_ms, expires_ms: after(issued_ms, RECOVERY_LIFETIME) }.token(self)
+    }
+
+    /// Returns the token with which a console calls the cluster for a visitor. It vouches for the visitor's address,
+    /// and is written as `tidelog_for_ADDRESS~HMAC~TOKEN`.
+    #[must_use]
+    pub fn forwarded(&self, token: &str, address: IpAddr) -> Secret {
+        let address = address.to_string();
+        let signature = keyed_hash(&*self.key(Purpose::Forwarding), &[address.as_bytes(), token.as_bytes()]);
+        Secret::new(format!("{FORWARDED_PREFIX}{address}~{}~{token}", BASE64.encode(signature)))
+    }
+
+    /// Returns the visitor's token and address, if a console of this cluster has forwarded them.
+    #[must_use]
+    pub fn read_forwarded<'a>(&self, forwarded: &'a str) -> Option<(&'a str, IpAddr)> {
+        let (address, rest) = forwarded.strip_prefix(FORWARDED_PREFIX)?.split_once('~')?;
+        let (signature, token) = rest.split_once('~')?;
+        let (signature, signed) = (BASE64.decode(signature).ok()?, [address.as_bytes(), token.as_bytes()]);
+        self.keys(Purpose::Forwarding).find(|key| is_equal(&keyed_hash(&**key, &signed), &signature))?;
+        Some((token, address.parse().ok()?))
     }
 }
 
@@ -160,5 +181,16 @@ mod tests {
         let wrapped = Secret::new(token.text().expose().replace("join_", "join_\n"));
         let read = JoinToken::read(&wrapped).unwrap();
         assert_eq!((read.id, read.proof(2), read.authority), (5, token.proof(2), vec![1, 2]));
+    }
+
+    #[test]
+    fn only_a_broker_can_vouch_for_the_address_of_a_token() {
+        let (secret, address) = (ClusterSecret::generate(), IpAddr::from([127, 0, 0, 9]));
+        let forwarded = secret.forwarded("a~b", address);
+        assert_eq!(secret.read_forwarded(forwarded.expose()), Some(("a~b", address)));
+        assert_eq!(ClusterSecret::generate().read_forwarded(forwarded.expose()), None);
+        for (from, to) in [(".9~", ".8~"), ("~a~b", "~c~b")] {
+            assert_eq!(secret.read_forwarded(&forwarded.expose().replace(from, to)), None);
+        }
     }
 }

@@ -12,16 +12,16 @@ use crate::clock::now_ms;
 /// The maximum number of entries. Beyond it, the one that was idle for the longest time is forgotten.
 const ENTRIES_MAX: usize = 1000;
 
-/// An address, with the user and its missing permission unless the caller is anonymous.
-type Key = (IpAddr, Option<(Name, String)>);
+/// An address, the user unless the caller is anonymous, and what the caller lacks unless that is any credentials.
+type Key = (IpAddr, Option<Name>, String);
 
 /// The number of calls and the time of the last one, for each caller.
 #[derive(Debug, Default)]
 pub struct Unauthorized(Mutex<SortedMap<Key, (u64, i64)>>);
 
 impl Unauthorized {
-    pub(crate) fn note(&self, address: IpAddr, lacking: Option<(Name, String)>) {
-        let (key, mut entries) = ((address, lacking), self.0.lock());
+    pub(crate) fn note(&self, address: IpAddr, user: Option<&Name>, lacking: String) {
+        let (key, mut entries) = ((address, user.cloned(), lacking), self.0.lock());
         if entries.len() >= ENTRIES_MAX && !entries.contains_key(&key) {
             let oldest = entries.iter().min_by_key(|(_, (_, last_ms))| *last_ms).map(|(key, _)| key.clone());
             oldest.and_then(|oldest| entries.remove(&oldest));
@@ -32,10 +32,10 @@ impl Unauthorized {
 
     /// Lists the callers, the most recent first.
     pub fn list(&self) -> Vec<v1::UnauthorizedCaller> {
-        let listed = |((address, lacking), (calls, last_ms)): (&Key, &(u64, i64))| v1::UnauthorizedCaller {
+        let listed = |((address, user, lacking), (calls, last_ms)): (&Key, &(u64, i64))| v1::UnauthorizedCaller {
             address: address.to_string(),
-            user: lacking.as_ref().map(|(user, _)| user.to_string()),
-            permission: lacking.as_ref().map(|(_, permission)| permission.clone()).unwrap_or_default(),
+            user: user.as_ref().map(Name::to_string),
+            permission: lacking.clone(),
             calls: *calls,
             last_ms: *last_ms,
         };

@@ -11,8 +11,14 @@ use crate::replicas::Node;
 use crate::reply_error;
 
 /// Proposes a change for a caller with a permit, and waits until it is committed.
-pub async fn propose(node: &Node, _: &Permit<impl Permission>, command: &MetadataCommand) -> Result<(), v1::Error> {
-    node.metadata.propose(command).await.map(drop).map_err(|error| propose_error(&error))
+pub async fn propose(
+    node: &Node,
+    permit: &Permit<impl Permission>,
+    command: &MetadataCommand,
+) -> Result<(), v1::Error> {
+    let proposed = node.metadata.propose(command).await.map(drop).map_err(|error| propose_error(&error));
+    permit.conclude(proposed.as_ref().err());
+    proposed
 }
 
 /// Validates a change, and proposes it unless `validate_only`.
@@ -23,7 +29,8 @@ pub async fn apply(
     validate_only: bool,
 ) -> Result<(), v1::Error> {
     // Rejects most invalid requests before they are appended to the metadata log.
-    node.metadata.state().borrow().validate(command).map_err(|error| v1::Error::from(&error))?;
+    let validated = node.metadata.state().borrow().validate(command).map_err(|error| v1::Error::from(&error));
+    validated.inspect_err(|error| permit.conclude(Some(error)))?;
     if validate_only { Ok(()) } else { propose(node, permit, command).await }
 }
 

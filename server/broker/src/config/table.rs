@@ -19,6 +19,7 @@ const MIB: u64 = 1024 * KIB;
 const GIB: u64 = 1024 * MIB;
 const SECOND_MS: u64 = 1000;
 const MINUTE_MS: u64 = 60 * SECOND_MS;
+const CENTURY_MS: u64 = 100 * 365 * 24 * 60 * MINUTE_MS;
 
 /// The largest flow control window of HTTP/2.
 const WINDOW_BYTES_MAX: u64 = i32::MAX as u64;
@@ -107,6 +108,9 @@ broker_configs! {
     SessionLifetimeMs session_lifetime: Duration =
         "session_lifetime_ms", milliseconds(SECOND_MS, 30 * 24 * 60 * MINUTE_MS), Some("43200000"),
         "How long a login with a password lasts.";
+    TokenLifetimeMaxMs token_lifetime_max: Duration =
+        "token_lifetime_max_ms", milliseconds(SECOND_MS, CENTURY_MS), Some("3153600000000"),
+        "Longest lifetime of a new API token or join token; by default 100 years. Set it on all brokers.";
     Tls tls: TlsMode = "tls", (Kind::TlsMode, None), Some("off"),
         "Whether both ports use TLS. With optional, they serve TLS and plaintext. Health checks never need TLS.";
     TlsCertFile tls_cert_file: Option<PathBuf> = "tls_cert_file", (Kind::File, None), None,
@@ -241,13 +245,15 @@ broker_configs! {
     BlockingTasksMax blocking_tasks_max: usize = "blocking_tasks_max", number(1, 256, "tasks"), Some("8"),
         "Maximum number of threads that read from disk or check large batches at the same time.";
     ConnectionsMax connections_max: usize = "connections_max", number(1, 1_000_000, "connections"), Some("10000"),
-        "Maximum number of open connections to the gRPC port. Further connections are closed.";
+        "Maximum number of open connections to the gRPC port. Further connections are closed, unless the cluster \
+         requires logins and a connection without one can give way.";
     ConnectionsPerIpMax connections_per_ip_max: usize =
         "connections_per_ip_max", number(1, 1_000_000, "connections"), Some("8000"),
         "Maximum number of open connections to the gRPC port from one IP address. Further connections are closed.";
     HttpConnectionsMax http_connections_max: usize =
         "http_connections_max", number(1, 10_000, "connections"), Some("64"),
-        "Maximum number of open connections to the HTTP port. Further connections are closed.";
+        "Maximum number of open connections to the HTTP port. A further one displaces the oldest, preferably one \
+         without a login.";
     StreamsPerConnectionMax streams_per_connection_max: u32 =
         "streams_per_connection_max", number(1, 10_000, "calls"), Some("128"),
         "Maximum number of concurrent calls on one connection.";

@@ -143,7 +143,10 @@ async fn other_cluster(connector: &Connector, others: &[Address], own: Directory
 
 /// Empties the data directory, so that the broker can join another cluster. Returns `false` and keeps the directory if
 /// the broker's current cluster holds data.
-async fn leave_empty_cluster(
+///
+/// # Errors
+/// The directory cannot be opened or changed.
+pub async fn leave_empty_cluster(
     environment: &Arc<dyn Environment>,
     dir: &Path,
     own: DirectoryIdentity,

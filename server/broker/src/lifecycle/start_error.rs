@@ -36,8 +36,8 @@ pub enum StartError {
     },
     /// The broker holds data of one cluster, but is configured to join another.
     #[error(
-        "the data directory holds topics of cluster {}, but {address}, given by --join, belongs to cluster {found}; \
-         start without --join to keep the data, or with an empty directory to join",
+        "the data directory holds topics of cluster {}, or its users, but {address}, given by --join, belongs to \
+         cluster {found}; start without --join to keep the data, or with an empty directory to join",
         own.cluster_id
     )]
     OtherCluster {
@@ -51,8 +51,7 @@ pub enum StartError {
     /// The cluster to join requires a secret that this broker does not have.
     #[error(
         "broker {broker_id} requires authentication by the cluster secret: copy its cluster.key into the data \
-         directory, or run \"tidelog cluster join-token\" and start with --join-token-file, after deleting any \
-         cluster.key from an earlier start"
+         directory, or run \"tidelog cluster join-token\" and start with --join-token-file"
     )]
     NeedsSecret {
         /// The broker that has answered.

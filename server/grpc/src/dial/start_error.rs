@@ -43,6 +43,13 @@ pub enum SecurityStartError {
     /// The join token is malformed, or the cluster has refused it.
     #[error("join_token_file: {0}")]
     JoinToken(String),
+    /// The broker has a cluster of its own, and `join` names a broker of another one.
+    #[error(
+        "{0}, given by --join, does not have this broker's cluster secret; to join its cluster, start with \
+         --join-token-file and a token from \"tidelog cluster join-token\", or with an empty directory; to keep this \
+         broker's own cluster, start without --join"
+    )]
+    OtherSecret(String),
     /// The keys for JWTs cannot be read.
     #[error("jwt_keys: {0}")]
     JwtKeys(String),

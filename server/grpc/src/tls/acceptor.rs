@@ -2,27 +2,29 @@
 //! brokers always get the latter.
 
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
+use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::{RootCertStore, ServerConfig};
 use tidelog_broker::access::cluster_secret::{ClusterSecret, Purpose, read_secret_file};
 use tidelog_broker::access::origin::Origin;
 use tidelog_broker::clock::{after, now_ms};
 use tidelog_broker::config::BrokerConfig;
 use tidelog_broker::connections::ByteStream;
+use tidelog_broker::connections::socket::Socket;
 use tidelog_broker::data_plane::DataPlane;
 use tokio_rustls::TlsAcceptor;
 
 use super::authority::{Authority, BROKER_NAME, DAY};
 use super::certificate;
-use super::provider::{TlsError, provider, read_certificates};
+use super::clients::{Certified, ClientAuthorities};
+use super::provider::{KEY_KINDS, TlsError, provider, read_certificates};
 
 /// A broker renews its own certificate this many days before it expires.
 const RENEWAL_DAYS: u32 = 30;
@@ -36,6 +38,7 @@ pub struct Acceptor {
     names: Vec<String>,
     /// Replaced as a whole by a reload. Open connections continue with the old one.
     loaded: ArcSwap<Loaded>,
+    certified: Certified,
 }
 
 /// A port of the broker.
@@ -50,6 +53,7 @@ pub enum Service {
 struct Loaded {
     certificates: Certificates,
     client_authorities: Vec<CertificateDer<'static>>,
+    verifier: Arc<ClientAuthorities>,
     grpc: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
 }
@@ -74,68 +78,99 @@ impl Acceptor {
         names.dedup();
         let own = Arc::new(issue(secret, &names)?);
         let loaded = Loaded::new(Certificates { own, configured: configured(config)? }, client_authorities(config)?)?;
-        Ok(Self { config: Arc::clone(config), secret: secret.clone(), names, loaded: ArcSwap::from_pointee(loaded) })
+        let (loaded, certified) = (ArcSwap::from_pointee(loaded), Certified::default());
+        Ok(Self { config: Arc::clone(config), secret: secret.clone(), names, loaded, certified })
     }
 
     /// Reads the configured files again, and renews the broker's own certificate if it is due. Returns whether anything
-    /// has changed. Blocks on the disk.
+    /// has changed. Closes the connections of clients whose authority is removed. Blocks on the disk.
     ///
     /// # Errors
-    /// A file is invalid. The previous files stay in use.
+    /// A file is invalid. Its previous content stays in use.
     pub fn reload(&self) -> Result<bool, TlsError> {
         let (old, now_ms) = (self.loaded.load_full(), now_ms());
         let validity = certificate::validity_ms(&old.certificates.own.cert[0]).unwrap_or_default();
         let is_due = !validity.contains(&now_ms) || validity.end < after(now_ms, DAY * RENEWAL_DAYS);
         let own = if is_due { Arc::new(issue(&self.secret, &self.names)?) } else { Arc::clone(&old.certificates.own) };
-        let (read, error) = match configured(&self.config).and_then(|key| Ok((key, client_authorities(&self.config)?)))
-        {
-            Ok(read) => (read, None),
-            Err(error) => ((old.certificates.configured.clone(), old.client_authorities.clone()), Some(error)),
-        };
+        let mut result = Ok(());
+        let configured = configured(&self.config).unwrap_or_else(|error| {
+            result = Err(error);
+            old.certificates.configured.clone()
+        });
+        let authorities = client_authorities(&self.config).unwrap_or_else(|error| {
+            result = Err(error);
+            old.client_authorities.clone()
+        });
         let chain = |key: &Option<Arc<CertifiedKey>>| key.as_ref().map(|key| key.cert.clone());
-        let has_changed =
-            is_due || chain(&read.0) != chain(&old.certificates.configured) || read.1 != old.client_authorities;
+        let has_other_authorities = authorities != old.client_authorities;
+        let has_changed = is_due || has_other_authorities || chain(&configured) != chain(&old.certificates.configured);
         if has_changed {
-            self.loaded.store(Arc::new(Loaded::new(Certificates { own, configured: read.0 }, read.1)?));
+            self.loaded.store(Arc::new(Loaded::new(Certificates { own, configured }, authorities)?));
         }
-        error.map_or(Ok(has_changed), Err)
+        if has_other_authorities {
+            self.certified.close_untrusted(&self.loaded.load_full().verifier);
+        }
+        result.map(|()| has_changed)
     }
 
-    /// Returns when the certificate that clients get expires, in milliseconds since the Unix epoch.
-    pub fn expires_ms(&self) -> i64 {
-        let Certificates { own, configured } = &self.loaded.load().certificates;
-        certificate::validity_ms(&configured.as_ref().unwrap_or(own).cert[0]).map_or(0, |validity| validity.end)
+    /// Returns when the first of the certificates on which clients depend expires, in milliseconds since the Unix
+    /// epoch, and which certificate that is.
+    pub fn expiry(&self) -> (i64, String) {
+        let loaded = self.loaded.load();
+        let Certificates { own, configured } = &loaded.certificates;
+        let served = match configured {
+            Some(configured) => (&configured.cert, "tls_cert_file"),
+            None => (&own.cert, "the broker's own chain"),
+        };
+        let first = |(certificates, file): (&Vec<_>, &str)| {
+            let (end_ms, position) = certificate::earliest_end_ms(certificates)?;
+            Some((end_ms, format!("certificate {} in {file}", position + 1)))
+        };
+        [served, (&loaded.client_authorities, "tls_client_ca_file")]
+            .into_iter()
+            .filter_map(first)
+            .min()
+            .unwrap_or_default()
     }
 
-    /// Performs the handshake of a connection from `address`. The caller limits its duration.
-    pub fn accept(
-        &self,
+    /// Performs the handshake of a connection. The caller limits its duration.
+    pub fn accept<'a>(
+        &'a self,
         service: Service,
         stream: Box<dyn ByteStream>,
-        address: IpAddr,
-    ) -> BoxFuture<'_, io::Result<(Box<dyn ByteStream>, Origin)>> {
+        socket: &'a Arc<Socket>,
+    ) -> BoxFuture<'a, io::Result<(Box<dyn ByteStream>, Origin)>> {
         Box::pin(async move {
             let config = match service {
                 Service::Grpc => Arc::clone(&self.loaded.load().grpc),
                 Service::Http => Arc::clone(&self.loaded.load().http),
             };
-            let stream = TlsAcceptor::from(config).accept(stream).await?;
-            let certificate =
-                stream.get_ref().1.peer_certificates().and_then(|chain| certificate::of_client(chain.first()?));
-            Ok((Box::new(stream) as _, Origin::new(address, true, certificate)))
+            let (stream, mut origin) = (TlsAcceptor::from(config).accept(stream).await?, Origin::of(socket));
+            origin.is_encrypted = true;
+            if let Some(chain) = stream.get_ref().1.peer_certificates().filter(|chain| !chain.is_empty()) {
+                let verifier = Arc::clone(&self.loaded.load().verifier);
+                match verifier.verify(chain) {
+                    Ok(certificate) => {
+                        origin.certificate = Some(certificate);
+                        self.certified.add(socket, chain);
+                        // A reload since the verification has missed this connection.
+                        let current = Arc::clone(&self.loaded.load().verifier);
+                        if !Arc::ptr_eq(&verifier, &current) {
+                            current.verify(chain).map_err(io::Error::other)?;
+                        }
+                    }
+                    Err(fault) => origin.certificate_fault = Some(fault),
+                }
+            }
+            Ok((Box::new(stream) as _, origin))
         })
     }
 }
 
 impl Loaded {
     fn new(certificates: Certificates, client_authorities: Vec<CertificateDer<'static>>) -> Result<Self, TlsError> {
-        let mut roots = RootCertStore::empty();
-        client_authorities.iter().try_for_each(|authority| roots.add(authority.clone()))?;
-        let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()?);
-        // Building fails only without any authority. The broker then asks for no client certificate.
-        let verifier =
-            builder.allow_unauthenticated().build().unwrap_or_else(|_| WebPkiClientVerifier::no_client_auth());
-        let config = |verifier, protocols: &[&[u8]]| -> Result<_, TlsError> {
+        let verifier = ClientAuthorities::new(&client_authorities)?;
+        let config = |verifier: Arc<dyn ClientCertVerifier>, protocols: &[&[u8]]| -> Result<_, TlsError> {
             let builder = ServerConfig::builder_with_provider(provider()?).with_safe_default_protocol_versions()?;
             let mut config =
                 builder.with_client_cert_verifier(verifier).with_cert_resolver(Arc::new(certificates.clone()));
@@ -144,9 +179,9 @@ impl Loaded {
             (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
             Ok(Arc::new(config))
         };
-        let grpc = config(verifier, &[b"h2", b"http/1.1"])?;
+        let grpc = config(Arc::clone(&verifier) as _, &[b"h2", b"http/1.1"])?;
         let http = config(WebPkiClientVerifier::no_client_auth(), &[b"http/1.1"])?;
-        Ok(Self { certificates, client_authorities, grpc, http })
+        Ok(Self { certificates, client_authorities, verifier, grpc, http })
     }
 }
 
@@ -180,6 +215,7 @@ fn configured(config: &BrokerConfig) -> Result<Option<Arc<CertifiedKey>>, TlsErr
         Err(rustls::Error::InconsistentKeys(_)) => {
             Err(TlsError::file(key_path, format!("this is not the key of the first certificate in {}", path.display())))
         }
+        Err(rustls::Error::General(_)) => Err(TlsError::file(key_path, format!("the key must be {KEY_KINDS}"))),
         Err(error) => Err(TlsError::file(key_path, error)),
     }
 }
@@ -196,7 +232,7 @@ mod tests {
     fn a_broker_renews_its_own_certificate_after_60_days() {
         let (config, secret) = (Arc::new(crate::testing::config()), ClusterSecret::generate());
         let acceptor = Acceptor::new(&config, &secret, "broker-1").unwrap();
-        let days_left = || (acceptor.expires_ms() - now_ms() + 3_600_000) / 86_400_000;
+        let days_left = || (acceptor.expiry().0 - now_ms() + 3_600_000) / 86_400_000;
         assert_eq!((acceptor.reload().unwrap(), days_left()), (false, 90));
 
         let authority = Authority::of(&secret.key(Purpose::CertificateAuthority)).unwrap();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tidelog_broker::access::origin::ClientCertificate;
+use tidelog_broker::clock::now_ms;
 use webpki::{EndEntityCert, Error, KeyUsage};
 
 /// The first second of the year 10000, which no certificate reaches.
@@ -25,10 +26,18 @@ pub(super) fn validity_ms(certificate: &CertificateDer<'_>) -> Option<Range<i64>
     Some(from_ms..ms(not_after)?)
 }
 
-/// Returns what identifies a client by its certificate, which the handshake has verified.
-pub(super) fn of_client(certificate: &CertificateDer<'_>) -> Option<ClientCertificate> {
-    let parsed = EndEntityCert::try_from(certificate).ok()?;
+/// Returns when the first of some certificates expires, and its position among them.
+pub(super) fn earliest_end_ms(certificates: &[CertificateDer<'_>]) -> Option<(i64, usize)> {
+    let ends = certificates.iter().enumerate().filter_map(|(position, it)| Some((validity_ms(it)?.end, position)));
+    ends.min()
+}
+
+/// Returns what identifies a client by its verified chain.
+pub(super) fn of_client(chain: &[CertificateDer<'_>]) -> Option<ClientCertificate> {
+    let parsed = EndEntityCert::try_from(chain.first()?).ok()?;
     let hosts = parsed.valid_dns_names().map(|name| format!("dns:{}", name.to_ascii_lowercase()));
     let names = parsed.valid_uri_names().map(|uri| format!("uri:{uri}")).chain(hosts).collect();
-    Some(ClientCertificate { names, expires_ms: validity_ms(certificate)?.end })
+    // The verification has not needed a certificate that has expired already.
+    let ends = chain.iter().filter_map(|it| Some(validity_ms(it)?.end)).filter(|end_ms| *end_ms > now_ms());
+    Some(ClientCertificate { names, expires_ms: ends.min()?.min(validity_ms(&chain[0])?.end) })
 }

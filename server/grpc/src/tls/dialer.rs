@@ -14,6 +14,9 @@ use tokio_rustls::TlsConnector;
 use super::authority::BROKER_NAME;
 use super::provider::{TlsError, client_config};
 
+/// The kind of the error for a broker whose certificate is of another cluster.
+pub const OTHER_SECRET: io::ErrorKind = io::ErrorKind::InvalidData;
+
 /// Opens TCP connections to the brokers of this cluster, with TLS as far as the config `tls` asks for it.
 #[derive(Clone, Debug)]
 pub struct Dialer {
@@ -30,7 +33,7 @@ impl Dialer {
         Ok(Self { config, mode })
     }
 
-    pub(crate) const fn is_plain(&self) -> bool {
+    pub const fn is_plain(&self) -> bool {
         self.config.is_none()
     }
 
@@ -46,8 +49,13 @@ impl Dialer {
                 match TlsConnector::from(config).connect(name, open().await?).await {
                     Ok(stream) => return Ok(Box::new(stream) as Box<dyn ByteStream>),
                     Err(error) if self.mode == TlsMode::Required => {
-                        let reason = "that broker may have tls = off, or another cluster secret";
-                        return Err(io::Error::other(format!("the TLS handshake failed ({error}): {reason}")));
+                        let (kind, reason) = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+                            Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
+                                (OTHER_SECRET, "that broker has another cluster secret")
+                            }
+                            _ => (io::ErrorKind::Other, "that broker may have tls = off"),
+                        };
+                        return Err(io::Error::new(kind, format!("the TLS handshake failed ({error}): {reason}")));
                     }
                     Err(_) => {}
                 }

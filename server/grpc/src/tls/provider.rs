@@ -9,6 +9,9 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 use tidelog_proto::security::SecretFileError;
 
+/// The kinds of keys that the provider supports.
+pub(super) const KEY_KINDS: &str = "ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 8192 bits (not RSA-PSS)";
+
 /// TLS cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {

@@ -1,4 +1,5 @@
-//! `CreateAcls`, `DescribeAcls` and `DeleteAcls`. An ACL is a rule of a user, or of a role that is not built in.
+//! `CreateAcls`, `DescribeAcls` and `DeleteAcls`. An ACL is a rule of a user, of all users, or of a role that is not
+//! built in.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,8 +59,9 @@ impl Acl {
         }
         let grantee = match sent.principal.split_once(':').map(|(kind, name)| (kind, Name::new(name))) {
             Some(("User", Ok(name))) => Grantee::User(name),
+            _ if sent.principal == "User:*" => Grantee::all_users(),
             Some(("Role", Ok(name))) => Grantee::Role(name),
-            _ => return Err(invalid("the principal must be User:NAME or Role:NAME; for many users, use a role")),
+            _ => return Err(invalid("the principal must be User:NAME, User:* or Role:NAME")),
         };
         let name = sent.resource_name.as_str();
         let pattern = match sent.resource_pattern_type {
@@ -136,7 +138,7 @@ fn all(call: &Call) -> Result<Vec<Acl>, Failure> {
     let users = security.users.iter().map(|(name, user)| (Grantee::User(name.clone()), &user.rules));
     let roles = security.roles.iter().map(|(name, role)| (Grantee::Role(name.clone()), &role.rules));
     let mut acls = Vec::new();
-    for (grantee, rules) in users.chain(roles) {
+    for (grantee, rules) in users.chain(roles).chain([(Grantee::all_users(), &security.common_rules)]) {
         acls.extend(rules.iter().map(|rule| Acl { grantee: grantee.clone(), rule: rule.clone() }));
     }
     Ok(acls)

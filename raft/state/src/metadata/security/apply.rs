@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::scram::Verifier;
-use tidelog_proto::security::{AccessMode, Grantee, JWT_PREFIX, Name, Rule, is_jwt_subject};
+use tidelog_proto::security::{
+    AccessMode, Effect, Grantee, JWT_PREFIX, Name, Operation, Resource, Rule, is_jwt_subject,
+};
 use tidelog_proto::sorted_map::{SortedMap, filled};
 
 use super::{
@@ -15,6 +17,9 @@ use crate::metadata::Broker;
 
 /// The maximum length of the name of a certificate, in bytes.
 const CERTIFICATE_NAME_BYTES_MAX: usize = 256;
+
+/// The maximum number of ended sessions that are stored for one user.
+const ENDED_SESSIONS_MAX: usize = 16;
 
 impl Security {
     /// Returns the state after a command. `brokers` are the registered brokers.
@@ -100,11 +105,25 @@ impl Security {
             }
             SecurityCommand::SetQuota { user: Some(name), quota } => self.user_mut(&name)?.quota = quota,
             SecurityCommand::SetQuota { user: None, quota } => self.default_quota = quota,
+            SecurityCommand::EndSession { name, expires_ms, now_ms } => self.end_session(&name, expires_ms, now_ms)?,
+        }
+        Ok(())
+    }
+
+    fn end_session(&mut self, name: &Name, expires_ms: i64, now_ms: i64) -> Result<(), SecurityError> {
+        let generation = self.version + 1;
+        let user = self.user_mut(name)?;
+        user.ended_sessions.retain(|ended_ms| *ended_ms > now_ms && *ended_ms != expires_ms);
+        user.ended_sessions.push(expires_ms);
+        if user.ended_sessions.len() > ENDED_SESSIONS_MAX {
+            (user.generation, user.ended_sessions) = (generation, Vec::new());
         }
         Ok(())
     }
 
     fn put_admin(&mut self, name: Name, verifiers: Vec<Verifier>) {
+        let locks_out = |rule: &Rule| rule.effect == Effect::Deny && rule.applies(Operation::Alter, Resource::Security);
+        self.common_rules.retain(|rule| !locks_out(rule));
         self.tokens.retain(|_, token| token.user != name);
         let user = Arc::make_mut(self.users.entry(name).or_default());
         (user.roles, user.rules, user.certificate_names) = (filled([admin()]), BTreeSet::new(), BTreeSet::new());
@@ -158,6 +177,7 @@ impl Security {
 
     fn rules_mut(&mut self, grantee: &Grantee) -> Result<&mut BTreeSet<Rule>, SecurityError> {
         match grantee {
+            _ if grantee.is_all_users() => Ok(&mut self.common_rules),
             Grantee::User(name) => Ok(&mut self.user_mut(name)?.rules),
             Grantee::Role(name) if built_in_roles().contains_key(name) => Err(SecurityError::BuiltIn(name.clone())),
             Grantee::Role(name) => {
@@ -182,7 +202,7 @@ impl Security {
         let limits = [
             ("users", 10_000, self.users.len()),
             ("roles", 1000, self.roles.len()),
-            ("rules", 10_000, rules.sum()),
+            ("rules", 10_000, rules.sum::<usize>() + self.common_rules.len()),
             ("roles of all users and tokens together", 30_000, held.sum()),
             ("verifiers of a password", 2, users().map(|user| user.verifiers.len()).max().unwrap_or(0)),
             ("certificate names and JWT subjects", 5000, self.certificates.len()),

@@ -25,7 +25,7 @@ pub enum SecurityCommand {
     CreateRole { name: Name, rules: BTreeSet<Rule> },
     /// Deletes a role, and takes it from all users.
     DeleteRole { name: Name },
-    /// Removes rules of a user or role, then adds others.
+    /// Removes rules of a user, a role or all users, then adds others.
     ChangeRules { grantee: Grantee, add: BTreeSet<Rule>, remove: BTreeSet<Rule> },
     /// Creates an API token, and deletes those that have expired.
     CreateToken { id: u64, token: Token, now_ms: i64 },
@@ -42,6 +42,8 @@ pub enum SecurityCommand {
     /// Sets the password of a user, makes it an enabled admin, and removes its rules, other roles and other
     /// credentials, which might deny. Creates the user if it does not exist.
     Recover { name: Name, verifiers: Vec<Verifier>, now_ms: i64 },
+    /// Ends the session of a user that expires at this time. If too many have ended, ends all sessions of the user.
+    EndSession { name: Name, expires_ms: i64, now_ms: i64 },
 }
 
 /// Changes of one user.
@@ -122,6 +124,17 @@ pub enum SecurityError {
         /// The maximum.
         allowed: usize,
     },
+}
+
+impl SecurityCommand {
+    /// Checks whether the command needs cluster version 3.
+    pub(in crate::metadata) fn needs_third_version(&self) -> bool {
+        match self {
+            Self::ChangeRules { grantee, .. } => grantee.is_all_users(),
+            Self::EndSession { .. } => true,
+            _ => self.links_jwt(),
+        }
+    }
 }
 
 impl SecurityError {

@@ -47,7 +47,7 @@ impl Security {
 
 impl SecurityCommand {
     /// Checks whether the command links the subject of a JWT to a user.
-    pub(in crate::metadata) fn links_jwt(&self) -> bool {
+    pub(super) fn links_jwt(&self) -> bool {
         let Self::AlterUser(change) = self else { return false };
         change.add_certificate_names.iter().any(|name| name.starts_with(JWT_PREFIX))
     }

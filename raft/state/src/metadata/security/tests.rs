@@ -215,3 +215,42 @@ fn only_users_from_before_version_3_without_other_credentials_are_namesakes_of_j
     apply(&mut state, SecurityCommand::AlterUser(unlink)).unwrap();
     assert!(accepted(&state).is_empty());
 }
+
+#[test]
+fn rules_of_all_users_need_version_3_and_apply_like_a_user_s_own() {
+    let change = |grantee: &str, effect, resource: &str| {
+        let rule = Rule { effect, resource: resource.parse().unwrap(), operation: Operation::Read };
+        SecurityCommand::ChangeRules { grantee: grantee.parse().unwrap(), add: [rule].into(), remove: [].into() }
+    };
+    let refused = apply(&mut formatted(ClusterVersion::SECOND), change("*", Effect::Allow, "topic:a"));
+    assert!(matches!(refused, Err(MetadataError::NeedsClusterVersion { .. })));
+    let mut state = formatted(ClusterVersion::THIRD);
+    let (allow, deny) = (change("*", Effect::Allow, "topic:a*"), change("*", Effect::Deny, "topic:b"));
+    for command in
+        [create("ana", &[]), create("bob", &["reader"]), allow, deny, change("ana", Effect::Deny, "topic:ab")]
+    {
+        apply(&mut state, command).unwrap();
+    }
+    let reads = |user, roles: Roles| {
+        let decide = |topic| state.security().decide(&name(user), &roles, Operation::Read, Resource::Topic(topic));
+        ["a", "ab", "b"].map(|topic| decide(topic).is_some_and(|decision| decision.rule.effect == Effect::Allow))
+    };
+    assert_eq!(reads("ana", Roles::Own), [true, false, false]);
+    assert_eq!(reads("bob", Roles::Own), [true, true, false]);
+    assert_eq!(reads("bob", Roles::Only([name("writer")].into())), [false; 3]);
+}
+
+#[test]
+fn ended_sessions_need_version_3_and_are_bounded() {
+    let end = |expires_ms, now_ms| SecurityCommand::EndSession { name: name("ana"), expires_ms, now_ms };
+    let refused = apply(&mut formatted(ClusterVersion::SECOND), end(9, 0));
+    assert!(matches!(refused, Err(MetadataError::NeedsClusterVersion { .. })));
+    let mut state = formatted(ClusterVersion::THIRD);
+    let ana = |state: &MetadataState| state.security().users[&name("ana")].clone();
+    for command in [create("ana", &[]), end(9, 0), end(100, 9), end(100, 9)] {
+        apply(&mut state, command).unwrap();
+    }
+    assert_eq!((ana(&state).generation, ana(&state).ended_sessions.as_slice()), (1, &[100][..]));
+    (101..=116).for_each(|expires_ms| drop(apply(&mut state, end(expires_ms, 9)).unwrap()));
+    assert!(ana(&state).generation > 1 && ana(&state).ended_sessions.is_empty());
+}

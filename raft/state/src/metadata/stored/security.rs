@@ -55,6 +55,7 @@ stored_variants! {
         SetAccess { mode, brokers_authenticate }
         SetQuota { user, quota }
         Recover { name, verifiers, now_ms }
+        EndSession { name, expires_ms, now_ms }
     }
     Self::AlterUser(change) => Change::AlterUser(change.stored()),
     Change::AlterUser(stored) => Self::AlterUser(Stored::restored(stored, "alter_user")?);
@@ -68,7 +69,9 @@ stored_structs! {
 }
 
 stored_entries! {
-    name: Name => User = User { roles, verifiers, enabled, generation, certificate_names, rules, quota, needs_jwt_link }
+    name: Name => User = User {
+        roles, verifiers, enabled, generation, certificate_names, rules, quota, needs_jwt_link, ended_sessions
+    }
     name: Name => Role = Role { rules }
     id: u64 => JoinToken = JoinToken { broker_id, expires_ms }
 }
@@ -126,6 +129,7 @@ impl Stored<messages::Security> for Security {
             join_tokens: self.join_tokens.stored(),
             default_quota: self.default_quota.stored(),
             recovered_ms: self.recovered_ms,
+            common_rules: self.common_rules.stored(),
         }
     }
 
@@ -140,6 +144,7 @@ impl Stored<messages::Security> for Security {
             join_tokens: Stored::restored(stored.join_tokens, field)?,
             default_quota: Stored::restored(stored.default_quota, field)?,
             recovered_ms: stored.recovered_ms,
+            common_rules: Stored::restored(stored.common_rules, field)?,
             ..Self::default()
         };
         // The version counts Raft entries, so it cannot come close to an overflow.

@@ -1,0 +1,115 @@
+//! A connection that the broker can close from outside the task that serves it.
+
+use std::io;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Waker};
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::ByteStream;
+use super::places::Place;
+
+/// An accepted connection.
+#[derive(Debug)]
+pub struct Socket {
+    pub address: IpAddr,
+    /// Whether a caller has authenticated on the connection.
+    is_admitted: AtomicBool,
+    /// `None` once the connection is closed. Only [`Socket::close`] competes for the lock with the connection's task.
+    open: Mutex<Option<Open>>,
+}
+
+#[derive(Debug)]
+struct Open {
+    stream: Box<dyn ByteStream>,
+    /// The tasks that last had to wait for a read, and for a write.
+    wakers: [Waker; 2],
+}
+
+/// Reads and writes a [`Socket`]. Dropping it closes the connection, and frees its place.
+#[derive(Debug)]
+pub(super) struct SocketStream {
+    pub(super) socket: Arc<Socket>,
+    pub(super) _place: Place,
+}
+
+const READ: usize = 0;
+const WRITE: usize = 1;
+
+impl Socket {
+    pub(super) fn new(stream: Box<dyn ByteStream>, address: IpAddr) -> Arc<Self> {
+        let open = Mutex::new(Some(Open { stream, wakers: [Waker::noop().clone(), Waker::noop().clone()] }));
+        Arc::new(Self { address, is_admitted: AtomicBool::new(false), open })
+    }
+
+    pub(crate) fn admit(&self) {
+        self.is_admitted.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_admitted(&self) -> bool {
+        self.is_admitted.load(Ordering::Relaxed)
+    }
+
+    /// Closes the connection at once. Its reads and writes fail from then on.
+    pub fn close(&self) {
+        let open = self.open.lock().take();
+        open.into_iter().flat_map(|open| open.wakers).for_each(Waker::wake);
+    }
+
+    fn poll<T>(
+        &self,
+        direction: usize,
+        context: &mut Context<'_>,
+        poll: impl FnOnce(Pin<&mut dyn ByteStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        let mut open = self.open.lock();
+        let Some(open) = open.as_mut() else { return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())) };
+        let polled = poll(Pin::new(&mut *open.stream), context);
+        if polled.is_pending() {
+            open.wakers[direction].clone_from(context.waker());
+        }
+        polled
+    }
+}
+
+impl Drop for SocketStream {
+    fn drop(&mut self) {
+        drop(self.socket.open.lock().take());
+    }
+}
+
+impl AsyncRead for SocketStream {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.socket.poll(READ, context, |stream, context| stream.poll_read(context, buffer))
+    }
+}
+
+impl AsyncWrite for SocketStream {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.socket.poll(WRITE, context, |stream, context| stream.poll_write(context, bytes))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.socket.poll(WRITE, context, |stream, context| stream.poll_write_vectored(context, slices))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.socket.open.lock().as_ref().is_some_and(|open| open.stream.is_write_vectored())
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.socket.poll(WRITE, context, AsyncWrite::poll_flush)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.socket.poll(WRITE, context, AsyncWrite::poll_shutdown)
+    }
+}
