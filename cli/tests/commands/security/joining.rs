@@ -77,9 +77,9 @@ fn a_restarted_broker_without_a_majority_serves_its_metrics() {
         admin.json("cluster members", "member").iter().all(|it| it["metadata"] != "follows").then_some(())
     });
     let bearer = format!("host: localhost\r\nauthorization: Bearer {}", token(&admin, "prometheus --role monitor"));
-    admin.done("role create later");
+    // Only a clean shutdown records at once that the token is committed.
+    let dir = first.end(Signal::TERM).1;
     drop(others);
-    let dir = first.end(Signal::KILL).1;
     let _restarted =
         Process::spawn(serve(&dir.path().join("data"), &format!("http_listen={http}")).stderr(Stdio::null()));
     poll("the port listens", || TcpStream::connect(&http).ok());

@@ -299,7 +299,11 @@ impl Gate {
             let unknown = "the token is unknown";
             let (id, hash) = tokens::read_api_token(token).ok_or(Rejection::unknown(unknown))?;
             let stored = security.tokens.get(&id).filter(|stored| is_equal(&stored.hash, &hash));
-            let stored = stored.ok_or_else(|| Rejection::Invalid(None, format!("token:{id:016x}"), unknown))?;
+            let stored = stored.ok_or_else(|| match self.is_current() {
+                true => Rejection::Invalid(None, format!("token:{id:016x}"), unknown),
+                // The token may be newer than the last metadata that this broker knows.
+                false => Rejection::NotReady(UNREGISTERED),
+            })?;
             let roles = if stored.roles.is_empty() { Roles::Own } else { Roles::Only(stored.roles.clone()) };
             let identity = Identity::User { name: stored.user.clone(), roles, credential: Credential::Token { id } };
             return Ok(until(identity, stored.expires_ms));
@@ -435,6 +439,8 @@ mod tests {
         gate.remember(Requirement::Login);
         assert!(gate.authenticate(None, &origin, "Fetch", false).unwrap_err().retriable);
         assert!(!gate.authenticate(None, &origin, "RecoverPartition", true).unwrap_err().retriable);
+        let token = tokens::new_api_token().2;
+        assert!(gate.authenticate(Some(token.expose()), &origin, "/metrics", true).unwrap_err().retriable);
         gate.set_current();
         assert_eq!(gate.authenticate(None, &origin, "Fetch", false).unwrap().identity, Identity::Anonymous);
     }
