@@ -8,7 +8,7 @@ pub(crate) mod parser;
 pub(crate) mod text_input;
 
 use std::fmt;
-use std::io::{self, BufRead, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -16,6 +16,8 @@ use std::thread;
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::sync::mpsc;
 
+use self::csv::CsvColumns;
+pub use self::csv::CsvOptions;
 use self::csv_rows::CsvStep;
 use self::input_format::{InputError, InputRecord, find};
 pub use self::parser::RecordFormat;
@@ -42,8 +44,8 @@ const SHOWN_BYTES_MAX: usize = 80;
 /// The source of records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// The standard input or a file, with its name.
-    Input(Arc<str>),
+    /// The standard input or a file, with its name, and whether it is the first input of the command.
+    Input { name: Arc<str>, is_first: bool },
     /// The `--value` flags.
     Values,
 }
@@ -82,6 +84,8 @@ pub(crate) struct Chunk {
     pub(crate) first: u64,
     pub(crate) records: Vec<ReadRecord>,
     pub(crate) failure: Option<(Origin, ReadError)>,
+    /// What the parser has concluded from the first row of a table.
+    pub(crate) note: Option<String>,
 }
 
 /// Starts to read the files in order; `-` is the standard input. Opens all of them before it reads any. Skips the first
@@ -90,13 +94,13 @@ pub(crate) fn start(files: &[PathBuf], parser: &RecordParser, skipped: u64) -> R
     let mut inputs = Vec::new();
     for path in files {
         let name = if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() };
-        let skipped = if inputs.is_empty() { skipped } else { 0 };
-        inputs.push((name, text_input::open(path)?, parser.clone(), skipped));
+        let is_first = inputs.is_empty();
+        let source = Source::Input { name: name.into(), is_first };
+        inputs.push(Input::new(source, text_input::open(path)?, parser.clone(), if is_first { skipped } else { 0 }));
     }
     let (sender, receiver) = mpsc::channel(CHUNKS_WAITING);
     let read = move || {
-        for (name, source, parser, skipped) in inputs {
-            let mut input = Input::new(&name, source, parser, skipped);
+        for mut input in inputs {
             loop {
                 let chunk = input.chunk();
                 let is_last = chunk.records.is_empty() || chunk.failure.is_some();
@@ -132,6 +136,8 @@ struct Input {
     /// The error for the first blank line that does not parse as a record. It is reported only if a record follows, so
     /// trailing blank lines are allowed.
     blank: Option<(Origin, ReadError)>,
+    /// The note for the next chunk.
+    note: Option<String>,
 }
 
 /// The reader of a source. It is opened at the first read, because encoding detection blocks until bytes arrive.
@@ -149,15 +155,17 @@ enum Next {
     Nothing,
     Blank(ReadError),
     Failed(ReadError),
+    /// The layout of a table is invalid. Unlike an invalid record, this cannot be skipped.
+    Unreadable(ReadError),
     /// The next record is not complete yet.
     More,
     End,
 }
 
 impl Input {
-    fn new(name: &str, source: Box<dyn Read + Send>, parser: RecordParser, skipped: u64) -> Self {
-        let (source, reader) = (Source::Input(name.into()), Reader::Closed(source));
-        Self { source, reader, parser, read: BytesMut::new(), searched: 0, taken: 0, number: 0, skipped, blank: None }
+    fn new(source: Source, reader: Box<dyn Read + Send>, parser: RecordParser, skipped: u64) -> Self {
+        let (reader, read) = (Reader::Closed(reader), BytesMut::new());
+        Self { source, reader, parser, read, searched: 0, taken: 0, number: 0, skipped, blank: None, note: None }
     }
 
     /// Reads records until the chunk is full or the next record is incomplete. At the end of the input, the chunk is
@@ -182,7 +190,9 @@ impl Input {
                     self.blank.get_or_insert((origin, error));
                 }
                 Next::Failed(_) if self.number < self.skipped => self.number += 1,
-                Next::Failed(error) => failure = Some(self.blank.take().unwrap_or((self.next_origin(), error))),
+                Next::Failed(error) | Next::Unreadable(error) => {
+                    failure = Some(self.blank.take().unwrap_or((self.next_origin(), error)));
+                }
                 // Return the complete records now instead of waiting for more input.
                 Next::More if !records.is_empty() => break,
                 Next::More => failure = self.read_more().err().map(|error| (self.next_origin(), error)),
@@ -192,7 +202,7 @@ impl Input {
                 break;
             }
         }
-        Chunk { source: self.source.clone(), first, records, failure }
+        Chunk { source: self.source.clone(), first, records, failure, note: self.note.take() }
     }
 
     fn next_origin(&self) -> Origin {
@@ -202,25 +212,62 @@ impl Input {
     /// Parses the next item from the buffered input.
     fn next(&mut self) -> Next {
         let is_last = matches!(self.reader, Reader::AtEnd);
-        if let RecordParser::Csv { rows, columns } = &mut self.parser {
-            let (step, taken) = rows.next(&self.read, is_last);
-            self.read.advance(taken);
-            self.taken += taken;
-            let row = match step {
-                CsvStep::Row(row) => row,
-                CsvStep::More => return Next::More,
-                CsvStep::End => return Next::End,
-                CsvStep::TooWide => return Next::Failed(ReadError::Format(InputError::TooWide, Bytes::new())),
-                CsvStep::OpenQuote => return Next::Failed(ReadError::Format(InputError::OpenQuote, Bytes::new())),
-            };
-            let input_bytes = std::mem::take(&mut self.taken);
-            return match columns.read(row) {
-                Ok(Some(record)) => Next::Record(record, input_bytes),
-                Ok(None) => Next::Nothing,
-                Err((error, text)) => Next::Failed(ReadError::Format(error, text)),
-            };
+        match self.parser {
+            RecordParser::Csv { .. } => self.next_row(is_last),
+            RecordParser::Whole { .. } => self.next_file(is_last),
+            _ => self.next_line(is_last),
         }
-        let (text, input_bytes) = match self.next_whole() {
+    }
+
+    fn next_row(&mut self, is_last: bool) -> Next {
+        let RecordParser::Csv { rows, columns } = &mut self.parser else { return Next::End };
+        let (step, taken) = rows.next(&self.read, is_last);
+        self.read.advance(taken);
+        self.taken += taken;
+        let row = match step {
+            CsvStep::Row(row) => row,
+            CsvStep::More => return Next::More,
+            CsvStep::End => return Next::End,
+            CsvStep::TooWide => return Next::Failed(ReadError::Format(InputError::TooWide, Bytes::new())),
+            CsvStep::OpenQuote => return Next::Failed(ReadError::Format(InputError::OpenQuote, Bytes::new())),
+            CsvStep::Ambiguous(both) => {
+                return Next::Unreadable(ReadError::Format(InputError::Ambiguous(both), Bytes::new()));
+            }
+        };
+        let (input_bytes, is_first) = (std::mem::take(&mut self.taken), matches!(columns, CsvColumns::Unnamed(_)));
+        let read = columns.read(row);
+        if is_first {
+            self.note = rows.separator().and_then(|separator| columns.describe(separator));
+        }
+        match read {
+            Ok(Some(record)) => Next::Record(record, input_bytes),
+            Ok(None) => Next::Nothing,
+            Err((error, text)) if matches!(columns, CsvColumns::Unnamed(_)) => {
+                Next::Unreadable(ReadError::Format(error, text))
+            }
+            Err((error, text)) => Next::Failed(ReadError::Format(error, text)),
+        }
+    }
+
+    fn next_file(&mut self, is_last: bool) -> Next {
+        let key_field = match &self.parser {
+            _ if !is_last => return Next::More,
+            RecordParser::Whole { key_field } if self.number == 0 => key_field,
+            _ => return Next::End,
+        };
+        let value = self.read.split().freeze();
+        let read = match key_field {
+            Some(key_field) => json::keyed(value.clone(), key_field),
+            None => Ok(InputRecord { value: Some(value.clone()), ..InputRecord::default() }),
+        };
+        match read {
+            Ok(record) => Next::Record(record, value.len()),
+            Err(error) => Next::Failed(ReadError::Format(error, value)),
+        }
+    }
+
+    fn next_line(&mut self, is_last: bool) -> Next {
+        let (text, input_bytes) = match self.next_delimited() {
             Some(next) => next,
             None if !is_last => return Next::More,
             None if self.read.is_empty() => return Next::End,
@@ -233,11 +280,13 @@ impl Input {
         let read = match &self.parser {
             RecordParser::Fields { format, .. } => format.read(text.clone()),
             RecordParser::Json { keeps_partition } => json::read(&text, *keeps_partition),
-            RecordParser::Csv { .. } => return Next::Nothing,
+            RecordParser::Keyed { key_field } => json::keyed(text.clone(), key_field),
+            RecordParser::Csv { .. } | RecordParser::Whole { .. } => return Next::Nothing,
         };
+        let is_json = matches!(self.parser, RecordParser::Json { .. } | RecordParser::Keyed { .. });
         match read {
             Ok(record) => Next::Record(record, input_bytes),
-            Err(_) if text.trim_ascii().is_empty() && matches!(self.parser, RecordParser::Json { .. }) => Next::Nothing,
+            Err(_) if text.trim_ascii().is_empty() && is_json => Next::Nothing,
             Err(error) if text.trim_ascii().is_empty() => Next::Blank(ReadError::Format(error, text)),
             Err(error) => Next::Failed(ReadError::Format(error, text)),
         }
@@ -245,7 +294,7 @@ impl Input {
 
     /// Returns the next record without its delimiter, and its size including the delimiter; `None` if the delimiter has
     /// not been read yet.
-    fn next_whole(&mut self) -> Option<(Bytes, usize)> {
+    fn next_delimited(&mut self) -> Option<(Bytes, usize)> {
         let end = self.parser.record_end();
         let end_length = end.len();
         let Some(at) = find(&self.read[self.searched..], end) else {
@@ -268,12 +317,15 @@ impl Input {
     fn read_more(&mut self) -> Result<(), ReadError> {
         let held_bytes = match &self.parser {
             RecordParser::Csv { rows, .. } => rows.held_bytes(),
-            RecordParser::Fields { .. } | RecordParser::Json { .. } => 0,
+            _ => 0,
         };
         if self.read.len() + held_bytes >= RECORD_BYTES_MAX {
             return Err(ReadError::TooLong);
         }
         let mut reader = match std::mem::replace(&mut self.reader, Reader::AtEnd) {
+            Reader::Closed(source) if matches!(self.parser, RecordParser::Whole { .. }) => {
+                Box::new(BufReader::new(source))
+            }
             Reader::Closed(source) => text_input::decoded(source).map_err(ReadError::Io)?,
             Reader::Open(reader) => reader,
             Reader::AtEnd => return Ok(()),
@@ -294,10 +346,19 @@ impl Input {
     }
 }
 
+impl Source {
+    pub(crate) fn name(&self) -> &str {
+        match self {
+            Self::Input { name, .. } => name,
+            Self::Values => "the values",
+        }
+    }
+}
+
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.source {
-            Source::Input(name) => write!(f, "record {} of {name}", self.number),
+            Source::Input { name, .. } => write!(f, "record {} of {name}", self.number),
             Source::Values => write!(f, "value {}", self.number),
         }
     }
@@ -314,14 +375,21 @@ fn excerpt(text: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::input::csv::CsvColumns;
     use crate::input::csv_rows::CsvRows;
     use crate::input::text_input::tests::Slow;
 
     use super::*;
 
+    fn file() -> Source {
+        Source::Input { name: "f".into(), is_first: true }
+    }
+
+    fn table() -> RecordParser {
+        RecordParser::Csv { rows: CsvRows::new(None, true), columns: CsvColumns::Unnamed(CsvOptions::default()) }
+    }
+
     fn input(source: impl Read + Send + 'static, format: &str) -> Input {
-        Input::new("f", Box::new(source), parser(format), 0)
+        Input::new(file(), Box::new(source), parser(format), 0)
     }
 
     fn parser(format: &str) -> RecordParser {
@@ -364,19 +432,18 @@ mod tests {
         }
         assert!(read(input(&b"a\rb\r"[..], "%v")).1.unwrap().contains("end with CR, not LF"));
         let kept = RecordParser::Fields { format: "%v".parse().unwrap(), keeps_cr: true };
-        assert_eq!(values(Input::new("f", Box::new(&b"a\r\nb"[..]), kept, 0)), [&b"a\r"[..], b"b"]);
+        assert_eq!(values(Input::new(file(), Box::new(&b"a\r\nb"[..]), kept, 0)), [&b"a\r"[..], b"b"]);
         assert_eq!(values(input(&b"a\nb\r\nc\r\r\n"[..], "%v\\r\\n")), [&b"a\nb"[..], b"c\r"]);
         assert_eq!(values(input(&b"a\r\0b\0c"[..], "%v\\0")), [&b"a\r"[..], b"b", b"c"]);
     }
 
     #[test]
     fn a_record_is_returned_as_soon_as_its_end_is_read() {
-        let csv = RecordParser::Csv { rows: CsvRows::new(None), columns: CsvColumns::Unnamed { key: None } };
         for (parser, text, expected) in [
             (parser("%v\\r\\n"), &b"a\nb\r\nc\r\r\n"[..], [&b"a\nb"[..], b"c\r"]),
-            (csv, b"value\n\"a\nb\"\nc\n", [b"a\nb", b"c"]),
+            (table(), b"value\n\"a\nb\"\nc\n", [b"a\nb", b"c"]),
         ] {
-            let mut input = Input::new("f", Box::new(Slow(text)), parser, 0);
+            let mut input = Input::new(file(), Box::new(Slow(text)), parser, 0);
             for expected in expected {
                 let chunk = input.chunk();
                 let values: Vec<&[u8]> = chunk.records.iter().map(|it| it.record.value.as_deref().unwrap()).collect();
@@ -390,7 +457,7 @@ mod tests {
         let text: Vec<u8> = (0..50_000).flat_map(|number| format!("line {number}\n").into_bytes()).collect();
         let expected: Vec<Vec<u8>> = (0..50_000).map(|number| format!("line {number}").into_bytes()).collect();
         let input =
-            |skipped| Input::new("f", Box::new(io::Cursor::new(text.clone())), RecordParser::value_line(), skipped);
+            |skipped| Input::new(file(), Box::new(io::Cursor::new(text.clone())), RecordParser::value_line(), skipped);
         assert_eq!(values(input(0)), expected);
         assert_eq!(values(input(43_210)), expected[43_210..]);
         let chunk = input(3).chunk();
@@ -410,13 +477,30 @@ mod tests {
             let line = if json { "{\"value\":1}\n" } else { "k:v\n" };
             let input = |text: String| {
                 let parser = if json { RecordParser::Json { keeps_partition: false } } else { parser("%k:%v") };
-                read(Input::new("f", Box::new(io::Cursor::new(text)), parser, 0))
+                read(Input::new(file(), Box::new(io::Cursor::new(text)), parser, 0))
             };
             let (records, failure) = input(format!("{line}\n \r\n"));
             assert_eq!((records.len(), failure), (1, None));
             let (records, failure) = input(format!("{line}\n\n{line}"));
             let expected = if json { (2, None) } else { (1, Some("record 2 of f")) };
             assert_eq!((records.len(), failure.as_deref().map(|failure| &failure[..13])), expected);
+        }
+    }
+
+    #[test]
+    fn a_whole_file_is_one_record_with_its_exact_bytes() {
+        for bytes in [&b""[..], b"a\r\n\nb\n", b"\xff\xfea\0", b"\x1f\x8b\x08", b"PK\x03\x04"] {
+            let whole = RecordParser::Whole { key_field: None };
+            assert_eq!(values(Input::new(file(), Box::new(bytes), whole, 0)), [bytes]);
+        }
+    }
+
+    /// Regression test: `--skip` skipped an invalid row of names, and took a row of data for the names.
+    #[test]
+    fn an_invalid_first_row_cannot_be_skipped() {
+        for (text, expected) in [("a,a\n1,2\n3,4\n", "is twice"), ("a;b,c\n1;2\n", "--separator")] {
+            let (records, failure) = read(Input::new(file(), Box::new(text.as_bytes()), table(), 1));
+            assert!(records.is_empty() && failure.unwrap().contains(expected), "{text}");
         }
     }
 }

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use crate::copy::new_record;
 use crate::deliveries::{Deliveries, DeliveryCounts};
 use crate::error::RunError;
-use crate::input::csv::CsvColumns;
+use crate::input::csv::{CsvColumns, CsvOptions};
 use crate::input::csv_rows::CsvRows;
 use crate::input::input_format::{InputFormat, InputRecord};
 use crate::input::parser::{RecordFormat, RecordParser};
@@ -36,10 +36,14 @@ pub struct Production<'a> {
     pub skip: u64,
     /// The format of the files; `None` for a value in each line, or for CSV with a header row.
     pub format: Option<&'a RecordFormat>,
-    /// Whether the files are CSV.
-    pub csv: bool,
-    /// The CSV column that is also the key.
-    pub key_column: Option<&'a str>,
+    /// How to read the files, if they are CSV.
+    pub csv: Option<CsvOptions>,
+    /// Whether each file is one record.
+    pub is_whole: bool,
+    /// The field of a JSON value that is also the key.
+    pub key_field: Option<&'a str>,
+    /// Whether to hide the note on how a table is read.
+    pub is_quiet: bool,
     /// Whether the CR of a CR LF line end is part of the record.
     pub keeps_cr: bool,
     /// Whether records in JSON keep their partition.
@@ -84,7 +88,8 @@ impl Production<'_> {
             bytes: 0,
             next: None,
             may_be_csv: self.parser().may_misread_csv(),
-            may_be_utf16: true,
+            may_be_utf16: !self.is_whole,
+            may_be_split: self.values.is_empty() && self.format.is_none() && self.csv.is_none(),
             has_warned_of_quotes: false,
         };
         let mut stopped = None;
@@ -116,9 +121,12 @@ impl Production<'_> {
         let origin = |number| Origin { source: chunk.source.clone(), number };
         let stop = |first, cause: &dyn fmt::Display| Stop { first: Some(first), cause: Some(cause.to_string()) };
         sending.next = Some(origin(chunk.first));
+        if let Some(note) = chunk.note.as_ref().filter(|_| !self.is_quiet) {
+            sending.progress.aside(&|| eprintln!("note: {}: {note}", chunk.source.name()));
+        }
         for (number, read) in (chunk.first..).zip(chunk.records) {
             sending.warn_of_quotes(&read.record, || origin(number));
-            sending.warn_of_utf16(&read.record, || origin(number));
+            sending.warn_of_encoding(&read.record, || origin(number));
             let sent = {
                 let mut send = pin!(sending.producer.send(self.record(read.record)));
                 // Most records are accepted at once, which needs no `select!`.
@@ -147,14 +155,18 @@ impl Production<'_> {
     }
 
     fn parser(&self) -> RecordParser {
+        if let Some(csv) = &self.csv {
+            let (columns, separator) = match self.format {
+                Some(RecordFormat::Fields(format)) => (CsvColumns::of_format(format), format.table_separator()),
+                _ => (CsvColumns::Unnamed(csv.clone()), None),
+            };
+            let has_names = self.format.is_none() && csv.names.len() != 1;
+            return RecordParser::Csv { rows: CsvRows::new(csv.separator.or(separator), has_names), columns };
+        }
+        let key_field = self.key_field.map(str::to_owned);
         match self.format {
-            _ if self.csv => {
-                let (columns, separator) = match self.format {
-                    Some(RecordFormat::Fields(format)) => (CsvColumns::of_format(format), format.table_separator()),
-                    _ => (CsvColumns::Unnamed { key: self.key_column.map(str::to_owned) }, None),
-                };
-                RecordParser::Csv { rows: CsvRows::new(separator), columns }
-            }
+            _ if self.is_whole => RecordParser::Whole { key_field },
+            _ if let Some(key_field) = key_field => RecordParser::Keyed { key_field },
             Some(RecordFormat::Json) => RecordParser::Json { keeps_partition: self.keeps_partition },
             Some(RecordFormat::Fields(format)) => {
                 RecordParser::Fields { format: format.clone(), keeps_cr: self.keeps_cr }
@@ -174,7 +186,7 @@ impl Production<'_> {
         };
         let skipped = usize::try_from(self.skip).unwrap_or(usize::MAX).min(self.values.len());
         let records = self.values[skipped..].iter().map(record).collect();
-        let chunk = Chunk { source: Source::Values, first: skipped as u64 + 1, records, failure: None };
+        let chunk = Chunk { source: Source::Values, first: skipped as u64 + 1, records, failure: None, note: None };
         let (sender, receiver) = mpsc::channel(1);
         // This cannot fail: the new channel has room for one chunk.
         drop(sender.try_send(chunk));
@@ -212,6 +224,8 @@ struct Sending<'a> {
     may_be_csv: bool,
     /// True until the first record has been checked for UTF-16 text. Later records are not checked.
     may_be_utf16: bool,
+    /// Whether the input is split into lines only because no flag selects a format.
+    may_be_split: bool,
     has_warned_of_quotes: bool,
 }
 
@@ -232,19 +246,19 @@ impl Stop {
             _ => "interrupted".to_owned(),
         };
         let Some(Origin { source, number }) = &self.first else { return format!("{cause}; {counts}") };
-        let name = match source {
-            Source::Input(name) => name,
-            Source::Values => "the values",
+        let is_first = !matches!(source, Source::Input { is_first: false, .. });
+        // `--skip` applies to the first file.
+        let step = match (is_first, number - 1) {
+            (true, 0) => return format!("{cause}; {counts}"),
+            (true, skipped) => format!("add --skip {skipped} to the same command"),
+            (false, 0) => "leave out the files before it, and any --skip".to_owned(),
+            (false, skipped) => format!("leave out the files before it, and set --skip {skipped}"),
         };
         let again = match counts.behind_failure {
             0 => String::new(),
             behind => format!(", which stores {} again", Counted(behind, "record", "records")),
         };
-        let skipped = number - 1;
-        format!(
-            "{cause}; {counts}; the rest of {name} was not sent; to resume there, add --skip {skipped} to the same \
-             command{again}"
-        )
+        format!("{cause}; {counts}; the rest of {} was not sent; to resume there, {step}{again}", source.name())
     }
 }
 
@@ -284,17 +298,21 @@ impl Sending<'_> {
         }
     }
 
-    /// Warns if the first record looks like UTF-16. The record is not converted, because input without a byte order
-    /// mark could also be binary data.
-    fn warn_of_utf16(&mut self, record: &InputRecord, origin: impl Fn() -> Origin) {
-        if std::mem::take(&mut self.may_be_utf16) && record.value.as_ref().is_some_and(|value| looks_like_utf16(value))
+    /// Warns if the first record looks like UTF-16, or like a piece of a file that is not made of lines. UTF-16 is not
+    /// converted, because input without a byte order mark could also be binary data.
+    fn warn_of_encoding(&mut self, record: &InputRecord, origin: impl Fn() -> Origin) {
+        let Some(value) = record.value.as_deref().filter(|_| std::mem::take(&mut self.may_be_utf16)) else { return };
+        let advice = if looks_like_utf16(value) {
+            "every second byte is 0, as in UTF-16, and is stored too; convert text with iconv -f UTF-16LE -t UTF-8"
+        } else if self.may_be_split
+            && (matches!(value, b"{" | b"[") || value.contains(&0) || str::from_utf8(value).is_err())
         {
-            let text = format!(
-                "{}: every second byte is 0, as in UTF-16, and is stored too; convert text with \
-                 iconv -f UTF-16LE -t UTF-8",
-                origin()
-            );
-            self.progress.aside(&|| eprintln!("warning: {text}"));
-        }
+            "each line becomes a record, although the input looks like indented JSON or is not UTF-8 text; to store a \
+             file as one record, add --whole-files"
+        } else {
+            return;
+        };
+        let text = format!("{}: {advice}", origin());
+        self.progress.aside(&|| eprintln!("warning: {text}"));
     }
 }

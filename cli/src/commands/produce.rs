@@ -9,7 +9,7 @@ use std::time::Instant;
 use clap::{Args, ValueEnum};
 use serde_json::json;
 use tidelog_client::{Client, Partitioning, Producer, TopicDescription, TraceContext};
-use tidelog_records::input::RecordFormat;
+use tidelog_records::input::{CsvOptions, RecordFormat};
 use tidelog_records::produce::Production;
 
 use crate::error::{CommandError, Interrupted, UsageError};
@@ -31,6 +31,8 @@ use crate::terminal::{ByteCount, Counted, Progress};
   printf 'a:1\\nb:2\\n' | tidelog produce orders -f '%k:%v' -z lz4
   tidelog consume orders -o :end --output json | tidelog produce payments --format json
   printf 'id,name\\n7,\"Smith, Ann\"\\n' | tidelog produce orders --csv --key-column id
+  echo '{\"user\":{\"id\":7}}' | tidelog produce orders --key-field user.id
+  tidelog produce orders --whole-files -k report access.log
 Delete a key of a compacted topic, by a record without a value (a tombstone):
   tidelog produce orders -k customer-7 --value '' --null")]
 pub(crate) struct Produce {
@@ -50,7 +52,7 @@ pub(crate) struct Produce {
     /// Key for records that have no key of their own.
     #[arg(short, long, allow_hyphen_values = true)]
     key: Option<String>,
-    /// Header to add to every record. Can be repeated.
+    /// Header to add to every record, as NAME:VALUE or NAME=VALUE. Can be repeated.
     #[arg(short = 'H', long, value_name = "NAME:VALUE", value_parser = values::header)]
     header: Vec<(String, String)>,
     /// Store empty values as null. In a compacted topic such a record is a tombstone: it deletes its key.
@@ -67,14 +69,31 @@ pub(crate) struct Produce {
     /// other fields. To store each line of JSON as a value, leave out --format.
     #[arg(short, long)]
     format: Option<RecordFormat>,
-    /// Read CSV, separated by commas, semicolons or tabs. The first row names the columns: key, value, partition,
+    /// Read CSV, separated by commas, semicolons, tabs or `|`. The first row names the columns: key, value, partition,
     /// timestamp and header.NAME. If no column is named `value`, the whole row becomes the record's value, as a JSON
-    /// object. If the input has no row of column names, name the columns with --format, such as '%k,%v'.
+    /// object. If the input has no row of column names, name the columns with --columns, or with --format, such as
+    /// '%k,%v'. A note says how the table is read, unless --quiet is set.
     #[arg(long)]
     csv: bool,
     /// CSV column whose value is also used as the record key.
     #[arg(long, value_name = "NAME", requires = "csv", conflicts_with = "format")]
     key_column: Option<String>,
+    /// Separator of the CSV columns: one character, or `tab` [default: the most frequent one in the first row].
+    #[arg(long, value_name = "CHARACTER", requires = "csv", value_parser = separator)]
+    separator: Option<u8>,
+    /// Names of the CSV columns, if the first row is data.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', requires = "csv", conflicts_with = "format")]
+    columns: Vec<String>,
+    /// Store each CSV row as a JSON object, even if a column is named `value`. --key-column implies this.
+    #[arg(long, requires = "csv", conflicts_with = "format")]
+    rows_as_json: bool,
+    /// Store each file as one record, with its exact bytes: nothing is split, decoded or unpacked.
+    #[arg(long, conflicts_with_all = ["value", "format", "csv", "keep_cr"])]
+    whole_files: bool,
+    /// Field of each JSON object that is also used as the record key, such as `id` or `user.id`. The value stays as it
+    /// is. An object without the field stops the command; null means no key.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["value", "format", "csv", "keep_cr"])]
+    key_field: Option<String>,
     /// Keep the CR of CR LF line ends.
     #[arg(long)]
     keep_cr: bool,
@@ -112,6 +131,14 @@ enum PartitionerName {
 fn trace_context(text: &str) -> Result<TraceContext, String> {
     let example = "a trace context is such as 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
     TraceContext::parse(text).ok_or_else(|| example.to_owned())
+}
+
+fn separator(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" => Ok(b'\t'),
+        [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
+        _ => Err("a separator is one ASCII character other than a quotation mark, such as ';', or the word tab"),
+    }
 }
 
 impl Produce {
@@ -163,24 +190,31 @@ impl Produce {
         let producer = interrupt.cancels(Interrupted::before("any record was read"), start).await?;
         let is_typed = self.value.is_empty() && self.reads_terminal();
         if is_typed && io::stderr().is_terminal() && !options.quiet {
-            eprintln!("type one record per line; end with Ctrl-D");
+            eprintln!("type {}; end with Ctrl-D", if self.whole_files { "the value" } else { "one record per line" });
         }
         let progress = Progress::input(self.input_bytes(), options.quiet || is_typed);
-        let sent = self.production().send(producer, &progress, &mut interrupt).await;
+        let sent = self.production(options).send(producer, &progress, &mut interrupt).await;
         progress.finish();
         let (records, bytes) = sent.map_err(|error| self.advised(error.into()))?;
         self.report(records, bytes, started, options)
     }
 
-    fn production(&self) -> Production<'_> {
+    fn production(&self, options: Options) -> Production<'_> {
         Production {
             topic: self.topic(),
             values: &self.value,
             files: self.files(),
             skip: self.skip,
             format: self.format.as_ref(),
-            csv: self.csv,
-            key_column: self.key_column.as_deref(),
+            csv: self.csv.then(|| CsvOptions {
+                separator: self.separator,
+                names: self.columns.clone(),
+                key: self.key_column.clone(),
+                is_json: self.rows_as_json,
+            }),
+            is_whole: self.whole_files,
+            key_field: self.key_field.as_deref(),
+            is_quiet: options.quiet,
             keeps_cr: self.keep_cr,
             keeps_partition: self.partitioner == Some(PartitionerName::Manual),
             key: self.key.as_deref(),

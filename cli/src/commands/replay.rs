@@ -34,10 +34,8 @@ use crate::terminal::{ByteCount, Counted, Progress, output_record};
 /// At the end, the command prints a checksum of the copied records. To verify a copy, replay the copy too. The two
 /// checksums match if the records and their timestamps are the same.
 #[derive(Clone, Debug, Args)]
-#[command(override_usage = "tidelog replay [OPTIONS] <TOPIC> --from <OFFSET> --to <OFFSET>
-              --into <TARGET>")]
 #[command(after_help = "Examples:
-  tidelog replay orders --from start --to end --into stdout
+  tidelog replay orders
   tidelog replay orders --from @-2h --to @-1h --speed 10x --max-wait 5s --into topic:orders-again
   tidelog replay orders --from start --to end --rate 5MB --into file:orders.txt
 Keep keys, headers and timestamps, to produce the records again:
@@ -48,10 +46,10 @@ pub(crate) struct Replay {
     topic: String,
     /// Where to start (inclusive): `start`, an offset N, +N (N after the log start), -N (N before the log end) or
     /// @TIME.
-    #[arg(long, value_name = "OFFSET", allow_hyphen_values = true)]
+    #[arg(long, value_name = "OFFSET", default_value = "start", allow_hyphen_values = true)]
     from: String,
     /// Where to stop (exclusive): `end` (the current log end), an offset N, -N (N before the log end) or @TIME.
-    #[arg(long, value_name = "OFFSET", allow_hyphen_values = true)]
+    #[arg(long, value_name = "OFFSET", default_value = "end", allow_hyphen_values = true)]
     to: String,
     /// Partitions to replay, such as 0,1 or 0-2; all by default. Their records are merged by timestamp.
     #[arg(short, long, value_name = "N,...", value_delimiter = ',')]
@@ -69,7 +67,7 @@ pub(crate) struct Replay {
     ///
     /// If the target topic has as many partitions as the source, records keep their partition number. Otherwise they
     /// are partitioned by key. A target file must not exist yet, unless you are resuming a replay into it.
-    #[arg(long, value_name = "TARGET")]
+    #[arg(long, value_name = "TARGET", default_value = "stdout")]
     into: Into,
     /// Format of each record written to standard output or a file; see `tidelog consume --help` for the syntax.
     #[arg(short, long)]

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
-pub(crate) use tidelog_console::views::values::{filter, record_rate, seconds};
+pub(crate) use tidelog_console::views::values::{filter, header, record_rate, seconds};
 use tidelog_proto::text::{DurationError, parse_duration, parse_size};
 use tidelog_server::config::expanded_path;
 
@@ -37,14 +37,6 @@ pub(crate) fn bytes(text: &str) -> Result<u32, String> {
 /// Parses a broker id. Spaces around it are allowed, for lists such as `4, 2, 3`.
 pub(crate) fn broker(text: &str) -> Result<u32, String> {
     text.trim().parse().map_err(|_| "a broker id is a number, as in 4,2,3".to_owned())
-}
-
-/// Parses a header, `NAME:VALUE`.
-pub(crate) fn header(text: &str) -> Result<(String, String), String> {
-    let parts = text.split_once(':').filter(|(name, _)| !name.is_empty());
-    let (name, value) = parts.ok_or("a header is NAME:VALUE, such as source:web")?;
-    // Users often write a space after the colon, as in HTTP.
-    Ok((name.trim_end().to_owned(), value.trim_start().to_owned()))
 }
 
 #[cfg(test)]

@@ -50,11 +50,12 @@ fn text_in_every_encoding_is_stored_as_utf8() {
     assert_eq!(stored("--null -k 7 -v ''", b""), "\"7\"null\n");
     for separator in [",", ";", "\t"] {
         let table = format!("id{separator}name\r\n7{separator}\"Smith, Ann\"\r\n");
-        let read = stored("--csv --key-column id", table.as_bytes());
+        let read = stored("--csv --key-column id --quiet", table.as_bytes());
         assert_eq!(read, "\"7\"\"{\\\"id\\\":\\\"7\\\",\\\"name\\\":\\\"Smith, Ann\\\"}\"\n");
         let row = format!("\"Smith, Ann\"{separator}5\n");
         assert_eq!(stored(&format!("--csv -f '%k{separator}%v'"), row.as_bytes()), "\"Smith, Ann\"\"5\"\n");
     }
+    assert_eq!(stored("--key-field id", b"{\"id\":7}\r\n\n"), "\"7\"\"{\\\"id\\\":7}\"\n");
     stored("-H 'region: eu' -v x", b"");
     assert_eq!(broker.done("consume t --last 1 --filter 'header.region == \"eu\"'"), "x\n");
 }
@@ -78,11 +79,40 @@ fn invalid_input_is_rejected_with_the_cause() {
     for (arguments, input, expected) in [
         ("-f %k,%v", "\"Smith, Ann\",5\n\"b\",6\n", "to read quoted fields, add --csv"),
         ("", "f\0o\0o\0\n\0", "as in UTF-16"),
+        ("", "{\n  \"id\": 7\n}\n", "add --whole-files"),
         ("--csv", "id,name\n7, \"Ann\"\n8, \"Bob\"\n", warning),
     ] {
         let run = broker.run_with_input(&format!("produce t {arguments}"), input);
         assert_eq!((run.code, run.stderr.matches(expected).count()), (0, 1), "{}", run.stderr);
     }
+}
+
+#[test]
+fn flags_override_the_guesses_about_a_file_and_a_note_shows_them() {
+    let broker = Broker::start();
+    broker.done("topic create t");
+    for (flags, table, note, expected) in [
+        ("", "id|name\n1|Ann\n", r#"columns "id", "name", separated by '|'"#, r#"{"id":"1","name":"Ann"}"#),
+        ("--separator ;", "id;price, net\n1;12,5\n", "separated by ';'", r#"{"id":"1","price, net":"12,5"}"#),
+        ("", "1,Ann\n2,Bob\n", "name the columns with --columns", r#"{"1":"2","Ann":"Bob"}"#),
+        ("--columns id,name", "3,Eva\n", r#""id", "name""#, r#"{"id":"3","name":"Eva"}"#),
+        ("", "key,value\nk,v\n", "add --rows-as-json", "v"),
+        ("--rows-as-json", "unit,value\nC,21.5\n", r#""unit", "value""#, r#"{"unit":"C","value":"21.5"}"#),
+    ] {
+        let run = broker.run_with_input(&format!("produce t --csv {flags}"), table);
+        assert!(run.code == 0 && run.stderr.contains(note), "{table}: {run:?}");
+        assert_eq!(broker.done("consume t -o -1:end -f %v"), expected);
+    }
+    let [first, second] =
+        [("first", "{\r\n \"id\": 1\n}\n"), ("second", "{\"id\":2}\n{}\n")].map(|it| broker.file(it.0, it.1));
+    broker.done(&format!("produce t --whole-files {first} {second}"));
+    assert_eq!(broker.done("consume t -o -2:end -f %v,"), "{\r\n \"id\": 1\n}\n,{\"id\":2}\n{}\n,");
+
+    // `--skip` applies to the first file, and cannot resume a command that has stored nothing.
+    let valid = broker.file("valid", "{\"id\":0}\n");
+    broker.refuses(&format!("produce t --key-field id {valid} {second}"), "files before it, and set --skip 1");
+    let run = broker.run(&format!("produce t --key-field id {first}"));
+    assert!(run.stderr.contains("add --whole-files") && !run.stderr.contains("--skip"), "{run:?}");
 }
 
 /// Regression test: `--format json` stored the field `value`, and dropped all fields that it did not know.
@@ -141,7 +171,7 @@ fn a_range_of_times_contains_all_records_of_that_time() {
     let line = |minute: u32| format!("2026-03-01T10:{minute:02}:00Z {minute}\n");
     broker.produce("t -f '%T %v'", [10, 50, 12, 13, 35].map(line).concat());
     let (from, to) = ("@2026-03-01T10:05:00Z", "2026-03-01T10:40:00Z");
-    let at_speed_one = "replay t --from start --to end --into stdout --speed 1";
+    let at_speed_one = "replay t --speed 1";
     for (line, expected) in [
         (&format!("consume t -o {from}:{to}")[..], "10 12 13 35 "),
         (&format!("consume t -o {from}:{to} --filter 'value > 10 || value == \"x\"'"), "12 13 35 "),

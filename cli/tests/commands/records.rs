@@ -54,7 +54,7 @@ fn lines_are_read_in_order_within_each_partition() {
 fn records_keep_all_bytes() {
     let broker = Broker::start();
     broker.done("topic create t");
-    broker.produce("t -k k -H a:1 -H b:", b"a\xff\0\n\nlast");
+    broker.produce("t -f %v -k k -H a:1 -H b:", b"a\xff\0\n\nlast");
     let text = broker.done("consume t -o :end -f %v{hex}|%v{base64}|%k|%h{a}\\n");
     assert_eq!(text, "61ff00|Yf8A|k|1\n||k|1\n6c617374|bGFzdA==|k|1\n");
     let object = &broker.run("consume t -o 0:1 --output json").objects()[0];

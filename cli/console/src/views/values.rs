@@ -41,6 +41,17 @@ pub fn time_ms(text: &str) -> Result<i64, TimeError> {
     parse_time(&text, &clock()).map(|time| time.ms)
 }
 
+/// Parses a header, `NAME:VALUE` or `NAME=VALUE`. The name ends at the first of both signs.
+///
+/// # Errors
+/// The text has no name, or neither sign.
+pub fn header(text: &str) -> Result<(String, String), String> {
+    let parts = text.split_once([':', '=']).filter(|(name, _)| !name.is_empty());
+    let (name, value) = parts.ok_or("a header is NAME:VALUE or NAME=VALUE, such as source:web")?;
+    // Users often write a space after the colon, as in HTTP.
+    Ok((name.trim_end().to_owned(), value.trim_start().to_owned()))
+}
+
 /// Parses a rate such as `50`, `0.5` or `10/min` to records per second.
 ///
 /// # Errors
@@ -73,5 +84,14 @@ mod tests {
         for text in ["0", "-1", "inf", "NaN", "1e-300", "1,5", "5/", "5/0s", "1MB/s"] {
             assert!(record_rate(text).is_err(), "{text}");
         }
+    }
+
+    /// Regression test: `url=http://x` became the header `url=http`.
+    #[test]
+    fn the_name_of_a_header_ends_at_the_first_colon_or_equals_sign() {
+        for (text, value) in [("a=http://x", "http://x"), ("a: b=c", "b=c"), ("a=", "")] {
+            assert_eq!(header(text), Ok(("a".to_owned(), value.to_owned())));
+        }
+        assert!(["a", "=b", ":b"].into_iter().all(|text| header(text).is_err()));
     }
 }

@@ -4,13 +4,29 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 
 use crate::format::format_parts::Field;
-use crate::input::input_format::{InputError, InputFormat, InputRecord};
+use crate::input::input_format::{InputError, InputFormat, InputRecord, shown};
+
+/// The first columns of the console's CSV download.
+const DOWNLOADED: [&str; 6] = ["time", "partition", "offset", "key", "value", "headers"];
+
+/// The flags that say how to read a table.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CsvOptions {
+    /// The field separator; `None` to detect it.
+    pub separator: Option<u8>,
+    /// The names of the columns; empty if the first row has them.
+    pub names: Vec<String>,
+    /// The column that is also the key of each record.
+    pub key: Option<String>,
+    /// Whether each row becomes a JSON object, even if a column is named `value`.
+    pub is_json: bool,
+}
 
 /// How the CSV columns map to the parts of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CsvColumns {
-    /// The header row has not been read yet. `key` names the column that is also the key of each record.
-    Unnamed { key: Option<String> },
+    /// The first row has not been read yet.
+    Unnamed(CsvOptions),
     /// Each column maps to one field of the record, such as the key, the value or a header.
     Fields(Vec<Field>),
     /// The record's value is the whole row, as a JSON object with one member per column. The column at index `key` is
@@ -33,10 +49,12 @@ impl CsvColumns {
         }
         let expected = match self {
             // Skip a `sep=` line, which spreadsheets put above the header row to name the separator.
-            Self::Unnamed { .. } if row[0].starts_with(b"sep=") => return Ok(None),
-            Self::Unnamed { key } => {
-                *self = Self::named(&row, key.take()).map_err(|error| (error, Bytes::new()))?;
-                return Ok(None);
+            Self::Unnamed(_) if row[0].starts_with(b"sep=") => return Ok(None),
+            Self::Unnamed(options) => {
+                let given: Vec<Vec<u8>> = options.names.iter().map(|name| name.clone().into()).collect();
+                let names = if given.is_empty() { &row } else { &given };
+                *self = Self::named(names, options).map_err(|error| (error, Bytes::new()))?;
+                return if given.is_empty() { Ok(None) } else { self.read(row) };
             }
             Self::Fields(fields) => fields.len(),
             Self::Members { names, .. } => names.len(),
@@ -56,7 +74,7 @@ impl CsvColumns {
         }
         let mut record = InputRecord { has_spaced_quote, ..InputRecord::default() };
         match self {
-            Self::Unnamed { .. } => {}
+            Self::Unnamed(_) => {}
             Self::Fields(fields) => {
                 for (field, text) in fields.iter().zip(row) {
                     let text = Bytes::from(text);
@@ -82,8 +100,26 @@ impl CsvColumns {
         Ok(Some(record))
     }
 
+    /// Says how the rows are read, so that users can see a wrong guess; `None` until the columns are known.
+    pub(crate) fn describe(&self, separator: u8) -> Option<String> {
+        let separated = format!("separated by {:?}", char::from(separator));
+        match self {
+            Self::Unnamed(_) => None,
+            Self::Fields(_) => Some(format!(
+                "the columns, {separated}, are the parts of a record; to store whole rows, add --rows-as-json"
+            )),
+            Self::Members { names, .. } => {
+                let is_number =
+                    |name: &String| name.bytes().all(|byte| byte.is_ascii_digit() || b"-.:".contains(&byte));
+                let advice = "; if the first row is data, name the columns with --columns";
+                let advice = if names.iter().any(is_number) { advice } else { "" };
+                Some(format!("each row becomes a JSON object with the columns {}, {separated}{advice}", shown(names)))
+            }
+        }
+    }
+
     /// Parses the row of column names.
-    fn named(row: &[Vec<u8>], key: Option<String>) -> Result<Self, InputError> {
+    fn named(row: &[Vec<u8>], options: &CsvOptions) -> Result<Self, InputError> {
         let mut names = Vec::new();
         for name in row {
             names.push(text(name.clone()).map_err(|(error, _)| error)?.trim().to_owned());
@@ -99,15 +135,19 @@ impl CsvColumns {
         if let Some(twice) = names.iter().enumerate().find(|(place, name)| names[..*place].contains(name)) {
             return Err(InputError::Column { name: twice.1.clone(), problem: "is twice in the first row" });
         }
-        if names.iter().any(|name| name.eq_ignore_ascii_case("value")) && key.is_none() {
+        if names.iter().any(|name| name.eq_ignore_ascii_case("value")) && options.key.is_none() && !options.is_json {
+            if names.iter().take(DOWNLOADED.len()).eq(DOWNLOADED) {
+                return Err(InputError::Downloaded);
+            }
             let field = |name: &String| {
-                let problem = "is not a part of a record; allowed are key, value, partition, timestamp and header.NAME";
+                let problem = "is not a part of a record; allowed are key, value, partition, timestamp and \
+                               header.NAME; to store each row as a JSON object, add --rows-as-json";
                 column(name).ok_or_else(|| InputError::Column { name: name.clone(), problem })
             };
             return Ok(Self::Fields(names.iter().map(field).collect::<Result<_, _>>()?));
         }
         let place = |wanted: &str| names.iter().position(|name| name.eq_ignore_ascii_case(wanted));
-        let key = match key {
+        let key = match options.key.clone() {
             None => None,
             Some(key) => Some(place(&key).ok_or(InputError::Column { name: key, problem: "is not in the first row" })?),
         };
@@ -143,15 +183,19 @@ mod tests {
         fields.iter().map(|field| field.as_bytes().to_vec()).collect()
     }
 
+    fn unnamed(key: Option<&str>) -> CsvColumns {
+        CsvColumns::Unnamed(CsvOptions { key: key.map(str::to_owned), ..CsvOptions::default() })
+    }
+
     #[test]
     fn rows_become_json_values_or_whole_records() {
-        let mut columns = CsvColumns::Unnamed { key: Some("id".to_owned()) };
+        let mut columns = unnamed(Some("id"));
         assert_eq!(columns.read(row(&["name", "id"])), Ok(None));
         let record = columns.read(row(&["Smith, Ann", "007"])).unwrap().unwrap();
         assert_eq!(record.key.as_deref(), Some(&b"007"[..]));
         assert_eq!(record.value.as_deref(), Some(&br#"{"id":"007","name":"Smith, Ann"}"#[..]));
 
-        let mut columns = CsvColumns::Unnamed { key: None };
+        let mut columns = unnamed(None);
         for row_without_record in
             [&["sep=", ""][..], &["Key", "VALUE", "timestamp", "Header.region", ""], &["", " ", ""]]
         {
@@ -170,7 +214,7 @@ mod tests {
     #[test]
     fn rows_in_another_encoding_are_rejected() {
         let latin = vec![b"M\xfcller".to_vec()];
-        let mut columns = CsvColumns::Unnamed { key: None };
+        let mut columns = unnamed(None);
         assert_eq!(columns.read(latin.clone()), Err((InputError::NotUtf8, Bytes::new())), "as a column name");
         assert_eq!(columns.read(row(&["name"])), Ok(None));
         assert_eq!(columns.read(latin), Err((InputError::NotUtf8, Bytes::from_static(b"M\xfcller"))));
@@ -180,7 +224,7 @@ mod tests {
     #[test]
     fn rows_that_do_not_match_the_columns_are_rejected() {
         let refused = |names: &[&str], key: Option<&str>, fields: &[&str]| {
-            let mut columns = CsvColumns::Unnamed { key: key.map(str::to_owned) };
+            let mut columns = unnamed(key);
             let (error, text) = columns.read(row(names)).and_then(|_| columns.read(row(fields))).unwrap_err();
             format!("{error}: {}", String::from_utf8_lossy(&text))
         };
@@ -198,6 +242,8 @@ mod tests {
             (refused(&["Title", "", "x"], None, &[]), "the first row has no name for column 2; remove the lines above"),
             (refused(&["a"], Some("b"), &[]), "column \"b\" is not in the first row"),
             (refused(&["value", "b"], None, &[]), "column \"b\" is not a part of a record"),
+            (refused(&["value", "b"], None, &[]), "add --rows-as-json"),
+            (refused(&DOWNLOADED, None, &[]), "download the records as JSON"),
         ] {
             assert!(message.contains(expected), "{message}");
         }

@@ -1,4 +1,6 @@
-//! Parses rows of CSV, with quoted fields, separated by commas, semicolons or tabs.
+//! Parses rows of CSV, with quoted fields, and detects their separator.
+
+use std::cmp::Reverse;
 
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
@@ -10,6 +12,8 @@ const FIELDS_MAX: usize = 4096;
 pub(crate) struct CsvRows {
     /// The field separator; `None` if it is to be detected from the first row.
     separator: Option<u8>,
+    /// Whether the first row names the columns. Only then is `|` detected, because it is common in other text.
+    has_names: bool,
     /// The CSV reader, created at the first row. Do not clone `CsvRows` after that: a cloned reader reads nothing.
     reader: Option<Box<Reader>>,
     /// The fields of the unfinished row, concatenated without separators. `ends` holds the position where each field
@@ -32,13 +36,16 @@ pub(crate) enum CsvStep {
     TooWide,
     /// The input ends within a quoted field.
     OpenQuote,
+    /// The first row has these two separators equally often.
+    Ambiguous([u8; 2]),
 }
 
 impl CsvRows {
     /// Creates a parser. If `separator` is `None`, the parser detects the separator from the first row.
-    pub(crate) fn new(separator: Option<u8>) -> Self {
+    pub(crate) fn new(separator: Option<u8>, has_names: bool) -> Self {
         Self {
             separator,
+            has_names,
             reader: None,
             text: vec![0; 4096],
             ends: vec![0; 64],
@@ -56,7 +63,10 @@ impl CsvRows {
             Some(reader) => reader,
             None if self.separator.is_none() && !is_last && !input.contains(&b'\n') => return (CsvStep::More, 0),
             None => {
-                let separator = self.separator.unwrap_or_else(|| separator_of(input));
+                let separator = match self.separator.map_or_else(|| separator_of(input, self.has_names), Ok) {
+                    Ok(separator) => *self.separator.insert(separator),
+                    Err(both) => return (CsvStep::Ambiguous(both), 0),
+                };
                 self.reader.insert(Box::new(ReaderBuilder::new().delimiter(separator).build()))
             }
         };
@@ -87,6 +97,11 @@ impl CsvRows {
         }
     }
 
+    /// Returns the separator, once it is known.
+    pub(crate) const fn separator(&self) -> Option<u8> {
+        self.separator
+    }
+
     /// Returns the number of bytes buffered for the unfinished row.
     pub(crate) const fn held_bytes(&self) -> usize {
         self.text_length
@@ -105,9 +120,9 @@ impl CsvRows {
     }
 }
 
-/// Returns the separator that occurs most often outside quotes in the first row.
-fn separator_of(input: &[u8]) -> u8 {
-    let (mut is_quoted, mut counts) = (false, [(0, b','), (0, b';'), (0, b'\t')]);
+/// Returns the separator that occurs most often outside quotes in the first row, or the two that tie.
+fn separator_of(input: &[u8], has_names: bool) -> Result<u8, [u8; 2]> {
+    let (mut is_quoted, mut counts) = (false, b",;\t|".map(|separator| (0_usize, separator)));
     for byte in input {
         match byte {
             b'"' => is_quoted = !is_quoted,
@@ -116,8 +131,13 @@ fn separator_of(input: &[u8]) -> u8 {
             _ => {}
         }
     }
-    // On a tie, prefer the separator listed first. `max_by_key` returns the last maximum, hence `rev`.
-    counts.iter().rev().max_by_key(|(count, _)| *count).map_or(b',', |(_, separator)| *separator)
+    let [mut usual @ .., (bars, _)] = counts;
+    usual.sort_by_key(|(count, _)| Reverse(*count));
+    match usual {
+        [(0, _), ..] => Ok(if has_names && bars > 0 { b'|' } else { b',' }),
+        [(most, first), (next, second), _] if most == next => Err([first, second]),
+        [(_, separator), ..] => Ok(separator),
+    }
 }
 
 #[cfg(test)]
@@ -126,7 +146,7 @@ mod tests {
 
     /// Parses a text in pieces of `piece_bytes`.
     fn rows(text: &str, piece_bytes: usize) -> Result<Vec<Vec<String>>, CsvStep> {
-        let (mut csv, mut rows, mut waiting) = (CsvRows::new(None), Vec::new(), Vec::new());
+        let (mut csv, mut rows, mut waiting) = (CsvRows::new(None, true), Vec::new(), Vec::new());
         let mut pieces = text.as_bytes().chunks(piece_bytes).peekable();
         loop {
             let (step, taken) = csv.next(&waiting, pieces.peek().is_none());
@@ -145,7 +165,7 @@ mod tests {
     #[test]
     fn rows_do_not_depend_on_the_separator_or_the_piece_size() {
         let expected = [["name", "note"], ["Smith, Ann", "a \"b\"\n; c"], ["", "5\" pipe"]];
-        for separator in [',', ';', '\t'] {
+        for separator in [',', ';', '\t', '|'] {
             for end in ["\n", "\r\n"] {
                 let text = format!(
                     "name{separator}note{end}\"Smith, Ann\"{separator}\"a \"\"b\"\"\n; c\"{end}{end}{separator}5\" \
@@ -163,5 +183,15 @@ mod tests {
         assert_eq!(rows("a,b\n\"open,1\n2,3\n", 5), Err(CsvStep::OpenQuote));
         assert_eq!(rows(&",".repeat(FIELDS_MAX), 1000), Err(CsvStep::TooWide));
         assert_eq!(rows("", 1), Ok(vec![]));
+        assert_eq!(rows("id;price, net\n1;12,5\n", 3), Err(CsvStep::Ambiguous(*b",;")));
+    }
+
+    #[test]
+    fn the_most_frequent_separator_wins_and_a_bar_only_separates_names() {
+        for (row, has_names, expected) in
+            [("a;b;c, net", true, b';'), ("\"a,b\";c", true, b';'), ("a|b|c,d", true, b','), ("a|b", false, b',')]
+        {
+            assert_eq!(separator_of(row.as_bytes(), has_names), Ok(expected), "{row}");
+        }
     }
 }

@@ -82,6 +82,24 @@ pub(crate) enum InputError {
          --keep-cr"
     )]
     CrOnly,
+    #[error(
+        "the first row has as many {:?} as {:?}; select the separator with --separator",
+        char::from(.0[0]),
+        char::from(.0[1])
+    )]
+    Ambiguous([u8; 2]),
+    #[error(
+        "the console's CSV is for spreadsheets, and does not hold exact records; download the records as JSON, and \
+         produce them with --format json"
+    )]
+    Downloaded,
+    #[error("the object has no field {name:?}, which --key-field names")]
+    NoKeyField { name: String },
+    #[error(
+        "--key-field needs a JSON object in each line; for an object of several lines, add --whole-files; split an \
+         array with jq -c '.[]' FILE"
+    )]
+    NotAnObject,
     #[error("a quotation mark is not closed before the input ends")]
     OpenQuote,
     #[error("the row has too many columns; check that the input is CSV")]
@@ -93,9 +111,11 @@ pub(crate) enum InputError {
     NotUtf8,
 }
 
-fn shown(names: &[String]) -> String {
+/// Lists the first names, in quotes.
+pub(super) fn shown(names: &[String]) -> String {
     let quoted = |name: &String| format!("{:?}", name.chars().take(NAME_CHARS_SHOWN).collect::<String>());
-    names.iter().take(NAMES_SHOWN).map(quoted).collect::<Vec<_>>().join(", ")
+    let rest = (names.len() > NAMES_SHOWN).then(|| "...".to_owned());
+    names.iter().take(NAMES_SHOWN).map(quoted).chain(rest).collect::<Vec<_>>().join(", ")
 }
 
 impl InputFormat {

@@ -66,6 +66,17 @@ pub(crate) fn read(line: &[u8], keeps_partition: bool) -> Result<InputRecord, In
     })
 }
 
+/// Returns a record whose value is `value`, a JSON object, and whose key is the field at `path`, such as `user.id`.
+pub(crate) fn keyed(value: Bytes, path: &str) -> Result<InputRecord, InputError> {
+    let json = value.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&value);
+    let object: Members<'_> = serde_json::from_slice(json).map_err(|error| match refused(json, &error) {
+        invalid @ InputError::NotJson { .. } => invalid,
+        _ => InputError::NotAnObject,
+    })?;
+    let key = text(object.find(path).ok_or_else(|| InputError::NoKeyField { name: path.to_owned() })?)?;
+    Ok(InputRecord { key: key.filter(|key| !key.is_empty()), value: Some(value), ..InputRecord::default() })
+}
+
 fn is_record_type((name, json): &(String, &RawValue)) -> bool {
     name == "type" && [r#""record""#, r#""dead_letter""#].contains(&json.get())
 }
@@ -90,6 +101,15 @@ impl<'a> Members<'a> {
 
     fn take(&mut self, names: &[&'static str]) -> Result<Option<&'a RawValue>, InputError> {
         Ok(self.take_named(names)?.map(|(_, json)| json))
+    }
+
+    /// Returns the member that has the name `path`, or else the nested member that its dots lead to.
+    fn find(&self, path: &str) -> Option<&'a RawValue> {
+        let named = |wanted: &str| self.0.iter().rfind(|(name, _)| name == wanted).map(|(_, json)| *json);
+        named(path).or_else(|| {
+            let (outer, inner) = path.split_once('.')?;
+            serde_json::from_str::<Self>(named(outer)?.get()).ok()?.find(inner)
+        })
     }
 
     /// Checks that no member is left.
@@ -291,6 +311,21 @@ mod tests {
         ] {
             let message = read(line.as_bytes(), true).unwrap_err().to_string();
             assert!(message.contains(expected), "{line}: {message}");
+        }
+    }
+
+    #[test]
+    fn a_field_of_the_value_becomes_the_key() {
+        let line = r#"{"id": 12345678901234567890, "user": {"name": "Zo\u00eb"}, "a.b": "x", "none": null}"#;
+        let key = |line: &'static str, path| {
+            let record = keyed(line.into(), path).map_err(|error| error.to_string())?;
+            assert_eq!(record.value, some(line));
+            Ok::<_, String>(record.key)
+        };
+        let keys = ["id", "user.name", "a.b", "none"].map(|path| key(line, path).unwrap());
+        assert_eq!(keys, [some("12345678901234567890"), some("Zoë"), some("x"), None]);
+        for (line, expected) in [(line, "no field \"id.x\""), ("{", "add --whole-files"), ("{,}", "not valid JSON")] {
+            assert!(key(line, "id.x").unwrap_err().contains(expected), "{line}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The input formats of records: format strings, JSON and CSV.
+//! The input formats of records: format strings, JSON, CSV and whole files.
 
 use std::str::FromStr;
 
@@ -40,6 +40,14 @@ pub(crate) enum RecordParser {
         rows: CsvRows,
         columns: CsvColumns,
     },
+    /// Takes each line as a value, and a field of its JSON as the key.
+    Keyed {
+        key_field: String,
+    },
+    /// Takes the exact bytes of a file as one value.
+    Whole {
+        key_field: Option<String>,
+    },
 }
 
 impl RecordParser {
@@ -49,11 +57,11 @@ impl RecordParser {
         Self::Fields { format: InputFormat::value_line(), keeps_cr: false }
     }
 
-    /// Returns the bytes that end a record. Not valid for CSV.
+    /// Returns the bytes that end a record. Not valid for CSV and whole files.
     pub(crate) fn record_end(&self) -> &[u8] {
         match self {
             Self::Fields { format, .. } => format.record_end(),
-            Self::Json { .. } | Self::Csv { .. } => b"\n",
+            _ => b"\n",
         }
     }
 
@@ -61,7 +69,8 @@ impl RecordParser {
     pub(crate) fn drops_cr(&self) -> bool {
         match self {
             Self::Fields { format, keeps_cr } => !keeps_cr && format.record_end() == b"\n",
-            Self::Json { .. } | Self::Csv { .. } => true,
+            Self::Json { .. } | Self::Csv { .. } | Self::Keyed { .. } => true,
+            Self::Whole { .. } => false,
         }
     }
 

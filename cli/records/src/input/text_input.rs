@@ -4,7 +4,7 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use flate2::bufread::MultiGzDecoder;
 
@@ -55,10 +55,26 @@ pub(crate) fn open(path: &Path) -> Result<Box<dyn Read + Send>, RunError> {
     }
     let io_error = RunError::at(path);
     let file = File::open(path).map_err(&io_error)?;
-    if file.metadata().map_err(&io_error)?.is_dir() {
-        return Err(io_error(io::ErrorKind::IsADirectory.into()));
+    match file.metadata().map_err(&io_error)?.file_type() {
+        kind if kind.is_dir() => Err(io_error(io::ErrorKind::IsADirectory.into())),
+        kind if kind.is_file() => Ok(Box::new(Reopened { path: path.to_owned(), file: None })),
+        _ => Ok(Box::new(file)),
     }
-    Ok(Box::new(file))
+}
+
+/// A regular file that holds no descriptor until it is read, so that a command can take thousands of files.
+struct Reopened {
+    path: PathBuf,
+    file: Option<File>,
+}
+
+impl Read for Reopened {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match &mut self.file {
+            Some(file) => file.read(buffer),
+            None => self.file.insert(File::open(&self.path)?).read(buffer),
+        }
+    }
 }
 
 /// Reads a whole file, or the standard input for `-`. Lines may end with CR LF, which [`str::lines`] accepts.
