@@ -20,11 +20,13 @@ use crate::terminal::{Output, Table, or_dash};
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum DevCommand {
     /// Start the cluster and wait until it is ready. If it is partly running, start the brokers that are down.
+    ///
+    /// Unlike other brokers, these create a topic when it is first produced to, and their consoles allow changes.
     #[command(after_help = "Examples:
   tidelog dev up
   tidelog dev up -n 5 --data-dir /tmp/five")]
     Up(Up),
-    /// Show the state of every broker.
+    /// Show the state, the address and the console of every broker.
     Status,
     /// Kill a broker (SIGKILL).
     Kill(Node),
@@ -217,7 +219,7 @@ fn other_cluster(bootstrap: &str) -> Result<Option<String>, CommandError> {
 }
 
 async fn print_status(cluster: &DevCluster, output: &mut Output) -> Result<(), CommandError> {
-    let mut table = Table::new(&["NODE", "STATE", "ADDRESS", "PID", "LEADS", "REPLICAS", "CUT OFF FROM"]);
+    let mut table = Table::new(&["NODE", "STATE", "ADDRESS", "PID", "LEADS", "REPLICAS", "CUT OFF FROM", "CONSOLE"]);
     for node in &cluster.state.nodes {
         let state = cluster.state_of(node).name();
         let status = cluster.ask(node).await;
@@ -234,6 +236,7 @@ async fn print_status(cluster: &DevCluster, output: &mut Output) -> Result<(), C
                 or_dash(leads),
                 or_dash(replicas),
                 or_dash(cuts.iter().map(u32::to_string).reduce(|all, next| format!("{all},{next}"))),
+                format!("http://{}/", node.http_address),
             ],
             json!({
                 "type": "broker",

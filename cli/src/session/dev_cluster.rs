@@ -86,10 +86,14 @@ impl DevState {
         self.nodes.iter().find(|node| node.id == id)
     }
 
+    /// Returns the brokers whose processes run.
+    pub(crate) fn running(&self) -> impl Iterator<Item = &DevNode> {
+        self.nodes.iter().filter(|node| node.process.is_some_and(ServerProcess::is_alive))
+    }
+
     /// Returns the addresses of the running brokers; `None` if none runs.
     pub(crate) fn bootstrap(&self) -> Option<String> {
-        let running = self.nodes.iter().filter(|node| node.process.is_some_and(ServerProcess::is_alive));
-        let addresses: Vec<String> = running.map(|node| node.address.to_string()).collect();
+        let addresses: Vec<String> = self.running().map(|node| node.address.to_string()).collect();
         (!addresses.is_empty()).then(|| addresses.join(","))
     }
 }
