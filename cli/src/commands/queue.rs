@@ -82,8 +82,16 @@ pub(crate) enum QueueCommand {
     /// were new. Consumers may stay connected, but lose their locks on any records in progress.
     #[command(after_help = "Examples:
   tidelog queue seek emails --to @-1h --dry-run
-  tidelog queue seek emails --to end              # discard the backlog")]
+  tidelog queue seek emails --to end              # the same as queue purge")]
     Seek(seek::Seek),
+    /// Discard the backlog of a queue, including delayed records and those in progress.
+    ///
+    /// The queue moves to the end of its topic. The topic keeps the records, so `tidelog queue seek` can move it back.
+    /// Dead letters stay; to discard them, use `tidelog queue dlq QUEUE drop --all`.
+    #[command(after_help = "Examples:
+  tidelog queue purge emails --dry-run
+  tidelog queue purge emails")]
+    Purge(seek::Moved),
     /// Deliver selected records again, in this queue only. Other records are not affected.
     ///
     /// If a replayed record is a dead letter, it stays in the list of dead letters. To deliver it again and also remove
@@ -125,6 +133,7 @@ impl QueueCommand {
             Self::Consume(verb) => verb.run(options),
             Self::Records(verb) => print(options, async |output| verb.run(output).await),
             Self::Seek(verb) => print(options, async |output| verb.run(output).await),
+            Self::Purge(verb) => print(options, async |output| verb.purge(output).await),
             Self::Replay(verb) => print(options, async |output| verb.run(output).await),
             Self::Dlq(verb) => print(options, async |output| verb.run(output).await),
             Self::Submit(verb) => print(options, async |output| verb.run(output).await),

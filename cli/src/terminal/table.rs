@@ -1,5 +1,6 @@
 //! Prints tables: with aligned columns in text output, and as one object per row in JSON output.
 
+use rustix::termios::tcgetwinsize;
 use serde_json::Value;
 
 use crate::error::CommandError;
@@ -38,11 +39,24 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
 
     /// Shortens the widest columns until lines have at most `columns` characters, or until no column is wider than
     /// [`CELL_MIN`].
-    pub(crate) fn fitted(mut self, columns: usize) -> Self {
+    pub(crate) fn fitted(self, columns: usize) -> Self {
+        self.fitted_from(0, columns)
+    }
+
+    /// Fits the table to the terminal, if the standard output is one. The first `kept` columns stay whole, because
+    /// users copy their IDs.
+    pub(crate) fn fitted_to_terminal(self, kept: usize) -> Self {
+        match tcgetwinsize(std::io::stdout()) {
+            Ok(size) if size.ws_col > 0 => self.fitted_from(kept, size.ws_col.into()),
+            _ => self,
+        }
+    }
+
+    fn fitted_from(mut self, kept: usize, columns: usize) -> Self {
         let mut widths = self.widths();
         let gaps = SEPARATOR.len() * COLUMNS.saturating_sub(1);
         while widths.iter().sum::<usize>() + gaps > columns {
-            let Some(widest) = widths.iter_mut().max() else { break };
+            let Some(widest) = widths.iter_mut().skip(kept).max() else { break };
             if *widest <= CELL_MIN {
                 break;
             }
@@ -105,5 +119,12 @@ mod tests {
         assert_eq!(shortened("orders-eu-west-1", 16), "orders-eu-west-1");
         assert_eq!(shortened("orders-eu-west-1", 11), "order…est-1");
         assert_eq!(shortened("grüße-grüße", 4), "gr…e");
+    }
+
+    #[test]
+    fn a_fitted_table_keeps_its_ids_whole() {
+        let mut table = Table::new(&["RECORD", "REASON"]);
+        table.row(["orders-eu-west-1/0@1234".to_owned(), "x".repeat(200)], Value::Null);
+        assert_eq!(table.fitted_from(1, 36).lines().1[0].0, "orders-eu-west-1/0@1234  xxxxx…xxxxx");
     }
 }

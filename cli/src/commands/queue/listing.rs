@@ -69,7 +69,7 @@ impl Listing {
             }
         }
         if is_table {
-            table.write(output)?;
+            table.fitted_to_terminal(1).write(output)?;
         }
         if has_more && self.count.is_none() {
             output.flush()?;

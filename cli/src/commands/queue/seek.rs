@@ -1,4 +1,4 @@
-//! `tidelog queue seek`.
+//! `tidelog queue seek` and `purge`.
 
 use clap::Args;
 use serde_json::json;
@@ -9,16 +9,23 @@ use tidelog_console::views::queues::{Move, plan};
 use crate::error::CommandError;
 use crate::ranges::{PartitionSpan, numbers};
 use crate::session::{Confirmation, Connection};
-use crate::terminal::{Output, Table};
+use crate::terminal::{Counted, Output, Table};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Seek {
-    /// Name of the queue.
-    queue: String,
     /// New position: `start`, `end`, an offset N, +N, -N or @TIME. +N and -N are relative to the first record that the
     /// queue has not finished processing. An offset outside the log is replaced by the nearest valid one.
     #[arg(long, value_name = "OFFSET", allow_hyphen_values = true)]
     to: Place,
+    #[command(flatten)]
+    moved: Moved,
+}
+
+/// The partitions of a queue that a command moves.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Moved {
+    /// Name of the queue.
+    queue: String,
     /// Partitions, such as 0,1 or 0-2 [default: all].
     #[arg(short, long, value_name = "N,...", value_delimiter = ',')]
     partitions: Vec<PartitionSpan>,
@@ -33,6 +40,25 @@ pub(crate) struct Seek {
 
 impl Seek {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
+        self.moved.seek(self.to, output).await.map(drop)
+    }
+}
+
+impl Moved {
+    pub(super) async fn purge(&self, output: &mut Output) -> Result<(), CommandError> {
+        let records = self.seek(Place::End, output).await?;
+        if self.dry_run {
+            return Ok(());
+        }
+        let (queue, counted) = (&self.queue, Counted(records, "record", "records"));
+        output.line(
+            format_args!("queue {queue}: {counted} purged; the topic and the dead letters are unchanged"),
+            || json!({ "type": "purged", "queue": queue, "records": records }),
+        )
+    }
+
+    /// Moves the partitions, and returns the backlog that they had.
+    async fn seek(&self, to: Place, output: &mut Output) -> Result<u64, CommandError> {
         let client = self.connection.connect().await?;
         let (admin, queue) = (client.admin(), client.queue(&self.queue).open().await?);
         let partitions = chosen(&admin.describe_topic(queue.topic()).await?, &numbers(&self.partitions))?;
@@ -41,7 +67,8 @@ impl Seek {
             self.confirmation.ask(&cluster, format_args!("the delivery state of queue {}", self.queue))?;
         }
         let mut table = Table::new(&["PARTITION", "FROM", "TO", "UNSETTLED BEFORE", "UNSETTLED AFTER"]);
-        for planned in plan(&admin, &queue, self.to, |partition| partitions.contains(&partition)).await? {
+        let mut backlog = 0;
+        for planned in plan(&admin, &queue, to, |partition| partitions.contains(&partition)).await? {
             let Move { partition, from, to, unsettled_before, unsettled_after } = planned;
             if !self.dry_run
                 && let Err(error) = queue.seek_partition(partition, to).await
@@ -50,6 +77,7 @@ impl Seek {
                 table.write(output)?;
                 return Err(error.into());
             }
+            backlog += unsettled_before;
             let object = json!({
                 "type": "partition",
                 "queue": self.queue,
@@ -63,6 +91,9 @@ impl Seek {
             table.row([partition.into(), from, to, unsettled_before, unsettled_after].map(|it| it.to_string()), object);
         }
         table.write(output)?;
-        if self.dry_run { output.heading("nothing was set: this was a dry run") } else { Ok(()) }
+        if self.dry_run {
+            output.heading("nothing was set: this was a dry run")?;
+        }
+        Ok(backlog)
     }
 }
