@@ -108,7 +108,7 @@ pub(crate) enum Command {
     /// Limit the rates of users.
     #[command(subcommand)]
     Quota(Box<security::quota::QuotaCommand>),
-    /// Monitor brokers, topics and consumer groups: leaders, throughput and lag. Press `q` to quit.
+    /// Monitor brokers, topics, consumer groups and queues: leaders, throughput, lag and backlog. Press `q` to quit.
     #[command(after_help = "Examples:
   tidelog top
   tidelog top --rounds 1 --output json")]

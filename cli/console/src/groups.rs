@@ -12,7 +12,7 @@ use super::view::{Failure, Shown, View};
 use crate::views::groups::{Behind, look_up_all};
 
 pub(super) const COLUMNS: [Column; 5] =
-    [text("Group"), numbers("Behind"), numbers("Oldest waits"), numbers("Members"), numbers("Partitions")];
+    [text("Group"), numbers("Lag in records"), numbers("Oldest waits"), numbers("Members"), numbers("Partitions")];
 
 pub(super) fn row(group: &GroupListing) -> Vec<Markup> {
     vec![
@@ -92,17 +92,21 @@ fn partitions(group: &GroupDescription, lags: &[Option<Behind>]) -> Markup {
             known(partition.committed.as_ref().map(|committed| committed.offset.get())),
             known(lag.map(|lag| lag.end())),
             html! { @match &partition.member_id { Some(member) => (member), None => span.hint { "none" } } },
+            html! { @if let Some(topic) = &partition.topic {
+                a href={ "?topics=" (topic) "&partition=" (partition.partition) "#seek" } { "Reset" }
+            } },
         ]
     };
     let columns = [
         text("Topic"),
         numbers("Partition"),
-        numbers("Behind"),
+        numbers("Lag in records"),
         numbers("Oldest waits"),
         text("Trend"),
         numbers("Committed"),
         numbers("End"),
         text("Member"),
+        text("Offset"),
     ];
     table("Partitions", &columns, group.partitions.iter().zip(lags).map(row), "The group has no partitions.")
 }

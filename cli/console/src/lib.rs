@@ -10,7 +10,7 @@
 //! | `clients` | one client for the token of each visitor |
 //! | `view` | the context of a page, and the reasons why it cannot be shown |
 //! | `request` | decoding of addresses and forms, and allowed host names |
-//! | `overview`, `topics`, `groups`, `queues`, `brokers`, `alerts` | the pages |
+//! | `overview`, `topics`, `groups`, `queues`, `brokers`, `alerts`, `users` | the pages |
 //! | `records` | searching, downloading and writing the records of a topic |
 //! | `history` | the samples of the last hour that charts show |
 //! | `seek` | resetting the offsets of a group |
@@ -34,6 +34,7 @@ mod records;
 mod request;
 mod seek;
 mod topics;
+mod users;
 mod view;
 pub mod views;
 
@@ -229,6 +230,7 @@ impl Shared {
                     .await
             }
             ["alerts"] => alerts::show(view).await,
+            ["users"] => users::show(view).await,
             _ => Err(Failure::NotFound("There is no such page.".to_owned())),
         }
     }
@@ -259,6 +261,7 @@ impl Shared {
                 ["topics"] => ("create", topics::create(client, &fields).await),
                 ["topics", topic, "records"] => ("write", records::write(client, topic, &fields).await),
                 ["topics", topic, "configs"] => ("configs", topics::alter(client, topic, &fields).await),
+                ["topics", topic, "partitions"] => ("partitions", topics::add_partitions(client, topic, &fields).await),
                 ["topics", topic, "start"] => ("start", topics::delete_records(client, topic, &fields).await),
                 ["topics", topic, "deletion"] => ("deletion", topics::delete(client, topic, &fields).await),
                 ["groups", group, "offsets"] => ("seek", seek::set(client, group, &fields).await),

@@ -19,6 +19,7 @@ pub(super) fn notice(path: &[String], parameters: &Parameters) -> Option<Markup>
         }
         ("created", "topics") => html! { "The topic is created." },
         ("deleted", "topics") => html! { "The topic " (named("topic")?) " is deleted." },
+        ("grown", "topics") => html! { "The partitions are added." },
         ("altered", "topics" | "queues") => html! { "The config is changed." },
         ("trimmed", "topics") => {
             let (partition, start) = (numeric("partition")?, number(numeric("start")?));

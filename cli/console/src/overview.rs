@@ -1,36 +1,45 @@
-//! The overview page: health, alerts, rates, lagging groups and brokers.
+//! The overview page: health, alerts, rates, lagging groups, queues and brokers.
 
 use std::cmp::Reverse;
 
 use maud::{Markup, html};
-use tidelog_client::{AdminError, GroupListing, TopicListing};
+use tidelog_client::{AdminError, GroupListing, QueueError, TopicListing};
 
 use super::alerts::{self, Alerts};
 use super::brokers::brokers_table;
-use super::components::number::{count, number, rate, size};
+use super::components::number::{count, known, number, rate, size};
 use super::components::table::table;
-use super::groups;
 use super::view::{ANSWER_TIMEOUT, Shown, View};
+use super::{groups, queues};
 use crate::views::brokers::Brokers;
 use crate::views::health::{Findings, look_at};
+use crate::views::queues::{Summary, unsettled};
 
 /// Maximum number of groups that are listed.
 const GROUPS_MAX: usize = 5;
 
+/// Maximum number of queues that are listed.
+const QUEUES_MAX: usize = 5;
+
+/// The queues that were looked up, and the number of all queues.
+type Queues = Result<(Vec<Summary>, usize), QueueError>;
+
 pub(super) async fn show(view: View<'_>) -> Shown {
     let admin = view.client.admin();
     let brokers = Brokers::ask(&admin, ANSWER_TIMEOUT);
-    let (findings, brokers, topics, groups) =
-        tokio::join!(look_at(view.client), brokers, admin.list_topics(false), admin.list_groups());
+    let queues = queues::busiest(view.client, None);
+    let (findings, brokers, topics, groups, queues) =
+        tokio::join!(look_at(view.client), brokers, admin.list_topics(false), admin.list_groups(), queues);
     let brokers = brokers?;
     Ok(html! {
         section data-live id="health" {
             h1 { "Overview" }
             (health(&findings, &alerts::of(&brokers)))
         }
-        section data-live id="numbers" { (numbers(view, &findings, &brokers, &topics, &groups)) }
+        section data-live id="numbers" { (numbers(view, &findings, &brokers, &topics, &groups, &queues)) }
         section data-live id="traffic" { (view.history.traffic_chart()) }
         section data-live id="late-groups" { (late_groups(&groups)) }
+        section data-live id="busy-queues" { (busy_queues(view, &queues)) }
         section data-live id="brokers" {
             h2 { "Brokers" }
             (brokers_table(&brokers))
@@ -50,10 +59,19 @@ fn health(findings: &Findings, alerts: &Alerts) -> Markup {
             p.problem { "Alerts are active. Every broker answers, and every partition has a leader." }
         } @else {
             p.problem { "The cluster has problems:" }
-            ul { @for (problem, _) in &findings.problems { li { (problem) } } }
+            ul { @for (problem, _) in &findings.problems { li { (folded(problem)) } } }
         }
         @if alerts.count > 0 { (alerts.list("")) }
     }
+}
+
+/// Shows what is wrong. The cause and the remedy, which follow it in the text, unfold on a click.
+fn folded(problem: &str) -> Markup {
+    let end = [": ", " ("].into_iter().filter_map(|sign| problem.find(sign)).min();
+    html! { @match end {
+        Some(end) => { details { summary { (problem[..end]) } p.hint { (problem) } } },
+        None => (problem),
+    } }
 }
 
 fn numbers(
@@ -62,7 +80,16 @@ fn numbers(
     brokers: &Brokers,
     topics: &Result<Vec<TopicListing>, AdminError>,
     groups: &Result<Vec<GroupListing>, AdminError>,
+    queues: &Queues,
 ) -> Markup {
+    let (up, all) = (brokers.statuses.iter().flatten().count(), brokers.statuses.len());
+    // A sum over some of the queues would pass for the total.
+    let total = |count: fn(&Summary) -> Option<u64>| {
+        let queues = queues.as_ref().ok().filter(|(queues, all)| queues.len() == *all);
+        known(queues.and_then(|(queues, _)| queues.iter().map(count).sum()))
+    };
+    let dead_letters =
+        |queue: &Summary| queue.listing.dead_letter_topic.as_ref().map_or(Some(0), |_| queue.dead_letters);
     let stored: u64 = brokers.statuses.iter().flatten().filter_map(|status| Some(status.data_dir?.log_bytes)).sum();
     let records = view.history.latest().and_then(|sample| sample.records);
     let unknown = || html! { "–" };
@@ -71,10 +98,14 @@ fn numbers(
     };
     html! {
         dl.numbers {
-            (tile("Brokers", "/brokers", count(findings.broker_count)))
+            (tile("Brokers up", "/brokers", html! { span.problem[up < all] { (up) " of " (all) } }))
             (tile("Topics", "/topics", topics.as_ref().map_or_else(|_| unknown(), |topics| count(topics.len()))))
             (tile("Partitions", "", count(findings.partition_count)))
             (tile("Groups", "/groups", groups.as_ref().map_or_else(|_| unknown(), |groups| count(groups.len()))))
+            @if !matches!(queues, Ok((_, 0))) {
+                (tile("Backlog of queues", "/queues", total(|queue| queue.sum(unsettled))))
+                (tile("Dead letters", "/queues", total(dead_letters)))
+            }
             (tile("Stored, all replicas", "", size(stored)))
             (tile("Records in per second", "", records.map_or_else(unknown, |[taken, _]| rate(taken))))
             (tile("Records out per second", "", records.map_or_else(unknown, |[_, given]| rate(given))))
@@ -99,5 +130,31 @@ fn late_groups(groups: &Result<Vec<GroupListing>, AdminError>) -> Markup {
                 p.hint { a href="/groups" { "All " (number(groups.len() as u64)) " groups" } }
             }
         }
+    }
+}
+
+/// Lists the queues with the most unsettled records and dead letters.
+fn busy_queues(view: View<'_>, queues: &Queues) -> Markup {
+    html! { @match queues {
+        Ok((_, 0)) => {},
+        Ok((queues, all)) => {
+            h2 { "Queues" }
+            (queues::queues_table(view, &queues[..queues.len().min(QUEUES_MAX)], ""))
+            @if *all > QUEUES_MAX { p.hint { a href="/queues" { "All " (count(*all)) " queues" } } }
+        },
+        Err(error) => { p.problem { "The queues cannot be listed: " (error) } },
+    } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_shows_its_first_clause() {
+        let shown = folded("broker 2 at h:1 does not answer (refused: (os error 111)): restart it").into_string();
+        assert!(shown.contains("<summary>broker 2 at h:1 does not answer</summary>"), "{shown}");
+        assert!(shown.contains("restart it"), "{shown}");
+        assert_eq!(folded("no leader").0, "no leader");
     }
 }

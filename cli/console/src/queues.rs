@@ -21,10 +21,11 @@ mod task;
 
 use tidelog_client::{Client, Offset, Queue, QueueError};
 
+pub(super) use self::list::queues_table;
 use self::redrive::Action;
 use super::request::{FieldError, Parameters};
-use super::view::{Failure, Shown, View};
-use crate::views::queues::Queues;
+use super::view::{ANSWER_TIMEOUT, Failure, Shown, View};
+use crate::views::queues::{Queues, Summary};
 
 /// Shows the page at a path below `/queues`.
 pub(super) async fn show(view: View<'_>, path: &[&str]) -> Shown {
@@ -39,6 +40,15 @@ pub(super) async fn show(view: View<'_>, path: &[&str]) -> Shown {
         ["dlq", partition, offset] => dead_letter::show(view, &queue, position(partition, offset)?).await,
         _ => Err(Failure::NotFound("There is no such page.".to_owned())),
     }
+}
+
+/// Looks up the queues of a topic, or of all topics, those with the largest backlog first. Also returns their number,
+/// because only the first ones are looked up.
+pub(super) async fn busiest(client: &Client, topic: Option<&str>) -> Result<(Vec<Summary>, usize), QueueError> {
+    let queues = Queues::list(client).await?;
+    let mut listed = queues.sources();
+    listed.retain(|queue| topic.is_none_or(|topic| queue.topic == topic));
+    Ok((queues.by_backlog(&listed[..listed.len().min(list::QUEUES_MAX)], ANSWER_TIMEOUT).await, listed.len()))
 }
 
 /// Handles a form submitted to a path below `/queues`. Returns the form's name, and the URL that shows the result.

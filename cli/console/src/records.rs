@@ -20,7 +20,7 @@ use self::found::{Ended, Found, places_text};
 use self::reader::{Limits, Reader};
 pub(super) use self::row::{content, facts};
 use self::search::Search;
-pub(super) use self::search::expression;
+pub(super) use self::search::{expression, is_plain};
 pub(super) use self::write::{Typed, WRITE_TIMEOUT, form as write_form, from_fields, write};
 use super::components::form::{Field, Form, Refusal};
 use super::components::number::number;
@@ -61,7 +61,7 @@ pub(super) async fn section(view: View<'_>, topic: &TopicDescription) -> Markup 
     let search = Search::new(view.parameters);
     let time = if search.is_long { LONG_SEARCH_TIME } else { SEARCH_TIME };
     let limits = Limits { records: RECORDS_MAX, bytes: PAGE_BYTES, time };
-    let reader = Reader::new(view.client, topic, search.filter());
+    let reader = Reader::new(view.client, topic, search.text);
     let render = |record: &_| {
         let row = row::row(record, search.shape, view.may_change && !topic.internal);
         let bytes = row.iter().map(|cell| cell.0.len()).sum();

@@ -6,7 +6,7 @@ use tidelog_client::{Admin, Client, GroupMember, Offset};
 use super::components::form::{Field, Form, Refusal, read_only};
 use super::components::number::known;
 use super::components::table::{Column, numbers, table, text};
-use super::request::{FieldError, Parameters, encoded};
+use super::request::{FieldError, Parameters, encoded, field, optional};
 use super::view::View;
 use crate::views::error::RequestError;
 use crate::views::groups::{self, Offsets};
@@ -18,7 +18,8 @@ const COLUMNS: [Column; 6] =
 
 pub(super) async fn section(view: View<'_>, group: &str, members: &[GroupMember]) -> Markup {
     let (to, topics) = (view.parameter("to"), view.parameter("topics"));
-    let previewed = if to.is_empty() { None } else { Some(preview(&view.client.admin(), group, to, topics).await) };
+    let previewed =
+        if to.is_empty() { None } else { Some(preview(&view.client.admin(), group, view.parameters).await) };
     let refusal = Refusal::of("preview", view.parameters, previewed.as_ref().and_then(|it| it.as_ref().err()));
     let form = Form::new("preview", refusal.as_ref());
     let to_field = Field {
@@ -38,12 +39,16 @@ pub(super) async fn section(view: View<'_>, group: &str, members: &[GroupMember]
         is_wide: true,
         ..Field::default()
     };
+    let value = view.parameter("partition");
+    let partition_field =
+        Field { label: "Partition", name: "partition", value, placeholder: "all", ..Field::default() };
     html! {
         section id="seek" {
             h2 { "Reset offsets" }
             form method="get" action="#seek" {
                 (form.input(to_field))
                 (form.input(topics_field))
+                (form.input(partition_field))
                 button { "Preview" }
                 (form.problem())
             }
@@ -54,13 +59,21 @@ pub(super) async fn section(view: View<'_>, group: &str, members: &[GroupMember]
 }
 
 /// Returns the current committed offsets of a group, and the offsets that a reset would commit.
-async fn preview(admin: &Admin, group: &str, to: &str, topics: &str) -> Result<(Offsets, Offsets), FieldError> {
-    let place = to.parse().map_err(|error: OffsetsError| FieldError::new("to", error))?;
-    let topics: Vec<String> =
-        topics.split(',').map(|topic| topic.trim().to_owned()).filter(|topic| !topic.is_empty()).collect();
+async fn preview(admin: &Admin, group: &str, fields: &Parameters) -> Result<(Offsets, Offsets), FieldError> {
+    let place = field(fields, "to").parse().map_err(|error: OffsetsError| FieldError::new("to", error))?;
+    let topics: Vec<String> = field(fields, "topics")
+        .split(',')
+        .map(|topic| topic.trim().to_owned())
+        .filter(|topic| !topic.is_empty())
+        .collect();
+    let number = optional(fields, "partition", |text| text.parse().map_err(|_| "a partition is a number from 0"))?;
+    if number.is_some() && topics.is_empty() {
+        return Err(FieldError::new("topics", "name the topic of the partition"));
+    }
     let before = groups::committed(admin, group).await.map_err(FieldError::form)?;
-    let targets =
-        groups::places(admin, &before, &topics, place).await.map_err(|error| FieldError::new("topics", error))?;
+    let targets = groups::places(admin, &before, &topics, number.as_slice(), place)
+        .await
+        .map_err(|error| FieldError::new("topics", error))?;
     Ok((before, targets))
 }
 

@@ -14,7 +14,7 @@ use tidelog_client::{Admin, ConfigEntry, OffsetSpec, TopicDescription};
 use tidelog_records::clock::now_ms;
 use tokio::time::timeout;
 
-pub(super) use self::changes::{alter, create, delete, delete_records};
+pub(super) use self::changes::{add_partitions, alter, create, delete, delete_records};
 use self::page::LOOKUPS_MAX;
 pub(super) use self::page::show;
 use self::replicas::Replicas;

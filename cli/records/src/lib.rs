@@ -25,6 +25,7 @@ pub mod queue;
 pub mod replay;
 pub mod restore;
 pub mod runtime;
+pub mod search;
 pub mod text;
 mod totals;
 

@@ -36,6 +36,7 @@ pub(crate) enum GroupCommand {
   tidelog group seek billing --to @-1h --dry-run
   tidelog group seek billing --to start --topics orders,payments
   tidelog group seek billing --to -100   # 100 records back
+  tidelog group seek billing --to end --topics orders -p 0   # one partition
   tidelog group seek billing --to-group billing-old
   tidelog group describe billing --output json > offsets.json
   tidelog group seek billing --from-file offsets.json")]

@@ -36,6 +36,9 @@ pub(crate) enum TopicCommand {
   tidelog topic alter orders -c retention_ms=          # back to the default")]
     Alter(alter::Alter),
     /// Increase the number of partitions of a topic. Existing keys may then map to other partitions.
+    ///
+    /// New records of such a key can overtake its earlier ones, in consumer groups and in queues with order=key. To
+    /// keep the order, first stop the producers, and wait until the lag and the backlog are 0.
     #[command(after_help = "Example:
   tidelog topic add-partitions orders 12")]
     AddPartitions(alter::AddPartitions),

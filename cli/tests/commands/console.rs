@@ -13,6 +13,9 @@ fn pages_show_the_cluster_and_escape_the_content_of_records() {
     broker.done("topic create orders -p 2");
     broker.done("produce orders --value <script>alert(1)</script> -H region:eu");
     broker.done("consume orders -g billing -o start -n 1");
+    for line in ["user create ana --no-password", "acl deny ana write topic:orders"] {
+        assert_eq!(broker.run(line).code, 0, "{line}");
+    }
     let status = |path: &str, host: &str| get(&broker.http_address, path, host).0;
     let page = |path: &str, expected: &str| {
         let (status, page) = get(&broker.http_address, path, "localhost:7421");
@@ -37,6 +40,8 @@ fn pages_show_the_cluster_and_escape_the_content_of_records() {
         ("/groups/billing", "Lag in records"),
         ("/brokers", &broker.address),
         ("/alerts", "<h1>Alerts</h1>"),
+        ("/users", "<code>deny write topic:orders</code>"),
+        ("/users", "The rules are not enforced"),
         ("/console.js", "use strict"),
     ] {
         page(path, expected);
@@ -76,6 +81,12 @@ fn a_search_finds_the_newest_records_first_and_reports_the_searched_offsets() {
     // Plain text matches keys and values that contain it.
     assert_eq!(rows(&page("/topics/orders?filter=customer-7")), 5 * 11);
 
+    broker.done("topic create people");
+    broker.done("produce people -v Müller -v other -H region:apac");
+    for (text, count) in [("M%C3%9CLLER", 1), ("APAC", 2), ("region:+apac", 2), ("m.ller", 0)] {
+        assert_eq!(rows(&page(&format!("/topics/people?filter={text}"))), count, "{text}");
+    }
+
     // All pages together show every record once.
     let (mut path, mut count, mut pages) = ("/topics/orders".to_owned(), 0, 0);
     loop {
@@ -100,19 +111,25 @@ fn results_are_downloaded_as_csv_and_json() {
     broker.done("topic create orders");
     broker.done("produce orders -k +1 --value =HYPERLINK(\"x\") -H region:eu");
     broker.done("produce orders --value 'two\nlines'");
+    broker.produce("orders -f %k{hex}:%v{hex}", "0000002d:ff");
     let file = |path: &str| get(&broker.http_address, &format!("/topics/orders/{path}"), "localhost");
     let (status, csv) = file("records.csv");
     let mut lines = csv.split("\r\n");
-    assert_eq!((status, lines.next()), (200, Some("time,partition,offset,key,value,headers")));
+    assert_eq!((status, lines.next()), (200, Some("time,partition,offset,key,value,headers,encoding")));
     let first = lines.next().unwrap();
-    assert!(first.ends_with(",0,0,\"'+1\",\"'=HYPERLINK(\"\"x\"\")\",\"region: eu\""), "{first}");
-    assert!(lines.next().unwrap().ends_with(",0,1,\"\",\"two\nlines\",\"\""), "{csv}");
+    assert!(
+        first.ends_with(",0,0,\"'+1\",\"'=HYPERLINK(\"\"x\"\")\",\"region: eu\",\"key: ' added; value: ' added\""),
+        "{first}"
+    );
+    assert!(lines.next().unwrap().ends_with(",0,1,\"\",\"two\nlines\",\"\",\"key: null\""), "{csv}");
+    let binary = ",0,2,\"0x0000002d\",\"0xff\",\"\",\"key: hexadecimal; value: hexadecimal\"";
+    assert!(lines.next().unwrap().ends_with(binary), "{csv}");
 
     let objects = broker.done("consume orders -o start:end --output json");
     assert_eq!(file("records.jsonl"), (200, objects.clone()));
     assert_eq!(Some(file("records.jsonl?filter=header.region").1.trim_end()), objects.lines().next());
     assert_eq!(Some(file("records/0/1").1.trim_end()), objects.lines().nth(1));
-    assert_eq!((file("records/0/2").0, file("records.jsonl?from=never").0), (400, 400));
+    assert_eq!((file("records/0/3").0, file("records.jsonl?from=never").0), (400, 400));
 }
 
 #[test]
@@ -171,6 +188,9 @@ fn the_console_writes_records_and_resets_offsets_if_changes_are_allowed() {
     broker.done("consume orders -g billing -o start -n 1");
     let preview = page("/groups/billing?to=start");
     assert!(preview.contains("name=\"orders/1\" value=\"0\""), "{preview}");
+    let one = page("/groups/billing?to=start&topics=orders&partition=1");
+    assert!(one.contains("name=\"orders/1\"") && !one.contains("name=\"orders/0\""), "{one}");
+    assert!(page("/groups/billing?to=start&partition=1").contains("id=\"preview-topics-error\""));
     assert!(page("/groups/billing?to=nowhere").contains("id=\"preview-to-error\""));
     let committed = || {
         let described = broker.json("group describe billing", "partition");
@@ -228,6 +248,11 @@ fn the_console_creates_changes_and_deletes_topics_if_changes_are_allowed() {
     accepted("/topics/orders/start", "partition=1&before=2&confirmation=orders", location);
     assert_eq!(broker.done("consume orders -o start:end"), "c\n");
 
+    refused("/topics/orders/partitions", "count=3", "partitions-confirmation");
+    refused("/topics/orders/partitions", "count=1&confirmation=orders", "partitions-count");
+    accepted("/topics/orders/partitions", "count=3&confirmation=orders", "done=grown");
+    assert_eq!(broker.json("topic describe orders", "partition").len(), 3);
+
     refused("/topics/orders/deletion", "confirmation=order", "deletion-confirmation");
     let location = "location: /topics?done=deleted&topic=orders\r\n";
     accepted("/topics/orders/deletion", "confirmation=orders", location);
@@ -240,6 +265,8 @@ fn the_console_shows_figures_of_all_leaders_and_injects_faults_into_a_local_clus
     let nodes = || cluster.json("dev status", "broker");
     let addresses: Vec<String> = nodes().iter().map(|node| node["http_address"].as_str().unwrap().to_owned()).collect();
     let own = &addresses[0];
+    assert!(cluster.done("dev status").contains(&format!("http://{own}/")));
+    poll("a local broker is ready", || (cluster.run("ready").code == 0).then_some(()));
 
     // Each broker has half of the partitions, and its console shows all of them.
     cluster.done("topic create spread -p 4 -r 1");

@@ -96,6 +96,12 @@ fn a_reset_sets_the_offsets_that_its_dry_run_shows() {
         assert_eq!(offsets(&partitions(&broker, &format!("group seek g {place}"))), expected, "{place}");
         assert_eq!(committed()[..expected.len()], expected, "{place}");
     }
+    for (place, expected) in [("--to +1", [4, 8]), ("--to-group other", [4, 2])] {
+        set(&broker, "g", [4, 7]);
+        broker.done(&format!("group seek g {place} --topics t -p 1"));
+        assert_eq!(offsets(&partitions(&broker, "group describe g")), expected, "{place}");
+    }
+    broker.refuses("group seek g --to end --topics t -p 2", "topic t has no partition 2");
     assert_eq!(broker.run("group seek missing --to start").code, 1);
     // With --topics, the command creates the group if it does not exist.
     broker.done("group seek new --to 2 --topics t");

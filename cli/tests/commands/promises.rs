@@ -14,7 +14,7 @@ mod promised;
 
 /// Every command that writes JSON. The order matters: earlier commands create the data for later ones. `DIR` is a
 /// placeholder for a directory.
-const COMMANDS: [(&str, &str); 84] = [
+const COMMANDS: [(&str, &str); 85] = [
     ("topic create", "t -p 2 -c retention_ms=none"),
     ("topic create", "u -p 1 -r 1"),
     ("produce", "t -p 0 -k k -H a:b -v one"),
@@ -48,6 +48,7 @@ const COMMANDS: [(&str, &str); 84] = [
     ("queue replay", "q --from start"),
     ("queue seek", "q --to start"),
     ("queue cancel", "q/0/0"),
+    ("queue purge", "q"),
     ("group list", ""),
     ("queue delete", "q"),
     ("topic delete", "q.dlq"),
@@ -195,6 +196,7 @@ fn every_released_http_route_exists() {
         "/queues/q/tasks/0/0",
         "/brokers",
         "/alerts",
+        "/users",
         "/console.css",
         "/console.js",
         "/icon.svg",

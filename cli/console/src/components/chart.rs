@@ -22,8 +22,7 @@ pub(crate) struct Line<'a> {
     pub(crate) values: Vec<(i64, Option<f64>)>,
 }
 
-/// Draws up to two lines from `from_ms` to `to_ms`. The caption shows the last value of each line, and the top of the
-/// scale.
+/// Draws up to two lines from `from_ms` to `to_ms`. The caption shows the last value of each line, and the unit.
 pub(crate) fn chart(title: &str, unit: &str, (from_ms, to_ms): (i64, i64), lines: &[Line<'_>]) -> Markup {
     let values = || lines.iter().flat_map(|line| &line.values).filter_map(|(_, value)| *value);
     let top = round_above(values().fold(0.0, f64::max));
@@ -55,8 +54,9 @@ pub(crate) fn chart(title: &str, unit: &str, (from_ms, to_ms): (i64, i64), lines
                         }
                     }
                 }
-                span { "top: " (rate(top)) " " (unit) }
+                span { (unit) }
             }
+            div.scale aria-hidden="true" { @for share in [1.0, 0.5, 0.0] { (rate(top * share)) } }
             svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT + 1.0) } preserveAspectRatio="none" aria-hidden="true" {
                 @for height in [2, 51, 100] { path.grid d={ "M0 " (height) "H" (WIDTH) } {} }
                 @for (line, style) in lines.iter().zip(STYLES) { path class={ "line " (style) } d=(path(line)) {} }
@@ -83,7 +83,7 @@ mod tests {
         let drawn = chart("Records", "records/s", (0, 400), &[Line { name: "in", values }]).into_string();
         assert!(drawn.contains("M0.0 100.0L150.0 2.0M450.0 26.5L600.0 51.0"), "{drawn}");
         assert!(drawn.contains("in: <b><data value=\"2.00\">2</data></b>"), "{drawn}");
-        assert!(drawn.contains("top: <data value=\"4.00\">4</data> records/s"), "{drawn}");
+        assert!(drawn.contains(">4</data><data value=\"2.00\">2</data><data value=\"0.00\">0</data></div>"), "{drawn}");
         assert_eq!(drawn.matches("<time").count(), 5, "{drawn}");
     }
 }

@@ -88,7 +88,7 @@ impl<'a> Form<'a> {
         self.section("change-configs", "Change a config", action, &fields, &html! { button { "Change" } })
     }
 
-    /// Renders a field that confirms a deletion: the user must type the name of the topic or queue.
+    /// Renders a field that confirms a permanent change: the user must type the name of the topic or queue.
     pub(crate) fn confirmation(&self, name: &str) -> Markup {
         let label = format!("Type {name} to confirm");
         self.input(Field { label: &label, name: "confirmation", is_required: true, ..Field::default() })
@@ -169,7 +169,7 @@ impl<'a> Form<'a> {
 
 /// Checks that the user typed `name` into the field from [`Form::confirmation`]. `kind` is "topic" or "queue".
 pub(crate) fn check_confirmation(kind: &str, name: &str, fields: &Parameters) -> Result<(), FieldError> {
-    let message = || format!("type the name of the {kind}, {name}, to confirm the deletion");
+    let message = || format!("type the name of the {kind}, {name}, to confirm");
     if field(fields, "confirmation") == name { Ok(()) } else { Err(FieldError::new("confirmation", message())) }
 }
 

@@ -4,12 +4,13 @@ use maud::{DOCTYPE, Markup, html};
 
 use crate::request::encoded;
 
-const TABS: [(&str, &str); 6] = [
+const TABS: [(&str, &str); 7] = [
     ("", "Overview"),
     ("topics", "Topics"),
     ("groups", "Groups"),
     ("queues", "Queues"),
     ("brokers", "Brokers"),
+    ("users", "Users"),
     ("alerts", "Alerts"),
 ];
 

@@ -7,7 +7,7 @@ use tidelog_client::{Queue, QueueRecord, RecordSelection};
 use tokio::time::{Instant, timeout_at};
 
 use crate::components::form::Field;
-use crate::records::expression;
+use crate::records::{expression, is_plain};
 use crate::request::{FieldError, Parameters, encoded, field, optional};
 use crate::views::values;
 
@@ -71,6 +71,12 @@ impl Found {
     /// Renders the link to the next page of results. If the search timed out, suggests running `command` in a shell.
     pub(super) fn footer(&self, parameters: &Parameters, command: &str) -> Markup {
         html! {
+            @if is_plain(field(parameters, "filter")) {
+                p.hint {
+                    "A text is looked for in keys, values and the causes of dead letters. To search a header, write "
+                    code { "header.NAME ~ \"text\"" } "."
+                }
+            }
             @if self.is_timed_out {
                 p.hint {
                     "The search stopped after " (SEARCH_TIME.as_secs()) " s. To search everything, run " code {

@@ -11,18 +11,19 @@ use crate::view::{ANSWER_TIMEOUT, Shown, View};
 use crate::views::queues::{Queues, Summary, ready};
 
 /// The maximum number of queues that are listed. It is limited because each queue costs extra requests.
-const QUEUES_MAX: usize = 200;
+pub(super) const QUEUES_MAX: usize = 200;
 
+/// The columns. Those that fit on a phone show whether a queue needs attention.
 const COLUMNS: [Column; 14] = [
     text("Queue"),
-    text("Topic"),
     numbers("Ready"),
     numbers("Unread"),
+    numbers("Dead letters"),
+    text("Topic"),
     numbers("Acquired"),
     numbers("Delayed"),
     numbers("Backoff"),
     numbers("Blocked"),
-    numbers("Dead letters"),
     numbers("In/s"),
     numbers("Accepted/s"),
     numbers("Oldest"),
@@ -46,7 +47,7 @@ pub(super) async fn show(view: View<'_>, queues: &Queues<'_>) -> Shown {
             (name_search(view.parameter("name")))
         }
         section data-live id="queues" {
-            (table("Queues", &COLUMNS, summaries.iter().map(|queue| row(view, queue)), when_empty))
+            (queues_table(view, &summaries, when_empty))
             @if named.len() > QUEUES_MAX {
                 p.hint {
                     "Only the first " (QUEUES_MAX) " of " (named.len()) " queues are listed. Search by name for others."
@@ -65,6 +66,10 @@ pub(super) async fn show(view: View<'_>, queues: &Queues<'_>) -> Shown {
     })
 }
 
+pub(crate) fn queues_table(view: View<'_>, queues: &[Summary], when_empty: &str) -> Markup {
+    table("Queues", &COLUMNS, queues.iter().map(|queue| row(view, queue)), when_empty)
+}
+
 fn row(view: View<'_>, queue: &Summary) -> Vec<Markup> {
     let (name, topic) = (&queue.listing.name, &queue.listing.topic);
     let flow = view.history.queue_flow(name);
@@ -73,17 +78,17 @@ fn row(view: View<'_>, queue: &Summary) -> Vec<Markup> {
             a href={ "/queues/" (name) } { (name) }
             @if queue.state() != "active" { " " span.problem.word { (queue.state()) } }
         },
-        html! { a href={ "/topics/" (topic) } { (topic) } },
         known(queue.sum(ready)),
         known(queue.sum(|partition| partition.unread)),
-        known(queue.sum(|partition| partition.acquired)),
-        known(queue.sum(|partition| partition.delayed)),
-        known(queue.sum(|partition| partition.backoff)),
-        known(queue.sum(|partition| partition.blocked)),
         html! { @match queue.dead_letters {
             Some(_) => { a href={ "/queues/" (name) "/dlq" } { (known(queue.dead_letters)) } },
             None => "–",
         } },
+        html! { a href={ "/topics/" (topic) } { (topic) } },
+        known(queue.sum(|partition| partition.acquired)),
+        known(queue.sum(|partition| partition.delayed)),
+        known(queue.sum(|partition| partition.backoff)),
+        known(queue.sum(|partition| partition.blocked)),
         known_rate(flow.map(|flow| flow.produced)),
         known_rate(flow.map(|flow| flow.accepted)),
         html! { @if let Some(age_ms) = queue.oldest_age_ms() { (span(age_ms)) } },

@@ -13,6 +13,7 @@ use super::search::Search;
 use super::write::record;
 use crate::request::{FieldError, Parameters};
 use crate::view::page;
+use crate::views::text::{as_text, hex, printable};
 
 /// The download formats, as pairs of file extension and display name.
 pub(super) const FORMATS: [(&str, &str); 2] = [("jsonl", "JSON"), ("csv", "CSV")];
@@ -57,7 +58,7 @@ async fn results(
         let bytes = line.len();
         (line, bytes)
     };
-    let found = search.run(&Reader::new(client, &topic, search.filter()), LIMITS, render).await?;
+    let found = search.run(&Reader::new(client, &topic, search.text), LIMITS, render).await?;
     let is_whole = found.ended == Ended::Complete && found.missing.is_empty();
     let end = if is_whole { String::new() } else { incomplete(found.looked_at, found.offsets) };
     Ok(found.rows().concat() + &end)
@@ -65,7 +66,7 @@ async fn results(
 
 async fn one(client: &Client, topic: &str, partition: &str, offset: &str) -> Result<String, FieldError> {
     let topic = client.admin().describe_topic(topic).await.map_err(FieldError::form)?;
-    let reader = Reader::new(client, &topic, String::new());
+    let reader = Reader::new(client, &topic, "");
     let missing = || FieldError::form(format!("there is no record at offset {offset} of partition {partition}"));
     let number = offset.parse().ok().filter(|offset| *offset < i64::MAX.unsigned_abs()).ok_or_else(missing)?;
     let partition = reader.partitions(partition)?.into_iter().next().ok_or_else(missing)?;
@@ -83,16 +84,32 @@ fn incomplete_json(looked_at: u64, offsets: u64) -> String {
     format!("{{\"type\":\"incomplete\",\"looked_at\":{looked_at},\"offsets\":{offsets}}}\n")
 }
 
-const CSV_HEADINGS: &str = "time,partition,offset,key,value,headers\r\n";
+const CSV_HEADINGS: &str = "time,partition,offset,key,value,headers,encoding\r\n";
 
+/// Formats a record as a row. Its last cell names the parts that are not written as they are.
 fn csv(record: &ConsumedRecord) -> String {
-    let text =
-        |bytes: Option<&[u8]>| bytes.map(|bytes| String::from_utf8_lossy(bytes).into_owned()).unwrap_or_default();
-    let headers: Vec<String> =
-        record.headers.into_iter().map(|header| format!("{}: {}", header.key, text(header.value))).collect();
-    let (key, value) = (text(record.key.as_deref()), text(record.value.as_deref()));
-    let [key, value, headers] = [key, value, headers.join("\n")].map(|text| cell(&text));
-    format!("{},{},{},{key},{value},{headers}\r\n", Timestamp(record.timestamp_ms), record.partition, record.offset)
+    let mut notes = Vec::new();
+    let mut text = |name: &str, bytes: Option<&[u8]>| match bytes.map(|bytes| as_text(bytes).ok_or(bytes)) {
+        Some(Ok(text)) => text.to_owned(),
+        Some(Err(bytes)) => {
+            notes.push(format!("{name}: hexadecimal"));
+            hex(bytes)
+        }
+        None => {
+            notes.push(format!("{name}: null"));
+            String::new()
+        }
+    };
+    let (key, value) = (text("key", record.key.as_deref()), text("value", record.value.as_deref()));
+    let headers = record.headers.iter().map(|header| {
+        let name = printable(header.key);
+        format!("{name}: {}", text(&format!("header {name}"), header.value))
+    });
+    let parts = [("key", key), ("value", value), ("headers", headers.collect::<Vec<_>>().join("\n"))];
+    notes.extend(parts.iter().filter(|(_, text)| is_formula(text)).map(|(name, _)| format!("{name}: ' added")));
+    let ([key, value, headers], notes) = (parts.map(|(_, text)| cell(&text)), cell(&notes.join("; ")));
+    let (time, partition, offset) = (Timestamp(record.timestamp_ms), record.partition, record.offset);
+    format!("{time},{partition},{offset},{key},{value},{headers},{notes}\r\n")
 }
 
 fn incomplete_csv(looked_at: u64, offsets: u64) -> String {
@@ -102,11 +119,13 @@ fn incomplete_csv(looked_at: u64, offsets: u64) -> String {
 /// Quotes text as a CSV cell. If the text starts like a formula, even after spaces, an apostrophe is prepended so that
 /// spreadsheets do not evaluate it.
 fn cell(text: &str) -> String {
-    let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']) || text.starts_with(['\t', '\r', '\n']);
+    format!("\"{}{}\"", if is_formula(text) { "'" } else { "" }, text.replace('"', "\"\""))
+}
+
+fn is_formula(text: &str) -> bool {
     let digits = text.strip_prefix('-').unwrap_or_default();
     let is_number = digits.parse::<f64>().is_ok() && digits.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    let mark = if is_formula && !is_number { "'" } else { "" };
-    format!("\"{mark}{}\"", text.replace('"', "\"\""))
+    !is_number && (text.trim_start().starts_with(['=', '+', '-', '@']) || text.starts_with(['\t', '\r', '\n']))
 }
 
 #[cfg(test)]

@@ -7,9 +7,11 @@ use tidelog_client::{
     Client, ConsumedRecord, ConsumerConfigError, DecodeLimits, IsolationLevel, Offset, OutOfRange, Position,
     TopicDescription,
 };
+use tidelog_records::search::TextSearch;
 use tokio::time::{Instant, timeout_at};
 
 use super::found::Places;
+use super::search::is_plain;
 use crate::request::FieldError;
 use crate::views::error::RequestError;
 use crate::views::offsets::Place;
@@ -42,17 +44,20 @@ pub(super) struct Pass {
     pub(super) problems: Vec<String>,
 }
 
-/// Reads the records of a topic that match a filter.
+/// Reads the records of a topic that match a filter, or contain a plain text.
 #[derive(Debug)]
 pub(super) struct Reader<'a> {
     client: &'a Client,
     topic: &'a TopicDescription,
-    filter: String,
+    filter: &'a str,
+    text: &'a str,
 }
 
 impl<'a> Reader<'a> {
-    pub(super) const fn new(client: &'a Client, topic: &'a TopicDescription, filter: String) -> Self {
-        Self { client, topic, filter }
+    /// Creates a reader. `search` is the input of the search box.
+    pub(super) fn new(client: &'a Client, topic: &'a TopicDescription, search: &'a str) -> Self {
+        let (filter, text) = if is_plain(search) { ("", search) } else { (search, "") };
+        Self { client, topic, filter, text }
     }
 
     /// Returns the partition whose number is in `asked`, or all partitions if `asked` is empty.
@@ -82,7 +87,7 @@ impl<'a> Reader<'a> {
         let mut builder = self.client.consumer().out_of_range(OutOfRange::Earliest).decode_limits(limits);
         builder = builder.isolation_level(IsolationLevel::ReadUncommitted).buffer_bytes(BUFFER_BYTES);
         if !self.filter.is_empty() {
-            builder = builder.filter(self.filter.as_str());
+            builder = builder.filter(self.filter);
         }
         let topic = self.topic.name.as_str();
         for (partition, (from, end)) in ranges {
@@ -93,8 +98,9 @@ impl<'a> Reader<'a> {
             error => FieldError::form(error),
         })?;
         let (mut pass, mut is_ended, mut stopped) = (Pass::default(), false, Vec::new());
+        let mut search = TextSearch::new(self.text);
         loop {
-            match timeout_at(deadline, consumer.next()).await {
+            match timeout_at(deadline, search.next(&mut consumer)).await {
                 Ok(Some(Ok(record))) if take(&record) => {}
                 Ok(Some(Ok(_))) => break,
                 Ok(Some(Err(error))) => {

@@ -7,6 +7,7 @@ use tidelog_client::ConsumedRecord;
 use super::json_text::indented;
 use crate::components::number::number;
 use crate::components::time::{moment, zone};
+use crate::views::text::{as_text, hex, is_invisible};
 
 /// How many characters of a value are shown while it is collapsed.
 const SHORT_CHARACTERS: usize = 240;
@@ -52,15 +53,35 @@ pub(crate) fn facts(record: &ConsumedRecord, is_shown: fn(&str) -> bool) -> Mark
 fn headers(record: &ConsumedRecord, is_shown: fn(&str) -> bool) -> Markup {
     let (headers_max, characters_max) = HEADERS_SHOWN;
     let headers = record.headers.into_iter().filter(|header| is_shown(header.key)).take(headers_max).map(|header| {
-        let value = header.value.map_or(&b"null"[..], |value| &value[..value.len().min(4 * characters_max)]);
-        let text = format!("{}: {}", header.key, String::from_utf8_lossy(value));
-        text.chars().take(characters_max).collect()
+        let value = header.value.unwrap_or(b"null");
+        let start = &value[..value.len().min(4 * characters_max)];
+        let value = if is_text(start, value) { String::from_utf8_lossy(start).into_owned() } else { hex(start) };
+        visible(&format!("{}: {value}", header.key)).chars().take(characters_max).collect()
     });
     let headers: Vec<String> = headers.collect();
     html! { @for header in &headers { div { (header) } } }
 }
 
-/// Shows the start of a key or value; a click expands it. JSON is indented. Bytes that are not UTF-8 are shown in
+/// Checks whether the `start` of some `bytes` is text. If it is cut, it may end within a character.
+fn is_text(start: &[u8], bytes: &[u8]) -> bool {
+    let cut = str::from_utf8(start).err().filter(|error| error.error_len().is_none() && start.len() < bytes.len());
+    as_text(&start[..cut.map_or(start.len(), |error| error.valid_up_to())]).is_some()
+}
+
+/// Escapes the characters that a browser would hide.
+fn visible(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_invisible(character) {
+            shown.extend(character.escape_default());
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
+}
+
+/// Shows the start of a key or value; a click expands it. JSON is indented. Bytes that are not text are shown in
 /// hexadecimal, unless `shape` selects a format.
 pub(crate) fn content(bytes: Option<&[u8]>, shape: &str) -> Markup {
     let Some(bytes) = bytes else { return html! { span.hint { "null" } } };
@@ -68,16 +89,16 @@ pub(crate) fn content(bytes: Option<&[u8]>, shape: &str) -> Markup {
         return html! { span.hint { "empty" } };
     }
     let shown = &bytes[..bytes.len().min(SHOWN_BYTES)];
-    // Truncation may have split the last UTF-8 character. The bytes still count as text in that case.
-    let is_text = std::str::from_utf8(shown).map_or_else(|error| error.error_len().is_none(), |_| true);
-    let text = match shape == "text" || shape != "hex" && is_text {
-        true => String::from_utf8_lossy(shown).into_owned(),
+    let is_binary = !["text", "hex"].contains(&shape) && !is_text(shown, bytes);
+    let text = match shape != "hex" && !is_binary {
+        true => visible(&String::from_utf8_lossy(shown)),
         false => shown.iter().map(|byte| format!("{byte:02x} ")).collect(),
     };
     let is_json = text.starts_with(['{', '[']) && serde_json::from_str::<Value>(&text).is_ok();
     let whole = if is_json { indented(&text, 2 * SHOWN_BYTES) } else { None }.unwrap_or_else(|| text.clone());
     let short: String = text.chars().take(SHORT_CHARACTERS).collect();
     html! {
+        @if is_binary { span.hint { "hex " } }
         @if whole == short {
             code { (short) }
         } @else {
@@ -89,5 +110,24 @@ pub(crate) fn content(bytes: Option<&[u8]>, shape: &str) -> Markup {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_text_without_control_characters_is_shown_as_text() {
+        for (bytes, shape, expected) in [
+            (&b"\0\0\0-"[..], "", "hex </span><code>00 00 00 2d </code>"),
+            (b"a\xc3", "", "hex </span><code>61 c3 </code>"),
+            (b"\0-", "text", "<code>\\u{0}-</code>"),
+            ("ü\t\r\n".as_bytes(), "", "<code>ü\t\r\n</code>"),
+        ] {
+            let shown = content(Some(bytes), shape).into_string();
+            assert!(shown.ends_with(expected), "{shown:?}");
+        }
+        assert!(!content(Some(format!("a{}", "ü".repeat(SHOWN_BYTES)).as_bytes()), "").0.contains("hex"));
     }
 }

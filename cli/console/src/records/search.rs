@@ -1,6 +1,7 @@
 //! A search, as described by the URL parameters of a page, and its results.
 
 use tidelog_client::{ConsumedRecord, Filter};
+use tidelog_proto::queue::{DLQ_CAUSE, DLQ_REASON};
 
 use super::found::{Found, places};
 use super::reader::{Limits, Reader};
@@ -17,7 +18,7 @@ pub(super) struct Search<'a> {
     next: &'a str,
     before: &'a str,
     pub(super) partition: &'a str,
-    /// A filter, or plain text to look for in keys and values.
+    /// A filter, or plain text to look for in keys, values and headers.
     pub(super) text: &'a str,
     /// How to display keys and values.
     pub(super) shape: &'a str,
@@ -41,11 +42,6 @@ impl<'a> Search<'a> {
 
     pub(super) const fn is_newest_first(&self) -> bool {
         self.from.is_empty() && self.next.is_empty()
-    }
-
-    /// Returns the filter. Plain text is converted to a filter that matches keys and values containing it.
-    pub(super) fn filter(&self) -> String {
-        expression(self.text)
     }
 
     /// Runs the search.
@@ -99,21 +95,36 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Converts the input of the search box to a filter expression. Plain text becomes a filter for records whose key or
-/// value contains that text.
+/// Checks whether the input of a search box is plain text rather than a filter.
+pub(crate) fn is_plain(text: &str) -> bool {
+    !text.is_empty()
+        && !text.contains(['=', '<', '>', '~', '&', '|', '!', '(', '"', '['])
+        && text.parse::<Filter>().is_err()
+}
+
+/// Converts the input of a queue's search box to a filter, which brokers evaluate. Plain text matches keys, values and
+/// the failures of dead letters, ignoring case.
 pub(crate) fn expression(text: &str) -> String {
-    let is_plain = !text.contains(['=', '<', '>', '~', '&', '|', '!', '(', '"', '[']);
-    if text.is_empty() || !is_plain || text.parse::<Filter>().is_ok() {
+    if !is_plain(text) {
         return text.to_owned();
     }
-    let escape = |character: char| match character {
-        _ if !character.is_ascii_punctuation() => character.to_string(),
-        // A backslash is escaped twice: once for the pattern, and again for the string literal around the pattern.
-        '\\' => "\\\\\\\\".to_owned(),
-        _ => format!("\\{character}"),
+    let escape = |character: char| {
+        // Brokers have no tables for `(?i)`, so the pattern lists both cases.
+        let cases = [character.to_lowercase().to_string(), character.to_uppercase().to_string(), character.to_string()];
+        let mut cases: Vec<String> = cases.into_iter().filter(|case| case.chars().count() == 1).collect();
+        cases.sort();
+        cases.dedup();
+        match character {
+            _ if cases.len() > 1 => format!("[{}]", cases.concat()),
+            _ if !character.is_ascii_punctuation() => character.to_string(),
+            // A backslash is escaped twice: once for the pattern, and again for the string literal around the pattern.
+            '\\' => "\\\\\\\\".to_owned(),
+            _ => format!("\\{character}"),
+        }
     };
     let pattern: String = text.chars().map(escape).collect();
-    format!("value ~ \"{pattern}\" || key ~ \"{pattern}\"")
+    let fields = ["value".to_owned(), "key".to_owned(), format!("header.{DLQ_CAUSE}"), format!("header.{DLQ_REASON}")];
+    fields.map(|field| format!("{field} ~ \"{pattern}\"")).join(" || ")
 }
 
 #[cfg(test)]
@@ -124,13 +135,12 @@ mod tests {
     #[test]
     fn plain_text_becomes_a_filter_and_filters_stay_unchanged() {
         let filter = |text: &str| {
-            let filter = Search::new(&Parameters::from([("filter".to_owned(), text.to_owned())])).filter();
+            let filter = expression(text);
             assert!(filter.is_empty() || filter.parse::<Filter>().is_ok(), "{filter}");
             filter
         };
-        assert_eq!(filter("customer-7"), r#"value ~ "customer\-7" || key ~ "customer\-7""#);
-        assert_eq!(filter("zu spät – oder"), r#"value ~ "zu spät – oder" || key ~ "zu spät – oder""#);
-        assert_eq!(filter("a\\b.c"), r#"value ~ "a\\\\b\.c" || key ~ "a\\\\b\.c""#);
+        assert!(filter("Zü – 7-").starts_with(r#"value ~ "[Zz][Üü] – 7\-" || key ~ "#));
+        assert!(filter("1\\2.ß").ends_with(r#"header.tidelog-dlq-reason ~ "1\\\\2\.ß""#));
         for text in ["", "key", "header.region == \"eu\""] {
             assert_eq!(filter(text), text);
         }

@@ -12,6 +12,7 @@ use crate::components::form::{Field, Form};
 use crate::request::{FieldError, Parameters};
 use crate::view::View;
 use crate::views::offsets::Place;
+use crate::views::values;
 
 /// The time limit for writing a record. The browser waits for the result.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,7 +39,7 @@ async fn read(client: &Client, topic: &TopicDescription, place: &str) -> Result<
     let missing = || FieldError::form(format!("there is no record at {place} of {}", topic.name));
     let parts = place.split_once(':').and_then(|(partition, offset)| Some((partition, offset.parse::<u64>().ok()?)));
     let (partition, offset) = parts.filter(|(_, offset)| *offset < Offset::MAX.get()).ok_or_else(missing)?;
-    let reader = Reader::new(client, topic, String::new());
+    let reader = Reader::new(client, topic, "");
     let partition = reader.partitions(partition)?.into_iter().next().ok_or_else(missing)?;
     record(&reader, partition, offset).await?.ok_or_else(missing)
 }
@@ -73,7 +74,7 @@ impl Typed {
         let mut headers = String::new();
         for header in record.headers.iter().filter(|header| is_kept(header.key)) {
             let value = text(header.value?)?;
-            let is_plain = !header.key.contains([':', '\n']) && !value.contains('\n');
+            let is_plain = !header.key.is_empty() && !header.key.contains([':', '=', '\n']) && !value.contains('\n');
             if !is_plain || header.key.trim() != header.key || value.trim() != value {
                 return None;
             }
@@ -187,10 +188,9 @@ pub(crate) fn from_fields(topic: &str, fields: &Parameters) -> Result<Record, Fi
         record = record.key(field("key"));
     }
     for line in field("headers").lines().filter(|line| !line.trim().is_empty()) {
-        let header = line.split_once(':');
-        let (name, value) =
-            header.ok_or_else(|| FieldError::new("headers", format!("{line:?} is not a header; write name: value")))?;
-        record = record.header(name.trim(), value.trim().to_owned());
+        let invalid = |_| FieldError::new("headers", format!("{line:?} is not a header; write name: value"));
+        let (name, value) = values::header(line.trim()).map_err(invalid)?;
+        record = record.header(name, value);
     }
     Ok(record)
 }

@@ -10,9 +10,9 @@ use crate::components::form::{Field, Form, check_confirmation};
 use crate::request::{FieldError, Parameters, configs, field};
 use crate::view::View;
 use crate::views::error::RequestError;
-use crate::views::queues::TopicQueue;
+use crate::views::queues::{Queues, TopicQueue};
 
-/// How long the page of a topic waits for the queues that the form for deleting it names.
+/// How long the page of a topic waits for the queues that its forms name.
 const QUEUES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parses a whole number; `None` if the field is empty.
@@ -75,6 +75,31 @@ pub(crate) async fn alter(client: &Client, topic: &str, fields: &Parameters) -> 
     Ok(format!("/topics/{topic}?done=altered#configs"))
 }
 
+pub(super) async fn add_partitions_form(view: View<'_>, topic: &TopicDescription) -> Markup {
+    let (form, more) = (Form::new("partitions", view.refusal), format!("more than {}", topic.partitions.len()));
+    let count = Field { label: "New total", name: "count", placeholder: &more, is_required: true, ..Field::default() };
+    let warnings = async { Some(Queues::list(view.client).await.ok()?.partition_warnings(topic.name.as_str()).await) };
+    let warnings = timeout(QUEUES_TIMEOUT, warnings).await.ok().flatten().unwrap_or_default();
+    let fields = html! {
+        div.whole {
+            p { "This cannot be undone. Keys move to other partitions, where new records can overtake earlier ones." }
+            @if !warnings.is_empty() { ul { @for warning in &warnings { li { (warning) } } } }
+        }
+        (form.input(count))
+        (form.confirmation(topic.name.as_str()))
+    };
+    let action = format!("/topics/{}/partitions", topic.name);
+    form.section("add-partitions", "Add partitions", &action, &fields, &html! { button { "Add" } })
+}
+
+/// Adds partitions and returns the URL of the topic's page.
+pub(crate) async fn add_partitions(client: &Client, topic: &str, fields: &Parameters) -> Result<String, FieldError> {
+    let count = whole(fields, "count")?.ok_or_else(|| FieldError::new("count", "the new total is missing"))?;
+    check_confirmation("topic", topic, fields)?;
+    client.admin().create_partitions(topic, count).await.map_err(refused("count"))?;
+    Ok(format!("/topics/{topic}?done=grown#partitions"))
+}
+
 pub(super) fn delete_records_form(view: View<'_>, topic: &TopicDescription) -> Markup {
     let form = Form::new("start", view.refusal);
     let before = Field {
@@ -120,7 +145,10 @@ pub(super) async fn delete_form(view: View<'_>, topic: &TopicDescription) -> Mar
     let button = html! { button.danger { "Delete the topic and its records permanently" } };
     let action = format!("/topics/{}/deletion", topic.name);
     let queues = timeout(QUEUES_TIMEOUT, TopicQueue::list(view.client, topic.name.as_str())).await;
+    let all = timeout(QUEUES_TIMEOUT, Queues::list(view.client)).await;
+    let writers = all.into_iter().flatten().flat_map(|queues| queues.writing_to(topic.name.as_str()));
     let fields = html! {
+        @for queue in writers { p { "Queue " (queue) " drops its dead letters once this topic is deleted." } }
         @if let Ok(Ok(queues)) = queues {
             @for queue in queues { p { "This also deletes " (queue) "." } }
         } @else {

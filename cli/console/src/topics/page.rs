@@ -1,4 +1,4 @@
-//! The page of a topic: records, partitions, groups and configs.
+//! The page of a topic: records, partitions, groups, queues and configs.
 
 use futures_util::{StreamExt, future, stream};
 use maud::{Markup, html};
@@ -9,7 +9,7 @@ use super::{changes, throughput};
 use crate::components::number::{known, size};
 use crate::components::table::{numbers, table, text};
 use crate::view::{Shown, View};
-use crate::{groups, records};
+use crate::{groups, queues, records};
 
 /// Maximum number of topics or groups that are described at once.
 pub(super) const LOOKUPS_MAX: usize = 16;
@@ -31,10 +31,11 @@ pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
             records::section(view, &described).await
         }
     };
-    let (throughput, replicas, groups, records) = tokio::join!(
+    let (throughput, replicas, groups, queues, records) = tokio::join!(
         throughput::section(&admin, &described),
         Replicas::of_holders(&admin, &described),
         groups_of(&admin, &described),
+        queues_of(view, &described),
         records
     );
     // Only brokers write to internal topics.
@@ -47,6 +48,7 @@ pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
                 a href="#records" { "Records" }
                 a href="#partitions" { "Partitions" }
                 a href="#groups" { "Groups" }
+                a href="#queues" { "Queues" }
                 a href="#configs" { "Configs" }
             }
         }
@@ -57,10 +59,15 @@ pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
             h2 { "Partitions" }
             (partitions(&described, &replicas))
         }
+        @if may(Operation::Alter) { (changes::add_partitions_form(view, &described).await) }
         @if may(Operation::Delete) { (changes::delete_records_form(view, &described)) }
         section data-live id="groups" {
             h2 { "Groups that read it" }
             (groups)
+        }
+        section data-live id="queues" {
+            h2 { "Queues that read it" }
+            (queues)
         }
         section data-live id="configs" {
             h2 { "Configs" }
@@ -117,6 +124,16 @@ async fn groups_of(admin: &Admin, topic: &TopicDescription) -> Markup {
         (table("Groups that read the topic", &groups::COLUMNS, rows, "There are none."))
         @if groups.len() > GROUPS_MAX { p.hint { "Only the first " (GROUPS_MAX) " groups were checked." } }
     }
+}
+
+async fn queues_of(view: View<'_>, topic: &TopicDescription) -> Markup {
+    html! { @match queues::busiest(view.client, Some(topic.name.as_str())).await {
+        Ok((queues, all)) => {
+            (queues::queues_table(view, &queues, "There are none."))
+            @if all > queues.len() { p.hint { "Only " (queues.len()) " of " (all) " queues are listed." } }
+        },
+        Err(error) => { p.problem { "The queues cannot be listed: " (error) } },
+    } }
 }
 
 /// Lists the effective configs. Configs that are set on the topic itself come first.

@@ -9,23 +9,29 @@ use tidelog_client::{Admin, AdminError, ErrorCode, GroupDescription, IsolationLe
 pub use self::behind::{Behind, Trend, look_up_all};
 use super::error::RequestError;
 use super::offsets::Place;
-use super::partitions::offset_at;
+use super::partitions::{chosen, offset_at};
 
 /// Offsets by topic and partition.
 pub type Offsets = BTreeMap<(String, u32), Offset>;
 
-/// Resolves a target position to an offset in each partition of `topics`. If `topics` is empty, uses the partitions for
-/// which the group has a committed offset.
+/// Resolves a target position to an offset in the partitions `numbers` of `topics`, or in all their partitions if
+/// `numbers` is empty. If `topics` is empty, uses the partitions for which the group has a committed offset.
 ///
 /// # Errors
-/// A topic is unknown, or a partition has no leader.
-pub async fn places(admin: &Admin, before: &Offsets, topics: &[String], place: Place) -> Result<Offsets, RequestError> {
+/// A topic or partition is unknown, or a partition has no leader.
+pub async fn places(
+    admin: &Admin,
+    before: &Offsets,
+    topics: &[String],
+    numbers: &[u32],
+    place: Place,
+) -> Result<Offsets, RequestError> {
     let mut partitions: Vec<(String, u32)> = before.keys().cloned().collect();
     if !topics.is_empty() {
         partitions.clear();
         for topic in topics {
-            let described = admin.describe_topic(topic).await?;
-            partitions.extend(described.partitions.iter().map(|it| (topic.clone(), it.partition.get())));
+            let numbers = chosen(&admin.describe_topic(topic).await?, numbers)?;
+            partitions.extend(numbers.into_iter().map(|number| (topic.clone(), number)));
         }
     }
     let mut targets = Offsets::new();

@@ -43,7 +43,10 @@ pub enum OffsetsError {
     /// The text matches none of the accepted forms of an offset or range.
     #[error("{0:?} is not an offset; allowed are start, end, N, N:M, +N, -N, @TIME, @TIME:TIME, @TIME:end and :end")]
     Form(String),
-    /// The number is invalid or too large.
+    /// The text is a time without its `@`.
+    #[error("{0:?} is not an offset; a time starts with @, as in {marked:?}", marked = format!("@{}", .0))]
+    Unmarked(String),
+    /// The number is too large.
     #[error("{0:?} is not an offset; allowed are whole numbers from 0 to {max}", max = OFFSET_MAX)]
     Number(String),
     /// The time is invalid.
@@ -71,7 +74,7 @@ impl FromStr for Place {
                 ("+", count) => number(count, text).map(Self::AfterStart),
                 ("-", count) => number(count, text).map(Self::BeforeEnd),
                 (first, _) if first.bytes().all(|byte| byte.is_ascii_digit()) => number(text, text).map(Self::Offset),
-                _ => Err(OffsetsError::Form(text.to_owned())),
+                _ => Err(unknown_form(text)),
             },
         }
     }
@@ -87,10 +90,15 @@ impl FromStr for OffsetRange {
         let Some((from, to)) = text.split_once(':') else {
             return Ok(Self { from: text.parse()?, to: None });
         };
+        if !from.is_empty() && from.parse::<Place>().is_err() && times_range(text).is_ok() {
+            return Err(OffsetsError::Unmarked(text.to_owned()));
+        }
         let from_place = if from.is_empty() { Place::Start } else { from.parse()? };
         let to_place = match to.parse() {
             Ok(place @ (Place::End | Place::Offset(_) | Place::BeforeEnd(_) | Place::Time(_))) => place,
-            Err(error @ (OffsetsError::Number(..) | OffsetsError::Time(_))) => return Err(error),
+            Err(error @ (OffsetsError::Number(_) | OffsetsError::Time(_) | OffsetsError::Unmarked(_))) => {
+                return Err(error);
+            }
             Ok(Place::Start | Place::AfterStart(_)) | Err(_) => {
                 return Err(OffsetsError::RangeEnd(to.to_owned()));
             }
@@ -134,9 +142,15 @@ fn first_length(text: &str) -> usize {
 }
 
 fn number(digits: &str, text: &str) -> Result<u64, OffsetsError> {
-    let is_plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-    let number = if is_plain { digits.parse().ok().filter(|number| *number <= OFFSET_MAX) } else { None };
-    number.ok_or_else(|| OffsetsError::Number(text.to_owned()))
+    if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(unknown_form(text));
+    }
+    digits.parse().ok().filter(|number| *number <= OFFSET_MAX).ok_or_else(|| OffsetsError::Number(text.to_owned()))
+}
+
+fn unknown_form(text: &str) -> OffsetsError {
+    let error = if parse_time(text, &clock()).is_ok() { OffsetsError::Unmarked } else { OffsetsError::Form };
+    error(text.to_owned())
 }
 
 impl OffsetRange {
@@ -232,12 +246,15 @@ mod tests {
             ("", "the offset is empty; allowed are start"),
             ("begin", "\"begin\" is not an offset; allowed are start, end"),
             ("START", "\"START\" is not an offset; allowed are"),
-            ("1x", "\"1x\" is not an offset; allowed are whole numbers from 0"),
-            ("1.5", "\"1.5\" is not an offset; allowed are whole numbers"),
-            ("+", "\"+\" is not an offset; allowed are whole numbers"),
-            ("-", "\"-\" is not an offset; allowed are whole numbers"),
-            ("+-3", "\"+-3\" is not an offset; allowed are whole numbers"),
-            ("-1h", "\"-1h\" is not an offset; allowed are whole numbers"),
+            ("1x", "\"1x\" is not an offset; allowed are start"),
+            ("1.5", "\"1.5\" is not an offset; allowed are start"),
+            ("+", "\"+\" is not an offset; allowed are start"),
+            ("-", "\"-\" is not an offset; allowed are start"),
+            ("+-3", "\"+-3\" is not an offset; allowed are start"),
+            ("-1h", "a time starts with @, as in \"@-1h\""),
+            ("2026-03-01 06:38", "as in \"@2026-03-01 06:38\""),
+            ("-2h:-1h", "as in \"@-2h:-1h\""),
+            ("5:yesterday", "as in \"@yesterday\""),
             ("9223372036854775808", "is not an offset; allowed are whole numbers from 0 to 9223372036854775807"),
             ("99999999999999999999999", "is not an offset; allowed are whole numbers"),
             ("é", "\"é\" is not an offset; allowed are"),
@@ -245,7 +262,7 @@ mod tests {
             ("-3:-5", "the range ends at -5 before it starts at -3"),
             ("5:", "a range cannot end at \"\""),
             (":", "a range cannot end at \"\""),
-            ("1:2:3", "\"2:3\" is not an offset"),
+            ("1:2:3", "\"2:3\""),
             ("5:start", "a range cannot end at \"start\""),
             ("5:+3", "a range cannot end at \"+3\""),
             ("5:x", "a range cannot end at \"x\""),

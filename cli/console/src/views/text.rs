@@ -18,6 +18,23 @@ pub fn printable(text: &str) -> String {
     line
 }
 
+/// Returns bytes as text, unless they are not UTF-8 or have control characters other than tabs and line breaks. A
+/// number in binary, such as `00 00 00 2d`, is often valid UTF-8.
+pub fn as_text(bytes: &[u8]) -> Option<&str> {
+    str::from_utf8(bytes).ok().filter(|text| !text.contains(is_invisible))
+}
+
+/// Checks whether a character is a control character other than a tab or a line break.
+pub fn is_invisible(character: char) -> bool {
+    character.is_control() && !matches!(character, '\t' | '\n' | '\r')
+}
+
+/// Formats bytes as `0x` and two hexadecimal digits for each.
+pub fn hex(bytes: &[u8]) -> String {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    "0x".chars().chain(digits.filter_map(|digit| char::from_digit(digit.into(), 16))).collect()
+}
+
 /// Formats a duration in the largest unit that gives a number of at least 2. For example, 90 seconds are shown in
 /// seconds, not in minutes.
 pub fn rounded_duration(ms: u64) -> String {

@@ -1,6 +1,5 @@
 //! `tidelog group seek`.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -12,6 +11,7 @@ use tidelog_console::views::offsets::Place;
 use super::offsets_file::{self, SavedOffsets};
 use crate::error::CommandError;
 use crate::flags::values;
+use crate::ranges::{PartitionSpan, numbers};
 use crate::session::Connection;
 use crate::terminal::{Counted, Output, Table, listed, note, or_dash};
 
@@ -34,9 +34,12 @@ pub(crate) struct Seek {
     /// offset.
     #[arg(long, value_name = "FILE", group = "place", value_parser = values::path())]
     from_file: Option<PathBuf>,
-    /// Reset all partitions of these topics, and no others.
-    #[arg(long, value_name = "TOPIC,...", value_delimiter = ',', value_parser = trimmed)]
+    /// Reset the partitions of these topics, and no others.
+    #[arg(long, value_name = "TOPIC,...", value_delimiter = ',', value_parser = topic)]
     topics: Vec<String>,
+    /// Partitions of --topics to reset, such as 0,1 or 0-2 [default: all].
+    #[arg(short, long, value_name = "N,...", value_delimiter = ',', requires = "topics")]
+    partitions: Vec<PartitionSpan>,
     /// Show the new offsets, but do not commit them.
     #[arg(long)]
     dry_run: bool,
@@ -45,9 +48,13 @@ pub(crate) struct Seek {
 }
 
 /// Trims one item of a comma-separated list, so that spaces after the commas are allowed.
-#[expect(clippy::unnecessary_wraps, reason = "clap takes parsers that can fail")]
-fn trimmed(text: &str) -> Result<String, Infallible> {
-    Ok(text.trim().to_owned())
+fn topic(text: &str) -> Result<String, String> {
+    match text.trim().split_once([':', '/']) {
+        Some((topic, partition)) => {
+            Err(format!("to select a partition, write --topics {topic} --partitions {partition}"))
+        }
+        None => Ok(text.trim().to_owned()),
+    }
 }
 
 impl Seek {
@@ -84,10 +91,13 @@ impl Seek {
 
     /// Finds the new offset of each partition.
     async fn targets(&self, admin: &Admin, before: &Offsets) -> Result<SavedOffsets, CommandError> {
-        let is_meant = |(topic, _): &(String, u32)| self.topics.is_empty() || self.topics.contains(topic);
+        let numbers = numbers(&self.partitions);
+        let is_meant = |(topic, number): &(String, u32)| {
+            (self.topics.is_empty() || self.topics.contains(topic)) && (numbers.is_empty() || numbers.contains(number))
+        };
         let of = |offsets| SavedOffsets { offsets, ..SavedOffsets::default() };
         let mut targets = match (&self.to, &self.to_group, &self.from_file) {
-            (Some(place), ..) => return Ok(of(places(admin, before, &self.topics, *place).await?)),
+            (Some(place), ..) => return Ok(of(places(admin, before, &self.topics, &numbers, *place).await?)),
             (_, Some(other), _) => of(offsets_of(admin.describe_group(other).await?)),
             (_, _, Some(path)) => offsets_file::read(path)?,
             // Not reached: clap requires one of the three flags.

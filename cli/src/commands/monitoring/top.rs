@@ -1,4 +1,4 @@
-//! `tidelog top`: monitors brokers, topics and groups.
+//! `tidelog top`: monitors brokers, topics, groups and queues.
 
 mod frame;
 mod screen;
@@ -9,17 +9,19 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{Admin, BrokerStatus, ClientBuilder, GroupListing, IsolationLevel, OffsetSpec, TopicDescription};
+use tidelog_client::{BrokerStatus, Client, ClientBuilder, GroupListing, IsolationLevel, OffsetSpec, TopicDescription};
+use tidelog_console::views::queues::{Queues, Summary};
 
 use self::frame::{Frame, shares};
 use self::screen::Screen;
 use crate::commands::group::list;
+use crate::commands::queue;
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::session::{ANSWER_TIMEOUT, Brokers, Connection, Interrupt, running};
 use crate::terminal::{ByteCount, Output, OutputFormat, Table, or_dash};
 
-/// Outside full-screen mode, the topic table and the group table each show at most this many rows.
+/// Outside full-screen mode, the tables of topics, groups and queues each show at most this many rows.
 const ROWS_MAX: usize = 20;
 
 #[derive(Clone, Debug, Args)]
@@ -48,8 +50,10 @@ struct Snapshot {
     topics: Vec<TopicDescription>,
     ends: Ends,
     groups: Vec<GroupListing>,
-    /// The error message if the consumer groups could not be listed.
-    unknown_groups: Option<String>,
+    /// The queues, those with the largest backlog first.
+    queues: Vec<Summary>,
+    /// What could not be listed, and why.
+    unknown: Vec<String>,
 }
 
 impl Top {
@@ -59,15 +63,15 @@ impl Top {
 
     async fn watch(&self, options: Options, mut interrupt: Interrupt) -> Result<Outcome, CommandError> {
         let set = |builder: ClientBuilder| builder.request_timeout(ANSWER_TIMEOUT).retries_max(1);
-        let admin = self.connection.connect_with(set).await?.admin();
-        let mut before = Snapshot::take(&admin).await?;
+        let client = self.connection.connect_with(set).await?;
+        let mut before = Snapshot::take(&client).await?;
         // With --rounds, print each update below the previous one, so that all updates remain visible.
         let is_watched = options.output == OutputFormat::Text && self.rounds.is_none();
         let screen = if is_watched { Screen::open() } else { None };
         for round in 1.. {
             let next = async {
                 tokio::time::sleep(Duration::from_secs(self.interval)).await;
-                Snapshot::take(&admin).await
+                Snapshot::take(&client).await
             };
             let quit = async { if let Some(screen) = &screen { screen.quit().await } else { pending().await } };
             let now = tokio::select! {
@@ -94,8 +98,9 @@ impl Top {
 }
 
 impl Snapshot {
-    async fn take(admin: &Admin) -> Result<Self, CommandError> {
-        let brokers = Brokers::ask(admin, ANSWER_TIMEOUT).await?;
+    async fn take(client: &Client) -> Result<Self, CommandError> {
+        let admin = client.admin();
+        let brokers = Brokers::ask(&admin, ANSWER_TIMEOUT).await?;
         let brokers_at = Instant::now();
         let mut topics = Vec::new();
         for topic in admin.list_topics(false).await? {
@@ -113,12 +118,15 @@ impl Snapshot {
         let ends = partitions.into_iter().zip(listed);
         let ends: Ends = ends.filter_map(|(partition, listed)| Some((partition, listed.ok()?.offset?.get()))).collect();
 
-        let (groups, unknown_groups) = match admin.list_groups().await {
-            Ok(groups) => (groups, None),
-            // Listing groups fails while any broker is down, because the groups that it coordinates would be missing.
-            Err(error) => (Vec::new(), Some(error.to_string())),
+        let mut unknown = Vec::new();
+        // Listing groups fails while any broker is down, because the groups that it coordinates would be missing.
+        let groups = admin.list_groups().await.map_err(|error| unknown.push(format!("groups are not known: {error}")));
+        let queues = Queues::list(client).await.map_err(|error| unknown.push(format!("queues are not known: {error}")));
+        let queues = match queues {
+            Ok(queues) => queues.by_backlog(&queues.sources(), ANSWER_TIMEOUT).await,
+            Err(()) => Vec::new(),
         };
-        Ok(Self { at, brokers, brokers_at, topics, ends, groups, unknown_groups })
+        Ok(Self { at, brokers, brokers_at, topics, ends, groups: groups.unwrap_or_default(), queues, unknown })
     }
 
     /// Returns the log end offsets of a topic, as far as they are known.
@@ -146,23 +154,28 @@ impl Snapshot {
             output.heading("")?;
             self.groups_table(ROWS_MAX).write(output)?;
         }
-        if let Some(reason) = &self.unknown_groups {
-            output.heading(format_args!("\ngroups are not known: {reason}"))?;
+        if !self.queues.is_empty() {
+            output.heading("")?;
+            queue::list::table(&self.queues[..self.queues.len().min(ROWS_MAX)]).write(output)?;
         }
-        Ok(())
+        self.unknown.iter().try_for_each(|unknown| output.heading(format_args!("\n{unknown}")))
     }
 
     /// Returns the lines of a screen, with as many rows as fit.
     fn frame(&self, before: &Self) -> Vec<String> {
         let size = Screen::size();
-        let [brokers, topics, groups] =
-            shares(size.rows, [self.brokers.statuses.len(), self.topics.len(), self.groups.len()]);
+        // The table of queues takes a heading and a blank line, and is left out if there are none.
+        let rows = size.rows.saturating_sub(if self.queues.is_empty() { 0 } else { 2 });
+        let [brokers, topics, groups, queues] =
+            shares(rows, [self.brokers.statuses.len(), self.topics.len(), self.groups.len(), self.queues.len()]);
         let mut frame = Frame::new(size);
         frame.add(self.brokers_table(before), brokers);
         frame.add(self.topics_table(before, usize::MAX), topics);
         frame.add(self.groups_table(usize::MAX), groups);
-        let unknown = self.unknown_groups.as_ref().map(|reason| format!("groups are not known: {reason}"));
-        frame.finish(unknown.as_deref())
+        if !self.queues.is_empty() {
+            frame.add(queue::list::table(&self.queues), queues);
+        }
+        frame.finish(self.unknown.first().map(String::as_str))
     }
 
     fn brokers_table(&self, before: &Self) -> Table<8> {

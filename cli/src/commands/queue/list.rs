@@ -23,29 +23,33 @@ impl List {
         let queues = Queues::list(&client).await?;
         let listed = if self.all { queues.listings.iter().collect() } else { queues.sources() };
         let summaries = queues.summaries(&listed, LOOKUP_TIMEOUT).await;
-        let mut table = Table::new(&[
-            "QUEUE", "TOPIC", "STATE", "MEMBERS", "READY", "UNREAD", "ACQUIRED", "WAITING", "DEAD", "OLDEST",
-        ]);
-        for queue in &summaries {
-            let cells = [
-                queue.listing.name.clone(),
-                queue.listing.topic.clone(),
-                queue.state().to_owned(),
-                or_dash(queue.member_count()),
-                or_dash(queue.sum(ready)),
-                or_dash(queue.sum(|partition| partition.unread)),
-                or_dash(queue.sum(|partition| partition.acquired)),
-                or_dash(queue.sum(waiting)),
-                or_dash(queue.dead_letters),
-                or_dash(queue.oldest_age_ms().map(rounded_duration)),
-            ];
-            table.row(cells, object(queue));
-        }
         if !summaries.iter().all(|queue| queues.is_complete(queue)) {
             note_unknown_counts();
         }
-        table.write(output)
+        table(&summaries).write(output)
     }
+}
+
+/// Lists queues with their counts.
+pub(crate) fn table(summaries: &[Summary]) -> Table<10> {
+    let mut table =
+        Table::new(&["QUEUE", "TOPIC", "STATE", "MEMBERS", "READY", "UNREAD", "ACQUIRED", "WAITING", "DEAD", "OLDEST"]);
+    for queue in summaries {
+        let cells = [
+            queue.listing.name.clone(),
+            queue.listing.topic.clone(),
+            queue.state().to_owned(),
+            or_dash(queue.member_count()),
+            or_dash(queue.sum(ready)),
+            or_dash(queue.sum(|partition| partition.unread)),
+            or_dash(queue.sum(|partition| partition.acquired)),
+            or_dash(queue.sum(waiting)),
+            or_dash(queue.dead_letters),
+            or_dash(queue.oldest_age_ms().map(rounded_duration)),
+        ];
+        table.row(cells, object(queue));
+    }
+    table
 }
 
 /// Returns the JSON object for a queue, including its record counts.

@@ -3,11 +3,12 @@
 use clap::Args;
 use serde_json::json;
 use tidelog_client::ConfigChange;
+use tidelog_console::views::queues::Queues;
 
 use super::configs::{key_value, note_short_retention};
 use crate::error::CommandError;
 use crate::session::Connection;
-use crate::terminal::{Counted, Output};
+use crate::terminal::{Counted, Output, note};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Alter {
@@ -49,7 +50,13 @@ impl Alter {
 impl AddPartitions {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let (topic, count) = (&self.topic, self.partitions);
-        self.connection.admin().await?.create_partitions(topic, count).await?;
+        let client = self.connection.connect().await?;
+        let warnings = match Queues::list(&client).await {
+            Ok(queues) => queues.partition_warnings(topic).await,
+            Err(error) => vec![format!("cannot check whether queues depend on the partitions of keys: {error}")],
+        };
+        client.admin().create_partitions(topic, count).await?;
+        warnings.iter().for_each(note);
         let text = format!("topic {topic} has {}", Counted(count.into(), "partition", "partitions"));
         output.line(text, || json!({ "type": "topic", "topic": topic, "name": topic, "partition_count": count }))
     }

@@ -4,7 +4,7 @@ use clap::Args;
 use serde_json::json;
 use tidelog_client::Offset;
 use tidelog_console::views::partitions::chosen;
-use tidelog_console::views::queues::TopicQueue;
+use tidelog_console::views::queues::{Queues, TopicQueue};
 
 use crate::error::CommandError;
 use crate::session::{Confirmation, Connection};
@@ -65,7 +65,10 @@ impl Delete {
             Ok(queues) => format!(" and {}", listed(queues)),
             Err(_) => " and any queues".to_owned(),
         };
-        self.confirmation.ask(&cluster, format_args!("topic {topic} with all its records{and_queues}"))?;
+        let writers = Queues::list(&client).await.ok().map(|queues| queues.writing_to(topic));
+        let role = writers.as_ref().filter(|writers| !writers.is_empty());
+        let role = role.map(|writers| format!(" (the dead-letter topic of {})", listed(writers))).unwrap_or_default();
+        self.confirmation.ask(&cluster, format_args!("topic {topic}{role} with all its records{and_queues}"))?;
         client.admin().delete_topic(topic).await?;
         let queues = queues.inspect_err(|error| note(format_args!("any queues of the topic are deleted too: {error}")));
         let queues = queues.ok();
@@ -76,7 +79,13 @@ impl Delete {
                 "name": topic,
                 "cluster": cluster.addresses,
                 "deleted_queues": queues,
+                "queues_dropping_dead_letters": writers,
             })
+        })?;
+        writers.iter().flatten().try_for_each(|queue| {
+            output.heading(format_args!(
+                "queue {queue} drops its dead letters from now on; to keep them again, delete the queue and create it"
+            ))
         })?;
         queues.iter().flatten().try_for_each(|queue| {
             let kept = queue.dead_letter_topic.as_ref().map(|topic| format!("; its dead-letter topic {topic} stays"));

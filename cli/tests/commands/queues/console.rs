@@ -61,12 +61,19 @@ fn a_read_only_console_shows_queues_as_text_and_changes_nothing() {
         ("/emails?to=%3Cimg", "is not an offset"),
         ("/emails/tasks?id=emails/0/2", "exit code 1: &lt;img c&gt;"),
         ("/emails/dlq", "exit code 65: &lt;img b&gt;"),
+        ("/emails/dlq?filter=EXIT+code+65", "exit code 65: &lt;img b&gt;"),
         ("/emails/dlq?dry_run=redrive", "1 dead letter would be redriven"),
         ("/emails/dlq?dry_run=drop&filter=other", "0 dead letters would be dropped"),
         ("/emails/dlq/0/0", "region: eu"),
     ] {
         assert!(!page(&broker, &format!("/queues{path}"), expected).contains("method=\"post\""), "{path}");
     }
+    for path in ["/", "/topics/orders"] {
+        let shown = page(&broker, path, "Dead letters");
+        assert!(shown.contains("<a href=\"/queues/emails/dlq\"><data value=\"1\">"), "{path}: {shown}");
+    }
+    page(&broker, "/", "Brokers up1 of 1");
+    assert_eq!(broker.column("top -n 1 -i 1", "queue", "dead_letter_count"), [1]);
     assert!(page(&broker, "/queues/emails?state=blocked", "emails/0/52").contains("next=0:53"));
     for path in
         ["missing", "emails/tasks/0/999", "emails/tasks/9/0", "emails/dlq/0/7", "emails/dlq/0/x", "emails.dlq/dlq"]

@@ -43,3 +43,35 @@ fn records_and_dead_letters_that_are_listed_as_json_can_be_produced() {
     }
     assert_eq!(broker.done("consume copy -o :end -f %k:%v,"), "a:dead,b:ready,");
 }
+
+#[test]
+fn commands_and_forms_warn_of_the_queues_that_lose_their_order_or_their_dead_letters() {
+    let broker = Broker::with_queue("console_changes=true", "--order key -c dedup_window_ms=0");
+    broker.done("topic add-partitions orders 2");
+    broker.done("queue create plain --topic orders");
+    broker.produce("orders -k u7", "1\n2\n");
+    let page = |topic| get(&broker.http_address, &format!("/topics/{topic}"), "localhost").1;
+    for text in [page("orders"), broker.run("topic add-partitions orders 3").stderr] {
+        assert!(text.contains("queue emails (backlog: 2 records) orders records by key"), "{text}");
+        assert!(text.contains("by these queues: plain"), "{text}");
+    }
+    for text in [page("emails.dlq"), broker.done("topic delete emails.dlq")] {
+        assert!(text.contains("ueue emails drops its dead letters"), "{text}");
+    }
+    assert_eq!(broker.column("topic delete plain.dlq", "deleted", "queues_dropping_dead_letters"), [json!(["plain"])]);
+}
+
+#[test]
+fn a_purge_discards_the_backlog_of_one_queue() {
+    let broker = Broker::with_queue("", "");
+    broker.add_dead_letters("a:dead\n");
+    broker.done("queue create other --topic orders");
+    broker.done("queue submit emails -v delayed --delay 1h");
+    broker.done("queue submit emails -v ready");
+    assert!(!broker.done("queue purge emails --dry-run").contains("purged"));
+    assert_eq!(broker.column("queue purge emails", "purged", "records"), [2]);
+    broker.done("queue submit emails -v new");
+    assert_eq!(broker.done("queue records emails -f %v,"), "new,");
+    assert_eq!(broker.done("queue records other -f %v,"), "delayed,ready,new,");
+    assert_eq!(broker.done("queue dlq emails -f %v"), "dead");
+}

@@ -63,7 +63,7 @@ pub async fn plan(
     let partitions: Vec<_> = described.partitions.into_iter().filter(|it| is_chosen(it.partition)).collect();
     let key = |partition: &QueuePartition| (queue.topic().to_owned(), partition.partition);
     let before: Offsets = partitions.iter().map(|it| (key(it), Offset::new(it.first_unsettled_offset))).collect();
-    let targets = places(admin, &before, &[], to).await?;
+    let targets = places(admin, &before, &[], &[], to).await?;
     let planned = |partition: &QueuePartition| {
         let to = targets.get(&key(partition))?.get();
         Some(Move {

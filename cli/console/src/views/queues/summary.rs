@@ -1,5 +1,6 @@
 //! Sums a queue's record counts over its partitions.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -77,6 +78,15 @@ impl<'a> Queues<'a> {
         let lookups: Vec<_> = queues.iter().map(|queue| self.summary(queue, deadline)).collect();
         let mut summaries: Vec<Summary> = stream::iter(lookups).buffer_unordered(LOOKUPS_MAX).collect().await;
         summaries.sort_by(|one, other| one.listing.name.cmp(&other.listing.name));
+        summaries
+    }
+
+    /// Like [`Queues::summaries`], but returns the queues with the most unsettled records and dead letters first.
+    pub async fn by_backlog(&self, queues: &[&QueueListing], timeout: Duration) -> Vec<Summary> {
+        let mut summaries = self.summaries(queues, timeout).await;
+        let size = |queue: &Summary| Some(queue.sum(unsettled)? + queue.dead_letters.unwrap_or_default());
+        // A queue with unknown counts has a problem, so it comes first.
+        summaries.sort_by_key(|queue| size(queue).map(Reverse));
         summaries
     }
 
