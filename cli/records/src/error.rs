@@ -41,6 +41,12 @@ pub enum RunError {
     /// A queue consumer has stopped.
     #[error("{0}")]
     Queue(#[from] QueueError),
+    /// No record has arrived for `--idle-timeout`, but a partition of the queue does not answer.
+    #[error(
+        "no record has arrived, but the queue may have some: not all of its partitions answer; to find missing \
+         brokers, run: tidelog cluster health"
+    )]
+    QueueUnavailable,
     /// A producer has refused a record.
     #[error("{0}")]
     Send(#[from] SendError),

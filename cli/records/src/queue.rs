@@ -1,13 +1,16 @@
 //! Receives records from a queue, subject to `--count`, `--rate` and `--idle-timeout`.
 
+mod idle;
+
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, OptionFuture};
 use tidelog_client::{Job, QueueConsumer};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
+pub use self::idle::Idle;
 use crate::error::RunError;
 use crate::output::{RecordOutput, closed};
 use crate::runtime::Interrupt;
@@ -30,7 +33,7 @@ pub struct Intake {
     hangups: Option<Signal>,
     /// How many more records `--count` allows; `None` for no limit.
     left: Option<u64>,
-    idle_timeout: Option<Duration>,
+    idle: Option<Idle>,
     /// The time between two records under `--rate`; zero if there is no rate limit.
     interval: Duration,
     /// The earliest time at which the rate limit allows the next record.
@@ -46,24 +49,24 @@ impl Intake {
         consumer: QueueConsumer,
         interrupt: Interrupt,
         count: Option<u64>,
-        idle_timeout: Option<Duration>,
+        idle: Option<Idle>,
         rate: Option<f64>,
     ) -> Result<Self, RunError> {
         let interval = rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(rate.recip()));
         let hangups = heeds_hangups().then(|| signal(SignalKind::hangup())).transpose().map_err(RunError::Runtime)?;
-        Ok(Self { consumer, interrupt, hangups, left: count, idle_timeout, interval, due: Instant::now() })
+        Ok(Self { consumer, interrupt, hangups, left: count, idle, interval, due: Instant::now() })
     }
 
     /// Waits for the next record; `None` once the command must end. The idle timeout applies only if `is_idle`.
     /// Dropping the future loses no record.
     ///
     /// # Errors
-    /// The consumer stops.
+    /// The consumer stops, or the queue is idle because it cannot be reached.
     pub async fn next(&mut self, is_idle: bool) -> Result<Option<Job>, RunError> {
         if self.left == Some(0) {
             return Ok(None);
         }
-        let idle_timeout = self.idle_timeout.filter(|_| is_idle);
+        let idle = self.idle.as_ref().filter(|_| is_idle);
         let next = async {
             if self.due > Instant::now() {
                 sleep_until(self.due).await;
@@ -71,8 +74,8 @@ impl Intake {
             loop {
                 let job = tokio::select! {
                     biased;
-                    job = self.consumer.next() => job,
-                    () = sleep(idle_timeout.unwrap_or_default()), if idle_timeout.is_some() => None,
+                    job = self.consumer.next() => job.map(|job| job.map_err(RunError::from)),
+                    Some(ended) = OptionFuture::from(idle.map(Idle::elapsed)) => ended.err().map(Err),
                 };
                 // Skip a job that was cancelled or revoked while it was in the prefetch buffer. Dropping the job
                 // releases its record.
@@ -88,7 +91,7 @@ impl Intake {
         };
         self.left = self.left.map(|left| left - 1);
         self.due += self.due.elapsed().saturating_sub(CATCH_UP_MAX) + self.interval;
-        Ok(job.transpose()?)
+        job.transpose()
     }
 
     /// Returns a record that has already arrived, unless a rate limit applies. Does not look for signals.

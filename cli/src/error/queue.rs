@@ -31,6 +31,6 @@ pub(crate) enum QueueCommandError {
     CancelIgnored { status: String },
     #[error("cannot start sh, which --exec needs: {0}")]
     NoShell(std::io::Error),
-    #[error("cannot run the command of --exec ({reason}); its record is released")]
-    NotRun { reason: String },
+    #[error("cannot run the command of --exec ({reason}); its record {outcome}")]
+    NotRun { reason: String, outcome: &'static str },
 }

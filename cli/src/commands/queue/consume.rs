@@ -1,7 +1,9 @@
 //! `tidelog queue consume`.
 
+mod environment;
 mod exec;
 mod guard;
+mod not_run;
 mod process;
 mod session;
 
@@ -12,10 +14,11 @@ use clap::builder::{NonEmptyStringValueParser, RangedU64ValueParser};
 use tidelog_console::views::queues::config;
 use tidelog_records::format::{FormatParts, OutputRecord};
 use tidelog_records::output::RecordOutput;
-use tidelog_records::queue::{Intake, WRITTEN_TOGETHER};
+use tidelog_records::queue::{Idle, Intake, WRITTEN_TOGETHER};
 
 use self::exec::Exec;
 use self::guard::Guard;
+use self::not_run::NotRun;
 use crate::error::{CommandError, QueueCommandError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
@@ -24,12 +27,17 @@ use crate::terminal::{Output, OutputFormat, note, output_record};
 
 /// Consume records of a queue: write them to standard output, or run a command for each.
 ///
-/// Without --exec, a record is accepted (acknowledged as processed) once it is written to standard output.
+/// Without --exec, a record is accepted (acknowledged as processed) once it is written to standard output, even if
+/// a program such as `head` discards it. To look at records without consuming them, use `tidelog queue records`.
 ///
 /// With --exec, your command gets the record's value on standard input. It also gets the environment variables
 /// TIDELOG_QUEUE, TIDELOG_TASK, TIDELOG_TOPIC, TIDELOG_PARTITION, TIDELOG_OFFSET, TIDELOG_KEY and TIDELOG_ATTEMPT. The
 /// record stays locked for this consumer while your command runs. If your command fails, the last line of its standard
 /// error is stored as the failure reason.
+///
+/// Each header is a variable too: trace-id becomes TIDELOG_HEADER_TRACE_ID. Headers beyond 32 KiB in total are left
+/// out, and counted in TIDELOG_OMITTED_HEADERS. A key or header that is not UTF-8, or has a NUL, is passed in
+/// hexadecimal after 0x.
 ///
 /// If a record is cancelled or its lock is lost, your command gets SIGTERM, and SIGKILL 5 seconds later. If tidelog
 /// itself gets SIGINT, SIGTERM or SIGHUP, it lets running commands finish; a second SIGINT or SIGTERM kills them. If
@@ -42,7 +50,8 @@ use crate::terminal::{Output, OutputFormat, note, output_record};
   0           accept: the record is processed
   65          reject: it becomes a dead letter at once
   69          release: it is delivered again at once, which is not an attempt
-  126, 127    the shell cannot run the command: release, and stop consuming
+  126, 127    the shell cannot run a program: release, and stop consuming;
+              retry, if the command has run for other records
   75, others  retry: a failed attempt, delivered again after the backoff
 
 Examples:
@@ -73,7 +82,7 @@ pub(crate) struct Consume {
     /// Stop after N deliveries.
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
-    /// Exit after being idle for this long, such as 5s.
+    /// Exit after being idle for this long, such as 5s. Fail instead if a partition of the queue cannot be reached.
     #[arg(long, value_name = "TIME", value_parser = values::seconds)]
     idle_timeout: Option<Duration>,
     /// Output format of a record; see `tidelog consume --help` for the syntax. With --exec, the formatted record is
@@ -109,8 +118,13 @@ impl Consume {
         }
         let guard =
             self.exec.as_ref().map(|_| Guard::start(self.jobs)).transpose().map_err(QueueCommandError::NoShell)?;
-        let consumer = queue.consumer().client_id(&self.client_id).prefetch(self.prefetch()).build();
-        let mut intake = Intake::new(consumer, interrupt, self.count, self.idle_timeout, self.rate)?;
+        let mut consumer = queue.consumer().client_id(&self.client_id).prefetch(self.prefetch());
+        if self.exec.is_some() || self.prefetch.is_some() {
+            // The flags count records, so ask for as many bytes as brokers allow.
+            consumer = consumer.prefetch_bytes(u32::MAX);
+        }
+        let idle = self.idle_timeout.map(|timeout| Idle { queue, timeout });
+        let mut intake = Intake::new(consumer.build(), interrupt, self.count, idle, self.rate)?;
         if let Some((command, guard)) = self.exec.as_ref().zip(guard.as_ref()) {
             let exec = Exec {
                 queue: &self.queue,
@@ -119,6 +133,7 @@ impl Consume {
                 stores_result: self.result,
                 is_json: output == OutputFormat::Json,
                 guard,
+                not_run: NotRun::default(),
             };
             exec.run(intake, self.jobs, &mut Output::new(output)).await
         } else {

@@ -142,3 +142,37 @@ fn only_the_first_record_dies(broker: &Broker, flags: &str) {
     });
     assert_eq!((counts, &broker.task("emails/0/0")["cause"]), ([3, 1], &"member_lost".into()));
 }
+
+#[test]
+fn commands_get_headers_and_survive_odd_and_large_records() {
+    let broker = Broker::with_queue("", "--backoff 1h");
+    // Regression test: the second record stopped every worker, so the third never ran.
+    let script = "echo $TIDELOG_KEY $TIDELOG_HEADER_TRACE_ID";
+    let lines = format!("0000002d {script}\n00 ./missing\n61 {script}\n");
+    broker.produce("orders -f '%k{hex} %v' -H trace-id=http://x", lines);
+    let run = broker.run("queue consume emails --exec sh --idle-timeout 10ms");
+    assert_eq!((run.code, run.stdout.as_str()), (0, "0x0000002d http://x\na http://x\n"), "{run:?}");
+    assert_eq!(broker.task("emails/0/1")["attempts"], 1);
+
+    // Regression test: a hidden limit of 8 MiB let only 9 of these commands run at once.
+    broker.produce("orders", ("x".repeat(1_000_000) + "\n").repeat(11));
+    let mut worker = broker.spawn("queue consume emails -j 40 --exec 'echo started; exec sleep 60'");
+    assert_eq!(worker.lines().take(11).count(), 11);
+    worker.signal(Signal::KILL);
+    assert_eq!(worker.errors().matches("fewer than 40 commands may run at once").count(), 1);
+}
+
+/// Regression test: `--idle-timeout` took an outage for an empty queue.
+#[test]
+fn a_worker_that_is_idle_because_of_an_outage_fails() {
+    let broker = Broker::with_queue("", "");
+    // The record fills the pipe, so the worker cannot become idle before the test reads on.
+    broker.done(&format!("queue submit emails --file {}", broker.file("value", "x\n".repeat(250_000))));
+    let mut worker = broker.spawn("queue consume emails --idle-timeout 10ms");
+    let mut lines = worker.lines();
+    assert!(lines.next().is_some());
+    let (_, _dir) = broker.end(Signal::KILL);
+    lines.for_each(drop);
+    let (code, errors) = (worker.wait(), worker.errors());
+    assert!(code == 1 && errors.contains("not all of its partitions answer"), "{code}: {errors}");
+}

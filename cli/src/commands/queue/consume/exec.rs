@@ -1,9 +1,9 @@
 //! Runs a shell command for each record of a queue. The command's exit code decides whether the record is accepted,
 //! retried, released or rejected.
 
-use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::Stdio;
+use std::{env, io};
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -15,12 +15,14 @@ use tidelog_records::format::OutputRecord;
 use tidelog_records::queue::Intake;
 use tokio::process::Command;
 
+use super::environment::{HEADER_PREFIX, variables};
 use super::guard::Guard;
+use super::not_run::{Blame, NotRun};
 use super::process::{self, Exit};
 use super::session;
 use crate::commands::queue::task::task_id;
 use crate::error::{CommandError, QueueCommandError};
-use crate::terminal::{Output, note, printable};
+use crate::terminal::{ByteCount, Output, note, printable};
 
 /// `EX_DATAERR` of sysexits.h: the record cannot be processed.
 const REJECTED: i32 = 65;
@@ -28,12 +30,8 @@ const REJECTED: i32 = 65;
 /// `EX_UNAVAILABLE` of sysexits.h: this member cannot process the record now.
 const RELEASED: i32 = 69;
 
-/// A shell exits with one of these codes if it cannot execute or cannot find the command.
-const NOT_RUN: [i32; 2] = [126, 127];
-
-/// Keys are truncated to this many bytes in `TIDELOG_KEY`, because the operating system refuses to start a process with
-/// a huge environment variable.
-const KEY_BYTES_MAX: usize = 32 * 1024;
+/// The size of the unsettled records at which a broker pauses the deliveries to a member, whatever it asks for.
+const HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The command of `--exec`.
 pub(super) struct Exec<'a> {
@@ -44,6 +42,7 @@ pub(super) struct Exec<'a> {
     pub(super) stores_result: bool,
     pub(super) is_json: bool,
     pub(super) guard: &'a Guard,
+    pub(super) not_run: NotRun,
 }
 
 /// What happens to a record after the `--exec` command has run for it.
@@ -53,9 +52,6 @@ enum Verdict {
     Failed,
     Rejected,
     Released,
-    /// The shell could not run the command. This is not treated as a failure of the record, because every record would
-    /// fail in the same way and become a dead letter.
-    NotRun,
     Cancelled,
     Revoked,
 }
@@ -66,6 +62,8 @@ struct Report {
     attempt: u32,
     verdict: Verdict,
     reason: String,
+    /// Whether the command cannot run, so that the worker must stop.
+    stops: bool,
     settled: Result<(), SettleError>,
 }
 
@@ -90,7 +88,7 @@ impl Exec<'_> {
         output: &mut Output,
     ) -> Result<(), CommandError> {
         let (mut running, mut settling) = (FuturesUnordered::new(), FuturesUnordered::new());
-        let (mut is_ending, mut failure) = (false, None);
+        let (mut is_ending, mut failure, mut has_noted_size) = (false, None, false);
         while !is_ending || !running.is_empty() {
             let busy = running.len() + settling.len();
             let next = async {
@@ -108,7 +106,10 @@ impl Exec<'_> {
                     Ok(())
                 }
                 next = next, if !is_ending => next.map_err(CommandError::from).map(|job| match job {
-                    Some(job) => running.push(self.process(job)),
+                    Some(job) => {
+                        has_noted_size = has_noted_size || note_size(&job, at_once);
+                        running.push(self.process(job));
+                    }
                     None => is_ending = true,
                 }),
             };
@@ -133,7 +134,13 @@ impl Exec<'_> {
             (Ok(Some(exit)), _) => judge(exit),
             (Ok(None), Some(Interruption::Cancelled)) => (Verdict::Cancelled, "the command was stopped".to_owned()),
             (Ok(None), _) => (Verdict::Revoked, "the lock is lost, so the command was stopped".to_owned()),
-            (Err(error), _) => (Verdict::NotRun, error.to_string()),
+            (Err(error), _) => (Verdict::Released, error.to_string()),
+        };
+        let exit = ended.as_ref().ok().and_then(Option::as_ref);
+        let blame = exit.and_then(|exit| self.not_run.blame(exit.status.code(), attempt, job.delivery_count()));
+        let (verdict, stops) = match blame {
+            Some(Blame { is_attempt, stops }) => (if is_attempt { Verdict::Failed } else { Verdict::Released }, stops),
+            None => (verdict, ended.is_err()),
         };
         let result = ended.ok().flatten().filter(|_| self.stores_result).map(|exit| exit.stdout);
         Settling::start(async move {
@@ -142,26 +149,20 @@ impl Exec<'_> {
                 (Verdict::Accepted, None) => job.accept().await,
                 (Verdict::Failed, _) => job.retry(&reason).await,
                 (Verdict::Rejected, _) => job.reject(&reason).await,
-                (Verdict::Released | Verdict::NotRun | Verdict::Cancelled, _) => job.release().await,
+                (Verdict::Released | Verdict::Cancelled, _) => job.release().await,
                 (Verdict::Revoked, _) => Ok(()),
             };
-            Report { task, attempt, verdict, reason, settled }
+            Report { task, attempt, verdict, reason, stops, settled }
         })
     }
 
     fn command(&self, task: &TaskId, job: &Job) -> Command {
-        let record = job.record();
-        let key = record.key.as_deref().unwrap_or_default();
         let mut command = session::shell(self.command, self.guard.group());
-        command
-            .env("TIDELOG_QUEUE", self.queue)
-            .env("TIDELOG_TASK", task.to_string())
-            .env("TIDELOG_TOPIC", record.topic.as_str())
-            .env("TIDELOG_PARTITION", record.partition.to_string())
-            .env("TIDELOG_OFFSET", record.offset.to_string())
-            // Environment variables cannot hold NUL bytes.
-            .env("TIDELOG_KEY", String::from_utf8_lossy(&key[..key.len().min(KEY_BYTES_MAX)]).replace('\0', ""))
-            .env("TIDELOG_ATTEMPT", job.attempt().to_string());
+        // The worker may itself run as a command of `--exec`, and have the headers of that record.
+        for (name, _) in env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with(HEADER_PREFIX)) {
+            command.env_remove(name);
+        }
+        command.envs(variables(task, self.queue, job));
         if self.stores_result {
             command.stdout(Stdio::piped());
         } else if self.is_json {
@@ -169,6 +170,20 @@ impl Exec<'_> {
         }
         command
     }
+}
+
+/// Prints a note if records of this job's size cannot fill `at_once` commands. Returns whether it did.
+fn note_size(job: &Job, at_once: usize) -> bool {
+    let bytes = job.value().len();
+    let is_limited = bytes.saturating_mul(at_once - 1) >= HELD_BYTES_MAX;
+    if is_limited {
+        let [size, limit] = [bytes, HELD_BYTES_MAX].map(|bytes| ByteCount(bytes as u64));
+        note(format_args!(
+            "with records of {size}, fewer than {at_once} commands may run at once, because a worker holds at most \
+             {limit} from each broker; to run more, start further workers"
+        ));
+    }
+    is_limited
 }
 
 /// Decides what happens to a record, based on the command's exit status and output. Also returns the reason as text.
@@ -184,7 +199,6 @@ fn judge(exit: &Exit) -> (Verdict, String) {
         Some(0) => Verdict::Accepted,
         Some(REJECTED) => Verdict::Rejected,
         Some(RELEASED) => Verdict::Released,
-        Some(code) if NOT_RUN.contains(&code) => Verdict::NotRun,
         _ => Verdict::Failed,
     };
     let end = match exit.status.code() {
@@ -196,12 +210,13 @@ fn judge(exit: &Exit) -> (Verdict, String) {
 
 /// Prints the outcome of a record. JSON output reports every outcome, while text output reports only failures. Returns
 /// an error if the consumer must stop running commands.
-fn write(Report { task, attempt, verdict, reason, settled }: Report, output: &mut Output) -> Result<(), CommandError> {
+fn write(report: Report, output: &mut Output) -> Result<(), CommandError> {
+    let Report { task, attempt, verdict, reason, stops, settled } = report;
     let outcome = match verdict {
         Verdict::Accepted => "accepted",
         Verdict::Failed => "failed",
         Verdict::Rejected => "rejected",
-        Verdict::Released | Verdict::NotRun => "released",
+        Verdict::Released => "released",
         Verdict::Cancelled => "cancelled",
         Verdict::Revoked => "revoked",
     };
@@ -219,11 +234,12 @@ fn write(Report { task, attempt, verdict, reason, settled }: Report, output: &mu
     } else if let Err(error) = settled {
         let state = if error == SettleError::Closed { "confirmed" } else { "stored" };
         note(format_args!("task {task}, attempt {attempt}: the outcome ({outcome}) is not {state}: {error}"));
-    } else if ![Verdict::Accepted, Verdict::NotRun].contains(&verdict) {
+    } else if verdict != Verdict::Accepted && !stops {
         note(format_args!("task {task}, attempt {attempt}: {outcome} ({})", printable(&reason)));
     }
-    if verdict == Verdict::NotRun {
-        Err(QueueCommandError::NotRun { reason: printable(&reason) }.into())
+    if stops {
+        let outcome = if verdict == Verdict::Failed { "has a failed attempt" } else { "is released" };
+        Err(QueueCommandError::NotRun { reason: printable(&reason), outcome }.into())
     } else {
         Ok(())
     }
