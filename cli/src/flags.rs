@@ -3,6 +3,7 @@
 pub(crate) mod foreign;
 #[cfg(test)]
 mod help_tests;
+pub(crate) mod position;
 #[cfg(test)]
 mod promises_tests;
 pub(crate) mod values;

@@ -12,6 +12,7 @@ mod ranges;
 mod session;
 mod terminal;
 
+use std::ffi::OsString;
 use std::hint;
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -34,12 +35,22 @@ struct Cli {
     command: Command,
 }
 
+impl Cli {
+    /// Parses a command line. Its error has a tip, if the line has the form of another tool.
+    fn read(words: Vec<OsString>) -> Result<Self, clap::Error> {
+        Self::try_parse_from(words.clone()).or_else(|_| {
+            let words = flags::position::reordered(&Self::command(), words);
+            Self::try_parse_from(words.clone()).map_err(|error| flags::foreign::with_equivalent(error, &words))
+        })
+    }
+}
+
 /// Reads the command line and runs one command.
 pub fn main() -> ExitCode {
     commands::shell::completions::answer_shell(Cli::command);
     keep_freed_memory();
     // If the command line is invalid, the process exits here with code 2.
-    let cli = Cli::try_parse().unwrap_or_else(|error| flags::foreign::with_equivalent(error).exit());
+    let cli = Cli::read(std::env::args_os().collect()).unwrap_or_else(|error| error.exit());
     let status = match cli.command.run(cli.options, Cli::command) {
         Ok(Outcome::Done) => ExitStatus::Done,
         Ok(Outcome::Damaged | Outcome::Denied) => ExitStatus::Failed,

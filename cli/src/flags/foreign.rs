@@ -1,4 +1,6 @@
-//! When a user passes a flag from another tool, suggests Tidelog's equivalent.
+//! When a user passes a flag or a command from another tool, suggests Tidelog's equivalent.
+
+use std::ffi::OsString;
 
 use clap::Error;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -30,15 +32,33 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     ("--from-beginning", "use --offsets start"),
     ("--max-messages", "use --count N"),
     ("--timeout-ms", "use --offsets :end, which ends at the current log end"),
+    ("-e", "use --offsets :end, which ends at the current log end"),
     ("--property", "use --format, such as --format '%k:%v'"),
     ("--num-records", "use --duration 10s"),
     ("--record-size", "use --size 1KB"),
     ("--throughput", "use --rate N"),
 ];
 
+/// Maps two consecutive words of other tools, or in the wrong order, to the Tidelog command.
+const COMMANDS: &[(&str, &[&str], &str)] = &[
+    ("topic", &["produce"], "use the command: tidelog produce orders"),
+    ("topic", &["consume"], "use the command: tidelog consume orders"),
+    ("group", &["reset"], "use the command: tidelog group seek billing --to start"),
+    ("queue", &["produce", "publish", "send"], "use the command: tidelog queue submit emails --value TEXT"),
+    ("dlq", &["list", "show", "edit", "drop", "redrive"], "name the queue first, as in: tidelog queue dlq emails list"),
+];
+
 /// Replaces clap's tip for an unknown flag with Tidelog's equivalent flag, if there is one. Otherwise removes the tip
 /// that suggests passing the flag as a value: following it would create a topic or file named like the flag.
-pub(crate) fn with_equivalent(mut error: Error) -> Error {
+pub(crate) fn with_equivalent(mut error: Error, words: &[OsString]) -> Error {
+    let is_written = |first: &str, seconds: &[&str]| {
+        words.windows(2).any(|pair| pair[0] == first && seconds.iter().any(|second| pair[1] == *second))
+    };
+    if let Some((.., tip)) = COMMANDS.iter().find(|(first, seconds, _)| is_written(first, seconds)) {
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![(*tip).into()]));
+        return error;
+    }
     if error.kind() != ErrorKind::UnknownArgument {
         return error;
     }

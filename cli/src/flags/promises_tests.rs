@@ -35,7 +35,7 @@ fn of_argument(command: &str, argument: &Arg, found: &mut BTreeSet<String>) {
 fn of_command(path: &str, command: &Command, found: &mut BTreeSet<String>) {
     found.insert(path.to_owned());
     // List global flags only under the top-level command, not again under every subcommand.
-    let is_everywhere = |argument: &&Arg| argument.is_global_set() || argument.get_id() == "help";
+    let is_everywhere = |argument: &&Arg| ["output", "quiet", "help"].contains(&argument.get_id().as_str());
     let own = command.get_arguments().filter(|argument| !is_everywhere(argument) || !path.contains(' '));
     own.for_each(|argument| of_argument(path, argument, found));
     for below in command.get_subcommands().filter(|below| below.get_name() != "help") {

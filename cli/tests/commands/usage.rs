@@ -77,6 +77,13 @@ fn contradictory_and_invalid_arguments_are_usage_errors() {
         ("group seek g --to-earliest", "use --to start"),
         ("consume t --max-messages 3", "use --count N"),
         ("produce t --property parse.key=true", "use --format"),
+        ("consume t -e", "use --offsets :end"),
+        ("topic produce t", "use the command: tidelog produce"),
+        ("queue dlq list billing", "name the queue first"),
+        ("group seek g --to end --topics t:0", "--topics t --partitions 0"),
+        ("group seek g --to end -p 0", "--topics"),
+        ("group seek g --to '2026-03-01 06:38'", "a time starts with @"),
+        ("produce t --csv --separator ab", "a separator is one ASCII character"),
         ("consume t --unheard-of", "unexpected argument '--unheard-of' found"),
     ] {
         let run = run(line);

@@ -5,7 +5,7 @@ mod edit;
 mod letter_id;
 mod show;
 
-use clap::{Args, Subcommand};
+use clap::{Arg, Args, Subcommand};
 use tidelog_client::{DeadLetters, Filter, RecordSelection};
 use tidelog_proto::queue::DLQ_SUFFIX;
 
@@ -17,7 +17,7 @@ use crate::session::Connection;
 use crate::terminal::Output;
 
 #[derive(Clone, Debug, Args)]
-#[command(mut_arg("bootstrap", |flag| flag.global(true)), mut_arg("context", |flag| flag.global(true)))]
+#[command(mut_args(shared))]
 pub(crate) struct Dlq {
     /// Name of the queue.
     queue: String,
@@ -27,6 +27,11 @@ pub(crate) struct Dlq {
     list: List,
     #[command(flatten)]
     connection: Connection,
+}
+
+/// Lets a connection flag follow the subcommand too.
+fn shared(flag: Arg) -> Arg {
+    if flag.get_help_heading() == Some("Connection") { flag.global(true) } else { flag }
 }
 
 #[derive(Clone, Debug, Subcommand)]
