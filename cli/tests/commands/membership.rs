@@ -194,9 +194,11 @@ fn every_partition_with_a_remaining_replica_can_be_recovered() {
     let recovered = run(&format!("cluster recover --accept-loss --data-dir {}", dir.path().join("1").display()));
     assert_eq!(recovered.code, 0, "{}", recovered.stderr);
     let first = start(&dir, 1, one, "");
-    poll("the survivor answers", || first.run("topic list").stdout.contains("\nt ").then_some(()));
-    let recovered = first.done("cluster recover t/0 --accept-loss");
-    assert!(recovered.contains("t/0 continues with the replica of broker 1"), "{recovered}");
+    // The command waits for the broker, which is still starting.
+    let recovered = first.run("cluster recover t/0 --accept-loss");
+    assert!(recovered.stdout.contains("t/0 continues with the replica of broker 1"), "{recovered:?}");
+    let early = first.run("cluster replace 2");
+    assert!(early.code == 0 && early.stderr.contains("and 9 more without a leader"), "{early:?}");
     // `--all` must also recover the internal partitions, without which no consumer group could resume.
     let rest = first.done("cluster recover --all --accept-loss");
     assert!(["t/1", "t/2", "__coordinator/7"].iter().all(|partition| rest.contains(partition)), "{rest}");

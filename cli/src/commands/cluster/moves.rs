@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
+use futures_util::future::join_all;
 use serde_json::json;
-use tidelog_client::{BrokerId, BrokerRemoval};
-use tidelog_console::views::health::{Group, some_of};
+use tidelog_client::{Admin, BrokerId, BrokerRemoval, PartitionDescription};
+use tidelog_console::views::health::{Group, is_led, some_of};
 use tokio::time::{Instant, sleep};
 
 use super::leaders::{Offline, rebalance};
@@ -115,6 +116,7 @@ impl Broker {
             note(format_args!("cannot check whether broker {broker} has the only replica of a partition: {error}"));
             Vec::new()
         });
+        note_unrecovered(&admin, id, &all).await;
         let alone = all.into_iter().filter(|(_, partition)| partition.replicas == [id]);
         let alone: BTreeSet<_> = alone.map(|(topic, it)| Group::Partition(topic, it.partition.get())).collect();
         if !alone.is_empty() {
@@ -132,5 +134,23 @@ impl Broker {
             format_args!("broker {broker} may start with an empty data directory"),
             || json!({ "type": "replaced", "broker": broker }),
         )
+    }
+}
+
+/// Warns of the partitions that a replaced broker cannot copy, because they have no leader.
+async fn note_unrecovered(admin: &Admin, broker: BrokerId, all: &[(String, PartitionDescription)]) {
+    let shared =
+        all.iter().filter(|(_, partition)| partition.replicas.len() > 1 && partition.replicas.contains(&broker));
+    let unled = join_all(shared.map(async |(topic, partition)| {
+        let number = partition.partition.get();
+        (!is_led(admin, topic, number).await).then(|| Group::Partition(topic.clone(), number))
+    }));
+    let unled: BTreeSet<Group> = unled.await.into_iter().flatten().collect();
+    if !unled.is_empty() {
+        note(format_args!(
+            "broker {broker} cannot copy {} without a leader; if most replicas are lost permanently, run tidelog \
+             cluster recover --all --accept-loss before you start it",
+            some_of(&unled)
+        ));
     }
 }

@@ -22,6 +22,9 @@ use crate::terminal::{Output, note};
 /// How long to wait for a recovered partition to start accepting records.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long to wait for a broker that is starting. Without a majority, it first waits 10 s for leaders.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The maximum number of partitions that are recovered in parallel.
 const AT_ONCE: usize = 16;
 
@@ -52,20 +55,45 @@ impl Recover {
             let broker = recover_metadata(dir).await.map_err(|error| CommandError::Broker(Box::new(error)))?;
             output.line(
                 format_args!(
-                    "broker {broker} is now the only voter of the metadata group; start it, and never start the lost \
-                     brokers again"
+                    "broker {broker} is now the only voter of the metadata group; start it, then run tidelog cluster \
+                     recover --all --accept-loss; never start the lost brokers with their old data"
                 ),
                 || json!({ "type": "metadata_recovered", "broker": broker.get() }),
             )?;
         } else if let Some(partition) = &self.partition {
             let (topic, number) = named_partition(partition)?;
-            let recovered = recover(&self.connection.admin().await?, topic, number).await?;
+            let recovered = recover(&self.started().await?, topic, number).await?;
             report(&mut output, topic, number, recovered)?;
         } else {
-            recover_all(&self.connection.admin().await?, &mut output).await?;
+            recover_all(&self.started().await?, &mut output).await?;
         }
         output.finish()?;
         Ok(Outcome::Done)
+    }
+
+    /// Connects, and waits until a broker answers requests. The previous step of a recovery has just started it.
+    async fn started(&self) -> Result<Admin, CommandError> {
+        let (deadline, mut has_noted) = (Instant::now() + START_TIMEOUT, false);
+        loop {
+            let error = match self.connection.admin().await {
+                Ok(admin) => match admin.list_topics(true).await {
+                    Err(error) if error.is_retriable() => error.into(),
+                    _ => return Ok(admin),
+                },
+                Err(CommandError::Connect { addresses, error }) if error.is_retriable() => {
+                    CommandError::Connect { addresses, error }
+                }
+                Err(error) => return Err(error),
+            };
+            if Instant::now() >= deadline {
+                return Err(error);
+            }
+            if !std::mem::replace(&mut has_noted, true) {
+                let seconds = START_TIMEOUT.as_secs();
+                note(format_args!("no broker answers yet; waiting up to {seconds} s for one that is starting"));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 }
 
