@@ -250,7 +250,8 @@ impl Run {
             return Ok(());
         }
         let mut output = Output::new(options.output);
-        report::second(&mut output, number, &second)?;
+        let (warm_up, duration) = (self.load.warm_up.as_secs(), self.load.duration.as_secs());
+        report::second(&mut output, number, warm_up..warm_up + duration, &second)?;
         output.flush()
     }
 }

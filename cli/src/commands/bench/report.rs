@@ -1,5 +1,7 @@
 //! The output of a benchmark.
 
+use std::ops::Range;
+
 use hdrhistogram::Histogram;
 use serde_json::{Map, Value, json};
 use tidelog_records::bench::{Measured, Second, Totals, millis};
@@ -21,16 +23,33 @@ pub(super) struct Report {
     is_without_acks: bool,
 }
 
-/// Prints the results of one second.
-pub(super) fn second(output: &mut Output, number: u64, second: &Second) -> Result<(), CommandError> {
+/// Prints the results of one second, and marks it if it is outside the seconds that are `measured`.
+pub(super) fn second(
+    output: &mut Output,
+    number: u64,
+    measured: Range<u64>,
+    second: &Second,
+) -> Result<(), CommandError> {
     let (records, megabytes) = (second.records, second.bytes as f64 / 1e6);
     let p99 = second.latencies.map(|latencies| latencies.p99);
     let waited = p99.map_or_else(String::new, |p99| format!("  {p99:>9.2} ms (99 %)"));
-    let text = format!("{:>4} s  {records:>9} records/s  {megabytes:>7.1} MB/s{waited}", number + 1);
-    output.line(
-        text,
-        || json!({ "type": "second", "second": number + 1, "records": records, "bytes": second.bytes, "p99_ms": p99 }),
-    )
+    let is_warm_up = number < measured.start;
+    let mark = match number {
+        _ if is_warm_up => "  warm-up",
+        _ if number >= measured.end => "  finishing",
+        _ => "",
+    };
+    let text = format!("{:>4} s  {records:>9} records/s  {megabytes:>7.1} MB/s{waited}{mark}", number + 1);
+    output.line(text, || {
+        json!({
+            "type": "second",
+            "second": number + 1,
+            "records": records,
+            "bytes": second.bytes,
+            "p99_ms": p99,
+            "warm_up": is_warm_up,
+        })
+    })
 }
 
 impl Report {
