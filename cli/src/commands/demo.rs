@@ -19,7 +19,7 @@ const INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 #[derive(Debug, Args)]
 pub(crate) struct Demo {
     /// Files and directories to read. The default is the current directory. If it has little text, the demo also reads
-    /// the crate sources that Cargo has downloaded.
+    /// the crate sources that Cargo has downloaded. If there is no text, it generates a web server's log.
     #[arg(value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Maximum number of bytes to read.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tidelog_records::demo::TextFile;
 
 use crate::error::CommandError;
+use crate::terminal::note;
 
 /// If the current directory has less text than this, the demo also reads the crate sources that Cargo has downloaded.
 const ENOUGH_BYTES: u64 = 16 * 1024 * 1024;
@@ -21,6 +22,10 @@ const LINE_BYTES_MAX: usize = 512 * 1024;
 
 /// Directories of generated files, which are skipped.
 const PASSED_OVER: [&str; 3] = ["target", "node_modules", "__pycache__"];
+
+/// The size of the generated text.
+const GENERATED_FILES: u64 = 24;
+const GENERATED_LINES: u64 = 4000;
 
 /// The lines to produce.
 pub(super) struct Input {
@@ -40,6 +45,10 @@ pub(super) fn read(paths: &[PathBuf], bytes_max: u64) -> Result<Input, CommandEr
         input.take(Path::new("."), bytes_max)?;
         if let Some(crates) = crate_sources().filter(|_| input.bytes < ENOUGH_BYTES.min(bytes_max)) {
             input.take(&crates, bytes_max)?;
+        }
+        if input.lines == 0 {
+            note("the demo generates a web server's log, because it has found no files to read");
+            input.generate(bytes_max);
         }
     }
     paths.iter().try_for_each(|path| input.take(path, bytes_max))?;
@@ -86,6 +95,23 @@ impl Input {
         Ok(())
     }
 
+    /// Adds generated files, up to `bytes_max`.
+    fn generate(&mut self, bytes_max: u64) {
+        for server in 1..=GENERATED_FILES {
+            let mut text = String::new();
+            for number in 0..GENERATED_LINES {
+                let mixed = (server * GENERATED_LINES + number).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+                let (order, ms) = (mixed % 100_000, mixed % 251);
+                let line = format!("request {number} GET /orders/{order} 200 {ms} ms\n");
+                if self.bytes + (text.len() + line.len()) as u64 > bytes_max {
+                    break;
+                }
+                text += &line;
+            }
+            self.add(Path::new(&format!("web-{server}.log")), text.into());
+        }
+    }
+
     /// Adds a file if it is text.
     fn add(&mut self, path: &Path, text: Bytes) {
         let is_text = std::str::from_utf8(&text).is_ok() && !text.contains(&0);
@@ -118,5 +144,12 @@ mod tests {
         assert_eq!(lines, ["one", "two", "three", "four"]);
         assert_eq!((input.lines, input.bytes), (4, 15));
         assert!(matches!(read(&[dir.path().join("empty")], 1000), Err(CommandError::NoText)));
+    }
+
+    #[test]
+    fn generated_text_has_several_keys_and_respects_the_limit() {
+        let mut input = Input { files: Vec::new(), bytes: 0, lines: 0 };
+        input.generate(400_000);
+        assert!(input.files.len() > 2 && (399_000..=400_000).contains(&input.bytes), "{}", input.bytes);
     }
 }

@@ -136,7 +136,8 @@ async fn print_size(client: &Client, input: &Input, output: &mut Output) -> Resu
 
 fn say(output: &mut Output, step: &str, facts: serde_json::Value, text: String) -> Result<(), TourError> {
     let line = format!("{:<15}{text}", format!("{step}:"));
-    Ok(output.line(line, || json!({ "step": step, "facts": facts }))?)
+    output.line(line, || json!({ "step": step, "facts": facts }))?;
+    Ok(output.flush()?)
 }
 
 /// Formats the throughput. Records per second come first: the demo's records are so short that their number limits the
