@@ -51,10 +51,10 @@ impl Idle {
         timeout(OUTAGE_MAX, answered).await.map_err(|_| RunError::QueueUnavailable)?
     }
 
-    /// Returns whether records wait for a member; `None` if a partition has no leader.
+    /// Returns whether records may be waiting for a member; `None` if a partition has no leader.
     async fn describe(&self) -> Result<Option<bool>, QueueError> {
         let described = self.queue.describe().await?;
-        let has_ready = described.partitions.iter().any(|partition| partition.ready() > 0);
+        let has_ready = described.partitions.iter().any(|partition| partition.ready() + partition.unread > 0);
         let is_paused = self.queue.listing().config("paused") == Some("true");
         Ok(self.queue.missing_partitions(&described)?.is_empty().then_some(has_ready && !is_paused))
     }

@@ -150,9 +150,10 @@ fn commands_get_headers_and_survive_odd_and_large_records() {
     let script = "echo $TIDELOG_KEY $TIDELOG_HEADER_TRACE_ID";
     let lines = format!("0000002d {script}\n00 ./missing\n61 {script}\n");
     broker.produce("orders -f '%k{hex} %v' -H trace-id=http://x", lines);
-    let run = broker.run("queue consume emails --exec sh --idle-timeout 10ms");
+    let run = broker.run("queue consume emails --exec sh -n 3");
     assert_eq!((run.code, run.stdout.as_str()), (0, "0x0000002d http://x\na http://x\n"), "{run:?}");
     assert_eq!(broker.task("emails/0/1")["attempts"], 1);
+    assert_eq!(broker.done("queue consume emails --idle-timeout 10ms"), "");
 
     // Regression test: a hidden limit of 8 MiB let only 9 of these commands run at once.
     broker.produce("orders", ("x".repeat(1_000_000) + "\n").repeat(11));
@@ -168,7 +169,7 @@ fn a_worker_that_is_idle_because_of_an_outage_fails() {
     let broker = Broker::with_queue("", "");
     // The record fills the pipe, so the worker cannot become idle before the test reads on.
     broker.done(&format!("queue submit emails --file {}", broker.file("value", "x\n".repeat(250_000))));
-    let mut worker = broker.spawn("queue consume emails --idle-timeout 10ms");
+    let mut worker = broker.spawn("queue consume emails --idle-timeout 1s");
     let mut lines = worker.lines();
     assert!(lines.next().is_some());
     let (_, _dir) = broker.end(Signal::KILL);
