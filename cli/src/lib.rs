@@ -17,7 +17,7 @@ use std::hint;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser};
+use clap::{Args as _, CommandFactory as _, Parser};
 use tidelog_server::config::{ConfigError, Source};
 
 use commands::Command;
@@ -39,7 +39,8 @@ impl Cli {
     /// Parses a command line. Its error has a tip, if the line has the form of another tool.
     fn read(words: Vec<OsString>) -> Result<Self, clap::Error> {
         Self::try_parse_from(words.clone()).or_else(|_| {
-            let words = flags::position::reordered(&Self::command(), words);
+            let connection = session::Connection::augment_args(clap::Command::new(""));
+            let words = flags::position::reordered(&Self::command(), &connection, words);
             Self::try_parse_from(words.clone()).map_err(|error| flags::foreign::with_equivalent(error, &words))
         })
     }

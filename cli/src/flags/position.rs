@@ -2,19 +2,16 @@
 
 use std::ffi::OsString;
 
-use clap::{Args as _, Command};
+use clap::Command;
 
-use crate::session::Connection;
-
-/// Moves connection flags behind the names of the subcommands: `tidelog -b B topic list` becomes `tidelog topic list -b
-/// B`. They cannot be global flags, because many commands connect to no cluster.
-pub(crate) fn reordered(program: &Command, words: Vec<OsString>) -> Vec<OsString> {
-    let connection = Connection::augment_args(Command::new(""));
+/// Moves the flags of `connection` behind the names of the subcommands: `tidelog -b B topic list` becomes `tidelog
+/// topic list -b B`. They cannot be global flags, because many commands connect to no cluster.
+pub(crate) fn reordered(program: &Command, connection: &Command, words: Vec<OsString>) -> Vec<OsString> {
     let (mut command, mut rest) = (program, words.into_iter().peekable());
     let (mut head, mut moved): (Vec<_>, Vec<_>) = (rest.next().into_iter().collect(), Vec::new());
     while let Some(word) = rest.peek().filter(|_| command.has_subcommands()) {
         let word = word.to_string_lossy().into_owned();
-        if let Some(count) = word_count(&connection, &word) {
+        if let Some(count) = word_count(connection, &word) {
             moved.extend(rest.by_ref().take(count));
         } else if let Some(count) = word_count(program, &word) {
             head.extend(rest.by_ref().take(count));
