@@ -9,7 +9,8 @@
 //!
 //! - `key`, `value`, `timestamp`, `header.NAME`, `header["any name"]`: a field of the record. The timestamp is in
 //!   milliseconds since 1970
-//! - `value.NAME`, `value.NAME.0.NAME`, `value["any name"]`: a part of a JSON value
+//! - `value.NAME`, `value.NAME.0.NAME`, `value["any name"]`: a part of a JSON value, which may be in the frame of a
+//!   schema registry
 //! - `== != < <= > >=` with a text or a number: a comparison. With a number, fields are compared as numbers; `< <= >
 //!   >=` also treat a quoted number as a number
 //! - `timestamp` with a time, such as `"2026-03-01T06:38:00Z"` or `"-1h"`: see [`parse_time`]
@@ -211,7 +212,7 @@ impl Field {
             Self::Key => record.key.is_some_and(is_wanted),
             Self::Value(path) if path.is_empty() => record.value.is_some_and(is_wanted),
             Self::Value(path) => {
-                let part = record.value.and_then(|value| json_part(value, path));
+                let part = record.value.and_then(|value| json_part(crate::value::unframed(value), path));
                 part.is_some_and(|part| is_wanted(part.as_bytes()))
             }
             Self::Timestamp => is_wanted(record.timestamp.to_string().as_bytes()),

@@ -7,6 +7,7 @@
 //! - [`error_code`]: the error codes of replies
 //! - [`key_hash`]: the partition of a key
 //! - [`filter`]: expressions that select records
+//! - [`value`]: values in JSON and Protobuf
 //! - [`queue`]: the record headers and limits of queues
 //! - [`security`]: secrets, rules and logins
 //! - [`text`]: times, durations and sizes as users write them
@@ -65,3 +66,4 @@ pub mod security;
 pub mod segment_header;
 pub mod sorted_map;
 pub mod text;
+pub mod value;

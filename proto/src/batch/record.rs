@@ -6,6 +6,7 @@ use super::RecordFault;
 use super::builder::put_nullable;
 use super::varint::Cursor;
 use crate::ids::Offset;
+use crate::value::{self, ValueError};
 
 /// A decoded record. Its fields share the batch's buffer, or the decompressed copy if the batch is compressed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +57,24 @@ pub struct RecordView<'a> {
     pub headers: HeadersIter<'a>,
 }
 
+impl<'a> RecordView<'a> {
+    /// Parses the value as JSON. Skips the frame of a schema registry.
+    ///
+    /// # Errors
+    /// If the value is null, or is not the JSON of a `T`.
+    pub fn json<T: serde::Deserialize<'a>>(&self) -> Result<T, ValueError> {
+        value::json(self.value)
+    }
+
+    /// Decodes the value as a Protobuf message. Skips the frame of a schema registry.
+    ///
+    /// # Errors
+    /// If the value is null, or is not the encoding of a `T`.
+    pub fn protobuf<T: prost::Message + Default>(&self) -> Result<T, ValueError> {
+        value::protobuf(self.value)
+    }
+}
+
 /// A header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordHeader<'a> {
@@ -104,6 +123,12 @@ impl Headers {
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.count == 0
+    }
+
+    /// Returns the value of the last header with this key; `None` if there is none, or its value is null.
+    #[must_use]
+    pub fn get(&self, key: &str) -> Option<&[u8]> {
+        self.iter().filter(|header| header.key == key).last()?.value
     }
 
     /// Returns the headers in order.
