@@ -5,7 +5,7 @@
 use std::error::Error;
 
 use futures_util::StreamExt;
-use tidelog_client::{Client, IsolationLevel, Offset, OffsetSpec, Position};
+use tidelog_client::{Client, Position};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -13,17 +13,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let topic = arguments.next().ok_or("usage: replay_range TOPIC [HOST:PORT]")?;
     let address = arguments.next().unwrap_or_else(|| "127.0.0.1:7420".to_owned());
     let client = Client::connect(&address).await?;
-    let admin = client.admin();
 
-    let mut consumer = client.consumer();
-    for partition in admin.describe_topic(&topic).await?.partitions {
-        let number = partition.partition.get();
-        let latest = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
-        let end = admin.list_offset(&topic, number, latest).await?.offset.unwrap_or(Offset::ZERO);
-        consumer = consumer.assign_until(&topic, number, Position::Start, end);
-    }
-
-    let mut batches = consumer.build().await?.into_batches();
+    let mut batches = client.consumer().replay(topic, Position::Start).build().await?.into_batches();
     let mut count = 0;
     while let Some(batch) = batches.next().await.transpose()? {
         for record in batch.records()? {

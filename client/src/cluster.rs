@@ -141,6 +141,7 @@ impl Cluster {
             if !error.is_retriable() || failures > self.retries_max || next_try >= deadline {
                 return Err(error);
             }
+            crate::events::call_retried(failures, &error);
             sleep_until(next_try).await;
         }
     }

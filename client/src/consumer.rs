@@ -14,6 +14,7 @@ mod model_tests;
 mod position;
 mod record;
 mod shared;
+mod whole_topic;
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

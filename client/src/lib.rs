@@ -46,6 +46,7 @@ mod cluster;
 mod connection;
 mod consumer;
 mod error;
+mod events;
 #[cfg(feature = "encryption")]
 mod keyring;
 mod metadata;
@@ -104,6 +105,7 @@ pub use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId
 pub use tidelog_proto::security::{
     AccessMode, Effect, Grantee, Name, Operation, Quota, Resource, ResourcePattern, Rule, Secret,
 };
+pub use tidelog_proto::value::ValueError;
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

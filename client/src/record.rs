@@ -7,6 +7,10 @@ use tidelog_proto::api::TraceContext;
 use tidelog_proto::batch::RecordHeader;
 use tidelog_proto::ids::PartitionId;
 use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, MESSAGE_ID, PRIORITY, PRIORITY_MAX};
+use tidelog_proto::value::ValueError;
+
+/// The header that names the encoding of a typed value.
+const CONTENT_TYPE: &str = "content-type";
 
 /// A record to send: a topic and optional fields.
 ///
@@ -57,6 +61,33 @@ impl Record {
     pub fn value(mut self, value: impl Into<Bytes>) -> Self {
         self.value = Some(value.into());
         self
+    }
+
+    /// Sets the key to a copy of borrowed text or bytes, such as `&order.customer`.
+    #[must_use]
+    pub fn key_from(self, key: impl AsRef<[u8]>) -> Self {
+        self.key(Bytes::copy_from_slice(key.as_ref()))
+    }
+
+    /// Sets the value to a copy of borrowed text or bytes.
+    #[must_use]
+    pub fn value_from(self, value: impl AsRef<[u8]>) -> Self {
+        self.value(Bytes::copy_from_slice(value.as_ref()))
+    }
+
+    /// Sets the value to the JSON of `value`, and the header `content-type` to `application/json`.
+    ///
+    /// # Errors
+    /// If `value` has no form in JSON, such as a map whose keys are not text or numbers.
+    pub fn json(self, value: &(impl serde::Serialize + ?Sized)) -> Result<Self, ValueError> {
+        let json = serde_json::to_vec(value).map_err(ValueError::Json)?;
+        Ok(self.value(json).replace_header(CONTENT_TYPE, "application/json"))
+    }
+
+    /// Sets the value to an encoded Protobuf message, and the header `content-type` to `application/protobuf`.
+    #[must_use]
+    pub fn protobuf(self, message: &impl prost::Message) -> Self {
+        self.value(message.encode_to_vec()).replace_header(CONTENT_TYPE, "application/protobuf")
     }
 
     /// Adds a header. Keys may repeat.
@@ -150,7 +181,7 @@ impl Record {
         self.replace_header(MESSAGE_ID, id.into())
     }
 
-    fn replace_header(mut self, key: &str, value: String) -> Self {
+    fn replace_header(mut self, key: &str, value: impl Into<Bytes>) -> Self {
         self.headers.retain(|(other, _)| other != key);
         self.header(key, value)
     }

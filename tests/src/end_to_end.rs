@@ -3,6 +3,7 @@
 mod administration;
 mod clean_up;
 mod closing;
+mod conveniences;
 mod groups;
 mod queues;
 mod records;

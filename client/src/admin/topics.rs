@@ -3,6 +3,7 @@
 use futures_util::future::join_all;
 use tidelog_proto::api::v1::admin_client;
 use tidelog_proto::api::{self, FieldError, v1};
+use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
 use tidelog_proto::sorted_map::SortedSet;
 
@@ -135,6 +136,17 @@ impl Admin {
     /// If the topic cannot be created, or no broker answers.
     pub async fn create_topic(&self, topic: NewTopic) -> Result<CreatedTopic, AdminError> {
         self.create(topic, false).await
+    }
+
+    /// Creates a topic unless it exists. Returns `None` if it exists; its partitions and configs then stay as they are.
+    ///
+    /// # Errors
+    /// See [`Admin::create_topic`]. The caller needs the permission to create the topic in either case.
+    pub async fn create_topic_if_missing(&self, topic: NewTopic) -> Result<Option<CreatedTopic>, AdminError> {
+        match self.create(topic, false).await {
+            Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::TopicAlreadyExists) => Ok(None),
+            created => created.map(Some),
+        }
     }
 
     /// Checks whether a topic can be created, without creating it.

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::fetch::fetcher::FetchSettings;
 use super::fetch::partition::{Assignment, offset_of};
 use super::group::membership::{AutoCommit, GroupSettings};
+use super::whole_topic::WholeTopic;
 use crate::cluster::Cluster;
 use crate::cluster::metadata_cache::MetadataError;
 use crate::setters::setters;
@@ -25,6 +26,7 @@ use crate::{Consumer, ConsumerConfigError, OutOfRange, Position};
 pub struct ConsumerBuilder {
     cluster: Arc<Cluster>,
     assigned: Vec<Assigned>,
+    whole_topics: Vec<WholeTopic>,
     fetch: FetchSettings,
     rack: Option<Arc<str>>,
     filter: Option<String>,
@@ -40,7 +42,7 @@ pub struct ConsumerBuilder {
 }
 
 /// A partition to read, not yet validated: topic, partition, start position, and end if there is one.
-type Assigned = (String, u32, Position, Option<Offset>);
+pub(super) type Assigned = (String, u32, Position, Option<Offset>);
 
 impl ConsumerBuilder {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
@@ -55,6 +57,7 @@ impl ConsumerBuilder {
         Self {
             cluster,
             assigned: Vec::new(),
+            whole_topics: Vec::new(),
             fetch,
             rack: None,
             filter: None,
@@ -143,6 +146,19 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Assigns all partitions that a topic has at [`build`](Self::build), with no end offset.
+    pub fn assign_topic(mut self, topic: impl Into<String>, start: Position) -> Self {
+        self.whole_topics.push(WholeTopic { topic: topic.into(), start, ends: false });
+        self
+    }
+
+    /// Replays a topic: reads all its partitions from `start` up to the end that they have at [`build`](Self::build).
+    /// The stream then ends. An offset as `start` applies to each partition.
+    pub fn replay(mut self, topic: impl Into<String>, start: Position) -> Self {
+        self.whole_topics.push(WholeTopic { topic: topic.into(), start, ends: true });
+        self
+    }
+
     /// Adds a partition that is read up to `end`, exclusive. The stream ends when all partitions have reached their
     /// end.
     pub fn assign_until(mut self, topic: impl Into<String>, partition: u32, start: Position, end: Offset) -> Self {
@@ -175,15 +191,18 @@ impl ConsumerBuilder {
     ///
     /// # Errors
     /// If nothing is assigned, a setting is out of range, or a topic or partition does not exist.
-    pub async fn build(self) -> Result<Consumer, ConsumerConfigError> {
+    pub async fn build(mut self) -> Result<Consumer, ConsumerConfigError> {
         let group = self.group_settings()?;
-        if self.assigned.is_empty() && group.is_none() {
+        if self.assigned.is_empty() && self.whole_topics.is_empty() && group.is_none() {
             return Err(ConsumerConfigError::NothingAssigned);
         }
         let filter = self.filter.as_deref().map(str::parse::<Filter>).transpose();
         let filter = filter.map_err(ConsumerConfigError::Filter)?.map(Arc::new);
         in_range("buffer_bytes", self.fetch.buffer_bytes.into(), 1, i32::MAX.unsigned_abs().into())?;
         let deadline = Instant::now() + self.cluster.request_timeout;
+        for whole in &self.whole_topics {
+            self.assigned.extend(whole.partitions(&self.cluster, self.fetch.isolation, deadline).await?);
+        }
         let mut seen = HashSet::new();
         let mut assignments = Vec::with_capacity(self.assigned.len());
         for assigned in &self.assigned {
@@ -204,7 +223,7 @@ impl ConsumerBuilder {
         let Some(group_id) = &self.group_id else {
             return if is_subscribed { Err(ConsumerConfigError::NoGroup) } else { Ok(None) };
         };
-        if !self.assigned.is_empty() {
+        if !self.assigned.is_empty() || !self.whole_topics.is_empty() {
             return Err(ConsumerConfigError::AssignedInGroup);
         }
         if !is_subscribed {
@@ -245,10 +264,7 @@ async fn check(
     for (name, offset) in [("position", offset_of(start)), ("end_offset", *end)] {
         in_range(name, offset.map_or(0, Offset::get), 0, Offset::MAX.get())?;
     }
-    let known = cluster.metadata.topic(&topic, deadline).await.map_err(|error| match error {
-        MetadataError::Topic(error) => ConsumerConfigError::Topic { topic: topic.clone(), error },
-        MetadataError::Call(error) => ConsumerConfigError::Metadata { topic: topic.clone(), error },
-    })?;
+    let known = cluster.metadata.topic(&topic, deadline).await.map_err(|error| lookup_failed(&topic, error))?;
     let (partition, partition_count) = (PartitionId::new(*partition), known.partitions.len());
     if partition.get() as usize >= partition_count {
         return Err(ConsumerConfigError::Partition { topic, partition, partition_count });
@@ -256,7 +272,14 @@ async fn check(
     Ok(Assignment::new(Arc::new(topic), partition, start, *end))
 }
 
-fn topic_name(topic: &str) -> Result<TopicName, ConsumerConfigError> {
+pub(super) fn lookup_failed(topic: &TopicName, error: MetadataError) -> ConsumerConfigError {
+    match error {
+        MetadataError::Topic(error) => ConsumerConfigError::Topic { topic: topic.clone(), error },
+        MetadataError::Call(error) => ConsumerConfigError::Metadata { topic: topic.clone(), error },
+    }
+}
+
+pub(super) fn topic_name(topic: &str) -> Result<TopicName, ConsumerConfigError> {
     TopicName::new(topic).map_err(|error| ConsumerConfigError::TopicName { topic: topic.to_owned(), error })
 }
 

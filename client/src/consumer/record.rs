@@ -9,6 +9,7 @@ use tidelog_proto::batch::{
 };
 use tidelog_proto::filter::Filter;
 use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId, TopicName};
+use tidelog_proto::value::{self, ValueError};
 
 /// A record and its position in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +36,29 @@ pub struct ConsumedRecord {
 }
 
 impl ConsumedRecord {
+    /// Parses the value as JSON. Skips the frame of a schema registry.
+    ///
+    /// # Errors
+    /// If the value is null, or is not the JSON of a `T`.
+    pub fn json<'a, T: serde::Deserialize<'a>>(&'a self) -> Result<T, ValueError> {
+        value::json(self.value.as_deref())
+    }
+
+    /// Decodes the value as a Protobuf message. Skips the frame of a schema registry.
+    ///
+    /// # Errors
+    /// If the value is null, or is not the encoding of a `T`.
+    pub fn protobuf<T: prost::Message + Default>(&self) -> Result<T, ValueError> {
+        value::protobuf(self.value.as_deref())
+    }
+
+    /// Returns the ID that a serializer for Confluent's schema registry has put before the value: a zero byte, then
+    /// four bytes. Other binary values can start like that by chance.
+    #[must_use]
+    pub fn schema_id(&self) -> Option<u32> {
+        value::schema_id(self.value.as_deref()?)
+    }
+
     /// Converts a record that a broker sent as a protobuf message rather than in a batch.
     pub(crate) fn plain(topic: &Arc<TopicName>, partition: u32, record: v1::Record) -> Self {
         let headers = record.headers.iter();

@@ -241,6 +241,9 @@ impl SenderTask {
             }
             return;
         };
+        if error.is_retriable() {
+            crate::events::partition_retried(&topic, partition.get(), &error);
+        }
         if let Some(leader) = error.leader() {
             self.cluster.metadata.take_hint(&topic, partition, leader);
         }
@@ -254,6 +257,7 @@ impl SenderTask {
         let (topics, done) = self.dispatcher.stream_lost(stream, error, self.gathering.moment());
         self.complete(done);
         if !topics.is_empty() {
+            crate::events::stream_lost("producer", error);
             self.cluster.metadata.refresh_soon(topics.into_iter().collect());
         }
     }

@@ -83,6 +83,16 @@ impl Job {
         self.settle(Ok(RELEASE)).await
     }
 
+    /// Hands the record back for redelivery after `delay`, because it cannot be processed yet. This is a release that
+    /// never counts as a failed attempt, so only expiry and retention end a record that is snoozed again and again.
+    /// Brokers of 0.2.0 ignore the delay.
+    ///
+    /// # Errors
+    /// See [`Job::retry_after`].
+    pub async fn snooze(self, delay: Duration) -> Result<(), SettleError> {
+        self.fail(Failure::snooze(delay)).await
+    }
+
     /// Rejects the record: the queue moves it to its dead-letter topic.
     ///
     /// # Errors

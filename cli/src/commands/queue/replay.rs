@@ -14,8 +14,10 @@ use crate::session::Connection;
 use crate::terminal::{Counted, Output};
 
 /// The record states to replay if `--state` is not given.
-const SETTLED: [RecordState; 5] =
-    [RecordState::Done, RecordState::Dead, RecordState::Cancelled, RecordState::Dropped, RecordState::Forgotten];
+const SETTLED: [RecordState; 3] = [RecordState::Done, RecordState::Dead, RecordState::Forgotten];
+
+/// The states of records that were not meant to run, such as duplicates.
+const UNWANTED: [RecordState; 2] = [RecordState::Cancelled, RecordState::Dropped];
 
 /// The states in which a record waits for a later delivery time. Replaying such a record makes it available at once.
 const WAITING: [RecordState; 2] = [RecordState::Delayed, RecordState::Backoff];
@@ -30,10 +32,10 @@ pub(crate) struct Replay {
     /// Where to stop (exclusive): `end`, or any position that --from accepts.
     #[arg(long, value_name = "OFFSET", default_value = "end", allow_hyphen_values = true)]
     to: Place,
-    /// Replay only records in these states [default: done, dead, cancelled, dropped, forgotten]. You can also select
-    /// `delayed` or `backoff`, to deliver waiting records at once.
+    /// Replay only records in these states [default: done, dead, forgotten]. You can also select `cancelled`, `dropped`
+    /// (duplicates and expired records), and `delayed` or `backoff`, to deliver waiting records at once.
     #[arg(long, value_name = "STATE,...", value_delimiter = ',',
-        value_parser = records::state(&[&SETTLED[..], &WAITING[..]].concat()))]
+        value_parser = records::state(&[&SETTLED[..], &UNWANTED[..], &WAITING[..]].concat()))]
     state: Vec<RecordState>,
     #[command(flatten)]
     scope: Scope,

@@ -319,6 +319,9 @@ impl Fetcher {
             CloseReason::Requested => return None,
             CloseReason::Failed(error) => error,
         };
+        if error.is_retriable() {
+            crate::events::partition_retried(&assignment.topic, assignment.partition.get(), &error);
+        }
         assignment.retry_later(Some(&error), settings.backoff, moment);
         if error.code == Some(ErrorCode::OffsetOutOfRange) {
             match settings.out_of_range {

@@ -87,6 +87,7 @@ impl FetchTask {
         let topics = self.fetching.state.lock().fetcher.stream_lost(stream, self.fetching.moment());
         self.fetching.wake.notify_one();
         if !topics.is_empty() {
+            crate::events::stream_lost("consumer", &"the broker has closed it, or does not answer");
             self.cluster.metadata.refresh_soon(topics.into_iter().collect());
         }
     }

@@ -21,6 +21,7 @@ use super::session::{Session, request};
 use crate::cluster::{Cluster, coordinator_topic};
 use crate::connection::channel::MESSAGE_BYTES_MAX;
 use crate::consumer::shared::ConsumerShared;
+use crate::events;
 use crate::spawn::spawn;
 use crate::{Admin, CallError, ConsumeError};
 
@@ -56,6 +57,7 @@ impl MemberHandle {
         let (auto_commit, request_timeout) = (settings.auto_commit, cluster.request_timeout);
         let addresses = cluster.bootstrap_text().into();
         let commits = Commits { commands: commands.downgrade(), request_timeout, addresses };
+        events::check_subscribed(&cluster, settings.group_id.to_string(), &settings.subscription.topics);
         let admin = Admin::new(Arc::clone(&cluster));
         let task = MemberTask {
             cluster,
@@ -152,6 +154,7 @@ impl MemberTask {
                     error => ConsumeError::Group(error),
                 });
             }
+            events::stream_lost("group member", &error);
             let delay =
                 self.cluster.backoff.delay_as_requested(error.requested_delay(failures), failures, fastrand::f64());
             if !self.member.wait(Instant::now() + delay).await {

@@ -80,7 +80,15 @@ impl JobContext {
     /// # Errors
     /// A [`Failure`] that rejects the record, because another attempt would fail too.
     pub fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T, Failure> {
-        serde_json::from_slice(self.value()).map_err(|error| Failure::reject(format!("invalid JSON value: {error}")))
+        self.record().json().map_err(Failure::reject)
+    }
+
+    /// Decodes the value as a Protobuf message.
+    ///
+    /// # Errors
+    /// See [`JobContext::json`].
+    pub fn protobuf<T: prost::Message + Default>(&self) -> Result<T, Failure> {
+        self.record().protobuf().map_err(Failure::reject)
     }
 
     /// Returns the ID of the lock. Lock IDs increase within a partition, even across leader changes, so they can serve
@@ -111,7 +119,8 @@ impl JobContext {
 
     /// Returns the reason to stop processing the record, if there is one.
     ///
-    /// A consumer that cannot reach the leader learns of a lost lock only after it has reconnected.
+    /// A lock also counts as lost if the leader has confirmed no renewal for as long as the lock lasts. Without
+    /// automatic renewal, a consumer that cannot reach the leader learns of the loss only after it has reconnected.
     #[must_use]
     pub fn interruption(&self) -> Option<Interruption> {
         match self.0.flags.load(Ordering::SeqCst) & !STARTED {

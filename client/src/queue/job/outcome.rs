@@ -14,30 +14,47 @@ use crate::queue::error::SettleError;
 const REASON_BYTES_MAX: usize = 256;
 
 pub(crate) const ACCEPT: Outcome = Outcome::Accept(v1::Accept { result: None });
-pub(crate) const RELEASE: Outcome = Outcome::Release(v1::Release {});
+pub(crate) const RELEASE: Outcome = Outcome::Release(v1::Release { delay_ms: 0 });
 pub(crate) const RENEW: Outcome = Outcome::Renew(v1::Renew { is_waiting: false });
 /// Renews the lock of a record that the application has not started yet.
 pub(crate) const RENEW_WAITING: Outcome = Outcome::Renew(v1::Renew { is_waiting: true });
 
-/// Why processing a record failed. Any error can be converted into a `Failure`; the record is then retried.
+/// Why processing a record failed.
+///
+/// The operator `?` converts whatever it converts into a `Box<dyn Error>`: any error, an `anyhow::Error`, or text. The
+/// record is then retried. A `Box<dyn Error + Send + Sync>` needs `.map_err(Failure::retry)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     reason: String,
     delay: Option<Duration>,
-    is_final: bool,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Retry,
+    Reject,
+    Snooze,
 }
 
 impl Failure {
     /// Creates a retriable failure: the queue delivers the record again until it has no attempts left.
     #[must_use]
     pub fn retry(reason: impl ToString) -> Self {
-        Self { reason: reason.to_string(), delay: None, is_final: false }
+        Self { reason: reason.to_string(), delay: None, kind: Kind::Retry }
     }
 
     /// Creates a permanent failure: the queue moves the record to its dead-letter topic.
     #[must_use]
     pub fn reject(reason: impl ToString) -> Self {
-        Self { is_final: true, ..Self::retry(reason) }
+        Self { kind: Kind::Reject, ..Self::retry(reason) }
+    }
+
+    /// Puts the record off for `delay`, at most 7 days, without counting a failed attempt. See
+    /// [`Job::snooze`](crate::Job::snooze).
+    #[must_use]
+    pub fn snooze(delay: Duration) -> Self {
+        Self { kind: Kind::Snooze, ..Self::retry("snoozed").after(delay) }
     }
 
     /// Sets the delay until the next delivery, at most 7 days. Default: the backoff that is configured for the queue.
@@ -49,16 +66,17 @@ impl Failure {
 
     pub(crate) fn outcome(self) -> Result<Outcome, SettleError> {
         match self.delay {
-            _ if self.is_final => Ok(reject(self.reason)),
+            _ if self.kind == Kind::Reject => Ok(reject(self.reason)),
             Some(delay) if delay > RETRY_DELAY_MAX => Err(SettleError::DelayTooLong { delay, max: RETRY_DELAY_MAX }),
+            Some(delay) if self.kind == Kind::Snooze => Ok(Outcome::Release(v1::Release { delay_ms: millis(delay) })),
             delay => Ok(retry(self.reason, delay)),
         }
     }
 }
 
-impl<E: std::error::Error> From<E> for Failure {
+impl<'a, E: Into<Box<dyn std::error::Error + 'a>>> From<E> for Failure {
     fn from(error: E) -> Self {
-        Self::retry(error)
+        Self::retry(error.into())
     }
 }
 
@@ -106,8 +124,11 @@ pub(crate) fn accept(result: Option<Bytes>) -> Result<Outcome, SettleError> {
 }
 
 pub(crate) fn retry(reason: String, delay: Option<Duration>) -> Outcome {
-    let delay_ms = delay.map(|delay| u32::try_from(delay.as_millis()).unwrap_or(u32::MAX));
-    Outcome::Retry(v1::Retry { delay_ms, reason: shortened(reason) })
+    Outcome::Retry(v1::Retry { delay_ms: delay.map(millis), reason: shortened(reason) })
+}
+
+fn millis(delay: Duration) -> u32 {
+    u32::try_from(delay.as_millis()).unwrap_or(u32::MAX)
 }
 
 pub(crate) fn reject(reason: String) -> Outcome {

@@ -24,6 +24,9 @@ const MESSAGE_RESULT_BYTES: usize = 1024 * 1024;
 /// The maximum number of held records that a consumer may report in the first request of a stream.
 const REPORTED_MAX: usize = 100_000;
 
+/// How often a lock is renewed while it lasts: early enough to retry once before it expires.
+pub(super) const ROUNDS_PER_LOCK: u32 = 3;
+
 #[derive(Debug, Default)]
 pub(super) struct Held {
     /// The jobs that are not settled yet. A prefetched job whose lock was revoked stays here, and counts against the
@@ -39,6 +42,9 @@ pub(super) struct Held {
     last_sequence: u64,
     /// For each partition, the highest lock ID seen so far and the broker that issued it.
     newest: BTreeMap<u32, (u64, BrokerId)>,
+    /// For each partition, the rounds of renewals that have started since its leader last confirmed or delivered a
+    /// record. A partition without such rounds has no entry.
+    unconfirmed_rounds: SortedMap<u32, u32>,
     /// The number of refused outcomes whose answer the application did not ask for. `None` until the consumer stops,
     /// because an occasional lost lock in a long run is no failure of its shutdown.
     refused: Option<usize>,
@@ -87,6 +93,7 @@ impl Held {
             return false;
         }
         *newest = (id.lock_id, broker);
+        self.unconfirmed_rounds.remove(&id.partition);
         self.jobs.insert(id, job.clone());
         true
     }
@@ -128,11 +135,25 @@ impl Held {
         self.unrenewed.insert(partition);
     }
 
-    /// Schedules all locks for renewal at the next `flush`. Returns the shortest lock duration; `None` if no locks are
-    /// held.
+    /// Starts a round of renewals: schedules all locks for the next `flush`. Returns the shortest lock duration; `None`
+    /// if no locks are held.
+    ///
+    /// Revokes the jobs whose locks must have expired, because no renewal was confirmed for as long as they last.
+    /// Another member may be running them by now.
     pub(super) fn renew_all(&mut self) -> Option<Duration> {
+        let locked = || self.jobs.iter().filter(|(_, job)| !job.is_revoked());
+        let shortest = locked().map(|(_, job)| job.lock_duration()).min()?;
+        let (before, mut expired) = (std::mem::take(&mut self.unconfirmed_rounds), Vec::new());
+        for (id, job) in locked() {
+            let rounds = before.get(&id.partition).copied().unwrap_or(0);
+            self.unconfirmed_rounds.insert(id.partition, rounds.saturating_add(1));
+            if shortest.saturating_mul(rounds) >= job.lock_duration() * ROUNDS_PER_LOCK {
+                expired.push(*id);
+            }
+        }
+        expired.into_iter().for_each(|id| self.interrupt(id, Interruption::Revoked));
         self.unrenewed.extend(self.jobs.keys().map(|id| id.partition));
-        self.jobs.values().filter(|job| !job.is_revoked()).map(JobContext::lock_duration).min()
+        Some(shortest)
     }
 
     /// Sends the pending renewals and settlements. Skips partitions for which `route` returns no broker.
@@ -191,7 +212,10 @@ impl Held {
             // Most answers refuse nothing, and then no key is hashed.
             let error = if refused.is_empty() { None } else { refused.remove(&(id.partition, id.offset)) };
             match error {
-                None => settlement.reply.send(Ok(())),
+                None => {
+                    self.unconfirmed_rounds.remove(&id.partition);
+                    settlement.reply.send(Ok(()));
+                }
                 Some(error) if error.is_retriable() => {
                     retried.insert(id.partition, error);
                     self.resend(settlement);

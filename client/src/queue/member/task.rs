@@ -18,14 +18,14 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::command::Command;
 use super::credit::Credits;
-use super::held::Held;
+use super::held::{Held, ROUNDS_PER_LOCK};
 use super::streams::{EVENTS_MAX, Event, Streams};
 use super::suspects::Suspects;
-use crate::CallError;
 use crate::queue::definition::Queue;
 use crate::queue::error::QueueError;
 use crate::queue::job::Job;
 use crate::queue::job::context::{DeliveryId, Interruption, JobContext};
+use crate::{CallError, events};
 
 /// How long a closing consumer waits for the brokers to answer its pending settlements.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -298,6 +298,9 @@ impl MemberTask {
         match event.message {
             Ok(message) => self.take_message(broker, message),
             Err(error) => {
+                if error.is_retriable() {
+                    events::stream_lost("queue member", &error);
+                }
                 self.close_stream(broker);
                 self.back_off(Timer::Reconnect(broker));
                 // Only an error from a leader can be fatal. A follower may refuse the stream merely because it has not
@@ -402,11 +405,10 @@ impl MemberTask {
         self.follow_metadata()
     }
 
-    /// Schedules the renewal of all locks. `lock` is the lock duration: the renewal comes early enough to be retried
-    /// once before the lock expires.
+    /// Schedules the renewal of all locks. `lock` is the lock duration.
     fn renew_within(&mut self, lock: Duration) {
         if self.settings.auto_renew {
-            self.start_timer(Timer::Renew, (lock / 3).max(RENEWAL_INTERVAL_MIN));
+            self.start_timer(Timer::Renew, (lock / ROUNDS_PER_LOCK).max(RENEWAL_INTERVAL_MIN));
         }
     }
 

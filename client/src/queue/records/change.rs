@@ -108,15 +108,14 @@ impl Queue {
         Ok(summary)
     }
 
-    /// Delivers the selected records again, in this queue only. If `selection.states` is empty, selects the records in
-    /// all final states except `Skipped`.
+    /// Delivers the selected records again, in this queue only. If `selection.states` is empty, selects the records that
+    /// were meant to run: `Done`, `Dead` and `Forgotten`, but no duplicates, and none that were cancelled or dropped.
     ///
     /// # Errors
     /// See [`Queue::change_selected`].
     pub async fn replay(&self, mut selection: RecordSelection, pace: Pace) -> Result<ChangeSummary, QueueError> {
         if selection.states.is_empty() {
-            let is_replayed = |state: &RecordState| state.is_final() && *state != RecordState::Skipped;
-            selection.states = RecordState::ALL.into_iter().filter(is_replayed).collect();
+            selection.states = vec![RecordState::Done, RecordState::Dead, RecordState::Forgotten];
         }
         self.change_selected(selection, RecordAction::Reset, pace).await
     }

@@ -86,6 +86,9 @@ impl DeadLetters {
     /// Discards the selected dead letters, which unblocks later records with the same keys. The records remain in the
     /// dead-letter topic until retention deletes them.
     ///
+    /// If no dead letter is left, this also unblocks the keys of those that have left their queue in another way, for
+    /// example because a worker of that queue has accepted them.
+    ///
     /// # Errors
     /// If the selection or the rate is invalid, or a call fails. Some dead letters may already have been discarded.
     pub async fn discard(&self, selection: RecordSelection, pace: Pace) -> Result<ChangeSummary, QueueError> {
@@ -99,6 +102,9 @@ impl DeadLetters {
                 }
                 summary.changed += self.settle(partition, &offsets).await?;
             }
+        }
+        if !pace.dry_run && self.blocks_keys() {
+            self.unblock_all().await?;
         }
         Ok(summary)
     }
@@ -206,13 +212,31 @@ impl DeadLetters {
     /// Settles a dead letter's original record, which unblocks later records with the same key. Does nothing if the
     /// original is no longer dead, for example because it was replayed.
     async fn unblock(&self, letter: &DeadLetter) -> Result<(), QueueError> {
-        if self.source.listing().config("on_dead_letter") == Some("block")
+        if self.blocks_keys()
             && let Some(source) = letter.source_in(&self.topic_id)
             && self.is_dead(source.partition, source.offset).await?
         {
             self.source.change_records(source.partition, &[source.offset], RecordAction::Settle).await?;
         }
         Ok(())
+    }
+
+    /// Unblocks the keys of all dead records, as long as no dead letter is left.
+    async fn unblock_all(&self) -> Result<(), QueueError> {
+        let dead = RecordSelection { states: vec![RecordState::Dead], ..RecordSelection::default() };
+        let mut steps = Steps::new(&self.source, dead, Pace::default())?;
+        // The dead records are listed before the check, so a record that dies later keeps blocking its key.
+        while let Some((partition, records)) = steps.next().await?
+            && self.list(RecordSelection::default(), 1).await?.is_empty()
+        {
+            let offsets: Vec<u64> = records.iter().map(|record| record.offset.get()).collect();
+            self.source.change_records(partition, &offsets, RecordAction::Settle).await?;
+        }
+        Ok(())
+    }
+
+    fn blocks_keys(&self) -> bool {
+        self.source.listing().config("on_dead_letter") == Some("block")
     }
 
     async fn is_dead(&self, partition: u32, offset: u64) -> Result<bool, QueueError> {

@@ -86,6 +86,9 @@ pub(crate) struct Dispatcher {
     /// The next offset to read from the log.
     position: Offset,
     records: BTreeMap<Offset, Tracked>,
+    /// How many of `records` only wait for their delivery time, and are not parked because they hold a key. They do not
+    /// count towards `unsettled_max`; the size limit of the state bounds them.
+    scheduled: usize,
     available: Lanes,
     suspects: Suspects,
     loaded: Loaded,
@@ -155,6 +158,7 @@ impl Dispatcher {
             committed: summary.clone(),
             position: summary.frontier,
             records: BTreeMap::new(),
+            scheduled: 0,
             available: Lanes::default(),
             suspects: Suspects::default(),
             loaded: Loaded::default(),
@@ -293,7 +297,10 @@ impl Dispatcher {
             RecordPhase::Locked { .. } => {
                 record.timer = Some(now.instant + self.policy.reconnect_timeout.max(ADOPTION_PAUSE));
             }
-            RecordPhase::Waiting { due_ms } => record.timer = Some(now.at(due_ms)),
+            RecordPhase::Waiting { due_ms } => {
+                (record.timer, record.is_scheduled) = (Some(now.at(due_ms)), record.state.lock_id == 0);
+                self.scheduled += usize::from(record.is_scheduled);
+            }
             RecordPhase::Dead { number, .. } => drop(self.dead.insert(number, offset)),
             // This dead letter was kept in case it had to block its key. Reading the record has shown that it has no
             // key, so settle it.
@@ -322,6 +329,7 @@ impl Dispatcher {
         if let Some(due) = record.timer.take() {
             self.timers.remove(&(due, offset));
         }
+        self.scheduled -= usize::from(std::mem::take(&mut record.is_scheduled));
         record.lease = None;
         Some(record)
     }

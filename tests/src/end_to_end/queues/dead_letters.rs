@@ -139,3 +139,35 @@ async fn a_dead_letter_blocks_its_key_until_it_is_redriven_or_discarded() {
     let without = client.queue("lossy").topic("orders").dead_letter_topic(None).open().await.unwrap();
     assert_eq!(without.dead_letters().await.unwrap_err(), QueueError::NoDeadLetters { name: "lossy".to_owned() });
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_discard_frees_the_key_of_a_dead_letter_that_a_worker_has_accepted() {
+    let (_running, client, queue) = start(&[("order", "key"), ("on_dead_letter", "block")]).await;
+    submit(&queue, Record::task("a").key("k")).await;
+    let blocked = submit(&queue, Record::task("b").key("k")).await;
+    let mut consumer = queue.consumer().build();
+    next(&mut consumer).await.reject("no").await.expect("the lock is valid");
+    let dead = client.queue("emails.dlq").open().await.expect("it exists");
+    assert_eq!(accept(&mut dead.consumer().build(), 1).await, ["a"]);
+    reaches(&blocked, RecordState::Blocked).await;
+
+    let letters = queue.dead_letters().await.expect("the queue keeps dead letters");
+    let summary = letters.discard(RecordSelection::default(), Pace::default()).await.expect("the leader responds");
+    assert_eq!((summary.changed, accept(&mut consumer, 1).await), (0, vec!["b".to_owned()]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snoozed_task_runs_later_and_a_replay_leaves_out_its_duplicate() {
+    let (_running, _client, queue) = start(&[("attempts_max", "1")]).await;
+    for _ in 0..2 {
+        submit(&queue, Record::task("pay").message_id("invoice")).await;
+    }
+    let (mut consumer, delay) = (queue.consumer().build(), Duration::from_millis(300));
+    let (job, snoozed) = (next(&mut consumer).await, Instant::now());
+    job.snooze(delay).await.expect("the lock is valid");
+    let job = next(&mut consumer).await;
+    assert_eq!((job.attempt(), job.delivery_count(), snoozed.elapsed() >= delay / 2), (1, 2, true));
+    job.accept().await.expect("the lock is valid");
+    let replayed = queue.replay(RecordSelection::default(), Pace::default()).await.expect("the leader responds");
+    assert_eq!(replayed.changed, 1);
+}

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use tidelog_client::{Failure, Interruption, JobContext, QueueError, Record, RecordState};
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::timeout;
 
-use super::steps::{HOUR, produce, reaches, start, state, submit, total, until};
+use super::steps::{HOUR, next, produce, reaches, start, state, submit, total, until};
 use crate::running::PATIENCE;
 
 async fn double(job: JobContext) -> Result<String, Failure> {
@@ -125,4 +126,14 @@ async fn a_shutdown_fails_if_outcomes_are_not_confirmed() {
     };
     let ended = queue.worker().run_until(outage, handle).await;
     assert!(matches!(ended, Err(QueueError::Unconfirmed { count: 1, .. })), "{ended:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_is_interrupted_if_no_renewal_is_confirmed_for_as_long_as_its_lock_lasts() {
+    let (running, _client, queue) = start(&[("lock_ms", "2s")]).await;
+    submit(&queue, Record::task("long")).await;
+    let mut consumer = queue.consumer().build();
+    let job = next(&mut consumer).await;
+    running.stop().await;
+    assert_eq!(timeout(PATIENCE, job.interrupted()).await, Ok(tidelog_client::Interruption::Revoked));
 }

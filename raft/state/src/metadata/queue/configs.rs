@@ -73,7 +73,7 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
          for a retry, the lock expires, or the member is lost, unless another record may have been the cause. After \
          100 releases of a record, a release counts as a retry. A rejected record becomes a dead letter at once."),
     key("backoff_max_ms", number(0, DAY_MS), "600000",
-        "Maximum delay before a failed record is delivered again."),
+        "Maximum delay before a failed record is delivered again. Unless it is set, it is at least `backoff_ms`."),
     key("backoff_ms", number(0, DAY_MS), "1000",
         "Delay after the first failure. It doubles with each further failure. Jitter shortens it by up to half."),
     key("dedup_window_ms", number(0, 7 * DAY_MS), "300000",
@@ -96,7 +96,8 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
     key("priority", word(&["false", "true"]), "false",
         "Delivers records with a higher priority first."),
     key("rate", QueueConfigKind::Rate, "none",
-        "Maximum deliveries per second. Each broker gets a share for each partition that it leads."),
+        "Maximum deliveries per second. Each broker gets a fixed share for each partition that it leads, so a \
+         backlog in some partitions gets only their share. After a pause, each broker delivers one record at once."),
     key("reconnect_timeout_ms", number(0, DAY_MS / 2), "5000",
         "How long a member keeps its records after its connection broke."),
     key("result_retention_ms", number(0, 7 * DAY_MS), "3600000",
@@ -108,8 +109,8 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
         "Time from the append of a record until it expires. It includes the delay of the record."),
     key("unsettled_max", number(10, 100_000), "50000",
         "The queue stops reading a partition when this many of its records are in progress: available, acquired, \
-         waiting for a retry, or being copied to the dead-letter topic. Delayed records and dead letters count only \
-         while they block a key."),
+         waiting for a retry, or being copied to the dead-letter topic. Delayed records do not count, and dead letters \
+         only while they block a key."),
 ];
 
 /// Configs set for a queue. Every value is valid for its key.
@@ -210,7 +211,10 @@ impl QueueConfigs {
         QueuePolicy {
             attempts_max: text("attempts_max").parse().ok(),
             backoff: time("backoff_ms"),
-            backoff_max: time("backoff_max_ms"),
+            backoff_max: match self.set.contains_key("backoff_max_ms") {
+                true => time("backoff_max_ms"),
+                false => time("backoff_max_ms").max(time("backoff_ms")),
+            },
             dedup_window: time("dedup_window_ms"),
             filter: stored_filter(text("filter")).ok(),
             lock: time("lock_ms"),
@@ -341,6 +345,8 @@ mod tests {
         assert!(altered("on-expiry", " Drop").unwrap().policy().drops_expired);
         assert_eq!(altered("filter", "None").unwrap().policy().filter, None);
         assert_eq!(altered("attempts_max", "none").unwrap().policy().attempts_max, None);
+        assert_eq!(altered("backoff_ms", "1h").unwrap().policy().backoff_max, Duration::from_secs(3600));
+        assert_eq!(altered("backoff_max_ms", "1").unwrap().policy().backoff_max, Duration::from_millis(1));
         assert_eq!(altered("lock_ms", "12h").unwrap().policy().lock_max, Duration::from_secs(12 * 3600));
     }
 

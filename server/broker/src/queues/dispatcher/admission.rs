@@ -56,14 +56,19 @@ impl Dispatcher {
         let room_min = if self.available.len() < READ_AHEAD { 0 } else { READ_AHEAD / 4 };
         // Unread entries in `records` do not count against the limit. Otherwise they could prevent their own read from
         // the log.
-        let read = self.records.len() - self.records.range(self.position..).count();
+        let read = self.in_progress().saturating_sub(self.records.range(self.position..).count());
         let room = self.policy.unsettled_max.saturating_sub(read);
         if room < room_min { 0 } else { batch.min(room) }
     }
 
     /// Returns how many more records the dispatcher can hold before it reaches `unsettled_max`.
     pub(super) fn room(&self) -> usize {
-        self.policy.unsettled_max.saturating_sub(self.records.len())
+        self.policy.unsettled_max.saturating_sub(self.in_progress())
+    }
+
+    /// Returns how many records count towards `unsettled_max`.
+    pub(super) fn in_progress(&self) -> usize {
+        self.records.len() - self.scheduled
     }
 
     /// Adds the records that were read from [`Dispatcher::position`] up to `next_offset`. Gaps in the offsets, such as
@@ -182,7 +187,7 @@ impl Dispatcher {
         // Wake a few records even if the queue's state is at its size limit, because only deliveries can shrink the
         // state.
         let room =
-            if may_grow { self.room() } else { WOKEN_WHEN_FULL.saturating_sub(self.records.len()).min(self.room()) };
+            if may_grow { self.room() } else { WOKEN_WHEN_FULL.saturating_sub(self.in_progress()).min(self.room()) };
         let is_short = self.policy.has_priority || self.available.len() < READ_AHEAD;
         if !self.has_overdue || !is_short || room == 0 {
             return;

@@ -29,6 +29,7 @@ pub(crate) enum Outcome {
     Accept { result: Option<Bytes> },
     Retry { delay: Option<Duration>, reason: Option<Arc<str>> },
     Release,
+    Snooze { delay: Duration },
     Reject { reason: Option<Arc<str>> },
 }
 
@@ -146,6 +147,9 @@ impl Dispatcher {
             Outcome::Release => {
                 self.fail(offset, FailureCause::Retry, (member(), Some("released too often".into())), None, now);
             }
+            Outcome::Snooze { delay } => {
+                self.release_to(offset, RecordPhase::Waiting { due_ms: now.ms.saturating_add(millis(delay)) });
+            }
             Outcome::Retry { delay, reason } => self.fail(offset, FailureCause::Retry, (member(), reason), delay, now),
             Outcome::Reject { reason } if held_ms.is_none() => self.kill(offset, FailureCause::Rejected, reason),
             Outcome::Reject { reason } => self.fail(offset, FailureCause::Rejected, (member(), reason), None, now),
@@ -180,6 +184,7 @@ impl Dispatcher {
             self.timers.pop_first();
             let Some(record) = self.records.get_mut(&offset) else { continue };
             record.timer = None;
+            self.scheduled -= usize::from(std::mem::take(&mut record.is_scheduled));
             if let RecordPhase::Waiting { .. } = record.state.phase {
                 record.state.phase = RecordPhase::Available;
                 self.enter(offset, now);
@@ -246,7 +251,7 @@ impl Dispatcher {
             None => {
                 let is_new =
                     offset >= self.position && self.committed.ending(offset).is_none() && !self.is_parked(offset);
-                if !is_new || self.records.len() >= 2 * self.policy.unsettled_max {
+                if !is_new || self.in_progress() >= 2 * self.policy.unsettled_max {
                     return;
                 }
                 self.track(offset, UnsettledRecord::default());
@@ -280,8 +285,12 @@ impl Dispatcher {
     }
 
     pub(super) fn release(&mut self, offset: Offset) {
+        self.release_to(offset, RecordPhase::Available);
+    }
+
+    fn release_to(&mut self, offset: Offset, phase: RecordPhase) {
         let Some(state) = self.unless_cancelled(offset) else { return };
-        let (phase, releases) = (RecordPhase::Available, state.releases.saturating_add(1));
+        let releases = state.releases.saturating_add(1);
         self.decide(offset, Decision::Keep(UnsettledRecord { phase, releases, ..state }, None));
     }
 

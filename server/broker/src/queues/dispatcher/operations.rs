@@ -68,7 +68,7 @@ impl Dispatcher {
         {
             return Changed::Later;
         }
-        let has_room = may_grow && self.records.len() < self.policy.unsettled_max + OPERATOR_ROOM;
+        let has_room = may_grow && self.in_progress() < self.policy.unsettled_max + OPERATOR_ROOM;
         let phase = known.map(|known| known.state.phase);
         if matches!(action, RecordAction::Reset | RecordAction::Redrive) {
             return self.reset(offset, action == RecordAction::Redrive, terms, has_room);

@@ -89,7 +89,9 @@ impl Dispatcher {
         let Some(lease) = &record.lease else { return };
         if (lease.is_started && is_singled_out) || record.state.releases >= RELEASES_FREE {
             let member = Arc::clone(&lease.holder.member_id);
-            return self.fail(offset, cause, (Some(member), None), None, now);
+            let is_used_up = cause == FailureCause::Timeout && lease.renewable_until <= now.instant;
+            let reason = is_used_up.then(|| "the job ran longer than lock_max_ms".into());
+            return self.fail(offset, cause, (Some(member), reason), None, now);
         }
         record.losses = record.losses.saturating_add(1);
         // A queue that allows few attempts allows few uncounted ones too.

@@ -102,6 +102,8 @@ pub(super) struct Tracked {
     pub(super) losses: u8,
     /// Whether `losses` has reached the number at which the record may be crashing its members.
     pub(super) is_suspect: bool,
+    /// Whether the record only waits for its delivery time, and so counts in `Dispatcher::scheduled`.
+    pub(super) is_scheduled: bool,
     /// The sort key for delivery, lowest first. For a delayed record it is the due time. All other records have the
     /// maximum value, so a delayed record goes first once it is due.
     pub(super) rank: i64,
@@ -114,7 +116,16 @@ pub(super) struct Tracked {
 
 impl Tracked {
     pub(super) const fn new(state: UnsettledRecord) -> Self {
-        Self { state, is_pending: false, losses: 0, is_suspect: false, rank: i64::MAX, timer: None, lease: None }
+        Self {
+            state,
+            is_pending: false,
+            losses: 0,
+            is_suspect: false,
+            is_scheduled: false,
+            rank: i64::MAX,
+            timer: None,
+            lease: None,
+        }
     }
 
     pub(super) fn member_id(&self) -> Option<&Arc<str>> {

@@ -211,7 +211,11 @@ fn outcome(item: &v1::Settlement) -> Result<Option<Outcome>, v1::Error> {
             Ok(Some(Outcome::Accept { result: accept.result.as_deref().map(Bytes::copy_from_slice) }))
         }
         Some(Retry(retry)) => Ok(Some(Outcome::Retry { delay: delay(retry), reason: reason(&retry.reason) })),
-        Some(Release(_)) => Ok(Some(Outcome::Release)),
+        Some(Release(v1::Release { delay_ms: 0 })) => Ok(Some(Outcome::Release)),
+        Some(Release(release)) => match Duration::from_millis(release.delay_ms.into()) {
+            delay if delay > RETRY_DELAY_MAX => invalid("the delay is longer than 7 days"),
+            delay => Ok(Some(Outcome::Snooze { delay })),
+        },
         Some(Reject(reject)) => Ok(Some(Outcome::Reject { reason: reason(&reject.reason) })),
         Some(Renew(_)) => Ok(None),
     }

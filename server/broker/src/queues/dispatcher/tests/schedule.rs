@@ -7,6 +7,7 @@ use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT};
 use tidelog_raft::queues::FailureCause;
 
 use super::leader::{ACCEPT, Leader, RECORD_BYTES, RETRY, START_MS, at, policy};
+use crate::queues::dispatcher::Outcome;
 use crate::queues::record::{QueuedRecord, Terms};
 
 #[test]
@@ -30,6 +31,44 @@ fn records_that_are_due_together_are_a_backlog_within_the_limit() {
     leader.produce("", &[]);
     leader.pass(1000);
     assert_eq!((leader.stored().unsettled.len(), leader.drain()), (10, Vec::from_iter(0..51)));
+}
+
+#[test]
+fn scheduled_records_with_keys_do_not_stop_other_keys() {
+    let mut leader = Leader::new("order=key unsettled_max=10", &[]);
+    (0..30).for_each(|key| leader.produce(&key.to_string(), &[(DELIVER_AT, START_MS + 9000)]));
+    ["0", "other"].into_iter().for_each(|key| leader.produce(key, &[]));
+    leader.run();
+    leader.fail_over();
+    leader.pass(1000);
+    assert_eq!((leader.counts().is_full, leader.drain()), (false, vec![31]));
+    leader.pass(8000);
+    assert_eq!((leader.drain(), leader.dispatcher.scheduled), (Vec::from_iter(0..31), 0));
+}
+
+#[test]
+fn a_snooze_delays_a_record_across_leaders_and_is_never_a_failed_attempt() {
+    let mut leader = Leader::new("attempts_max=1", &[""]);
+    for _ in 0..110 {
+        assert_eq!(leader.process(Outcome::Snooze { delay: Duration::from_secs(5) }).attempt, 1);
+        leader.fail_over();
+        leader.pass(4999);
+        assert_eq!(leader.deliver(0), None);
+        leader.pass(1);
+    }
+    assert_eq!(leader.drain(), [0]);
+}
+
+#[test]
+fn a_lock_that_cannot_be_renewed_further_names_its_limit() {
+    let mut leader = Leader::new("lock_ms=2s lock_max_ms=3s", &[""]);
+    let delivery = leader.deliver(0).unwrap();
+    leader.pass(1500);
+    assert!(leader.renew(delivery));
+    leader.advance(1500);
+    leader.step();
+    let (change, _) = leader.commit().unwrap();
+    assert_eq!(change.failures[0].reason.as_deref(), Some("the job ran longer than lock_max_ms"));
 }
 
 #[test]

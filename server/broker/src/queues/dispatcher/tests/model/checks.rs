@@ -168,7 +168,7 @@ impl Model {
         assert!(next_due.is_none_or(|due| due > now.instant), "Q8: the task would spin");
         assert_eq!(self.held(|lock| next_due.is_none_or(|due| due > lock.expires)), [], "Q8: locks without a timer");
         let is_paused = self.policy().is_paused || now.instant < self.may_pause_until;
-        if is_paused || deliverable > 0 || self.leader.dispatcher.records.len() >= self.policy().unsettled_max {
+        if is_paused || deliverable > 0 || self.leader.dispatcher.in_progress() >= self.policy().unsettled_max {
             return;
         }
         let phase = |entry: &Entry| stored.unsettled.get(&at(entry.offset)).map(|record| record.phase);

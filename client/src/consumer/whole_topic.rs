@@ -1,0 +1,54 @@
+//! Finds the partitions of a topic that a consumer reads as a whole, and their ends.
+
+use std::sync::Arc;
+
+use tidelog_proto::api::IsolationLevel;
+use tidelog_proto::ids::Offset;
+use tokio::time::Instant;
+
+use super::builder::{Assigned, lookup_failed, topic_name};
+use crate::cluster::Cluster;
+use crate::cluster::metadata_cache::MetadataError;
+use crate::{Admin, AdminError, ConsumerConfigError, OffsetSpec, Position};
+
+#[derive(Debug)]
+pub(super) struct WholeTopic {
+    pub(super) topic: String,
+    pub(super) start: Position,
+    /// Whether reading stops at the current end of each partition.
+    pub(super) ends: bool,
+}
+
+impl WholeTopic {
+    pub(super) async fn partitions(
+        &self,
+        cluster: &Arc<Cluster>,
+        isolation: IsolationLevel,
+        deadline: Instant,
+    ) -> Result<Vec<Assigned>, ConsumerConfigError> {
+        let topic = topic_name(&self.topic)?;
+        let failed = |error| lookup_failed(&topic, error);
+        // The cache may lack partitions that were added lately.
+        cluster.metadata.find(topic.clone()).await.map_err(|error| failed(MetadataError::Call(error)))?;
+        let count = cluster.metadata.topic(&topic, deadline).await.map_err(failed)?.partitions.len();
+        let numbers = (0_u32..).take(count);
+        let mut assigned: Vec<Assigned> =
+            numbers.map(|number| (self.topic.clone(), number, self.start, None)).collect();
+        if self.ends {
+            let latest = OffsetSpec::Latest(isolation);
+            let queries: Vec<_> = assigned.iter().map(|(topic, number, ..)| (topic.clone(), *number, latest)).collect();
+            let ends = Admin::new(Arc::clone(cluster)).list_offsets(queries).await;
+            for ((.., end), listed) in assigned.iter_mut().zip(ends) {
+                *end = Some(match listed {
+                    Ok(listed) => listed.offset.unwrap_or(Offset::ZERO),
+                    Err(AdminError::Call(error)) => return Err(failed(MetadataError::Call(error))),
+                    Err(AdminError::Refused { error, .. }) => return Err(failed(MetadataError::Topic(error))),
+                    Err(AdminError::TopicName { .. } | AdminError::GroupName { .. }) => {
+                        unreachable!("the topic's name is valid, and no group is named")
+                    }
+                });
+            }
+        }
+        Ok(assigned)
+    }
+}
