@@ -3909,7 +3909,12 @@ pub struct Retry {
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct Release {}
+pub struct Release {
+    /// Snoozes the records: the delay until the next delivery, in milliseconds, at most 7 days. A release with a delay
+    /// never counts as a failed attempt.
+    #[prost(uint32, tag = "1")]
+    pub delay_ms: u32,
+}
 /// The records cannot be processed.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

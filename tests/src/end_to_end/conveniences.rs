@@ -74,7 +74,7 @@ struct Log(Arc<Mutex<Vec<u8>>>);
 
 impl io::Write for Log {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap().write(bytes)
+        self.0.lock().expect("no writer panics").write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -84,7 +84,7 @@ impl io::Write for Log {
 
 impl Log {
     async fn wait_for(&self, texts: [&str; 2]) {
-        let text = || String::from_utf8_lossy(&self.0.lock().unwrap()).into_owned();
+        let text = || String::from_utf8_lossy(&self.0.lock().expect("no writer panics")).into_owned();
         let logged = async {
             while !text().lines().any(|line| texts.iter().all(|text| line.contains(text))) {
                 sleep(Duration::from_millis(10)).await;

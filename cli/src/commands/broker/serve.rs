@@ -27,8 +27,9 @@ use crate::terminal::Output;
 const DEFAULT_FILTER: &str = "info";
 
 /// The default log filter for openraft, which is noisy: it reports an unreachable broker once per partition, and logs
-/// an error when a Raft group stops. Users get openraft's full log by naming it in their own filter.
-const LIBRARY_FILTER: &str = "openraft=error,openraft::raft::raft_inner=off";
+/// an error when a Raft group stops. Users get openraft's full log by naming it in their own filter. The retries
+/// of the console's client are no events of the broker.
+const LIBRARY_FILTER: &str = "openraft=error,openraft::raft::raft_inner=off,tidelog_client=warn";
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Serve {

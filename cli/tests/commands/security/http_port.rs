@@ -9,7 +9,7 @@ use super::{PASSWORD, secured, token};
 use crate::broker::Broker;
 use crate::http::{ask, post, text};
 
-const PAGES: &str = "/ /brokers /alerts /topics /groups /groups/payroll /queues/payslips /queues/payslips/dlq";
+const PAGES: &str = "/ /brokers /alerts /topics /groups /groups/payroll /queues/payslips /queues/payslips/dlq /users";
 
 /// The paths that show a record.
 const RECORDS: &str = "/topics/salaries /topics/salaries/records.jsonl /topics/salaries/records.csv \
