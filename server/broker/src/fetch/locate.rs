@@ -45,7 +45,11 @@ pub async fn locate(
             Position::Latest => latest(plane, partition).await?,
             Position::Timestamp(timestamp_ms) => match find_timestamp(plane, partition, timestamp_ms).await? {
                 Some(found) => found.offset,
-                None => latest(plane, partition).await?,
+                None => {
+                    // A matching record may be committed between the search and the barrier.
+                    let end = latest(plane, partition).await?;
+                    find_timestamp(plane, partition, timestamp_ms).await?.map_or(end, |found| found.offset)
+                }
             },
         };
         Ok(Located {
