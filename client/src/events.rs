@@ -2,13 +2,9 @@
 //! itself, and the application would otherwise not see.
 
 use std::fmt::Display;
-use std::sync::Arc;
 
 use tidelog_proto::ids::TopicName;
 use tracing::{Level, enabled, info, warn};
-
-use crate::cluster::Cluster;
-use crate::spawn::spawn;
 
 const TARGET: &str = "tidelog_client";
 
@@ -27,17 +23,12 @@ pub(crate) fn partition_retried(topic: &TopicName, partition: u32, error: &dyn D
     info!(target: TARGET, %topic, partition, %error, "partition unavailable, retrying");
 }
 
-/// Warns of subscribed topics that the group cannot read. It waits for them, so a misspelt name is no error.
-pub(crate) fn check_subscribed(cluster: &Arc<Cluster>, group: String, topics: &[String]) {
-    if topics.is_empty() || !enabled!(target: TARGET, Level::WARN) {
-        return;
-    }
-    let topics: Vec<TopicName> = topics.iter().filter_map(|topic| TopicName::new(topic).ok()).collect();
-    let cluster = Arc::clone(cluster);
-    spawn(async move {
-        let Ok(errors) = cluster.metadata.refresh(topics.clone()).await else { return };
-        for (topic, error) in topics.iter().filter_map(|topic| Some((topic, errors.get(topic)?))) {
-            warn!(target: TARGET, group, %topic, %error, "subscribed topic unavailable, waiting for it");
-        }
-    });
+/// Warns of a subscribed topic that the group cannot read. It waits for the topic, so a misspelt name is no error.
+pub(crate) fn subscribed_topic_unavailable(group: &str, topic: &TopicName, error: &dyn Display) {
+    warn!(target: TARGET, group, %topic, %error, "subscribed topic unavailable, waiting for it");
+}
+
+/// Checks whether the application receives warnings.
+pub(crate) fn has_warnings() -> bool {
+    enabled!(target: TARGET, Level::WARN)
 }

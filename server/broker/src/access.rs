@@ -5,7 +5,7 @@
 //! the same code, and grants every permit.
 //!
 //! - `gate`, `scram`: authentication of callers
-//! - `identity`, `origin`: a caller, and its connection
+//! - `identity`: a caller
 //! - `permission`, `permit`: authorization
 //! - `cluster_secret`, `tokens`, `jwt`, `claims`: keys and credentials
 //! - `failed_logins`: slows down the guessing of passwords
@@ -20,7 +20,6 @@ mod failed_logins;
 pub mod gate;
 pub mod identity;
 pub mod jwt;
-pub mod origin;
 pub mod permission;
 pub mod permit;
 pub mod quota;

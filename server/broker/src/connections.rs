@@ -1,6 +1,7 @@
 //! The connections of clients, whatever their protocol, and the listeners that serve them.
 
 pub mod in_flight;
+pub mod origin;
 pub mod places;
 pub mod receive_budget;
 pub mod socket;
@@ -14,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
-use crate::access::origin::Origin;
+use self::origin::Origin;
 use in_flight::InFlightBudget;
 use receive_budget::ReceiveBudget;
 

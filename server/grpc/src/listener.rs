@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
 use tidelog_broker::access::gate::Requirement;
-use tidelog_broker::access::origin::Origin;
+use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::connections::places::{Limit, Places};
 use tidelog_broker::connections::receive_budget::ReceiveBudget;
 use tidelog_broker::connections::socket::Socket;

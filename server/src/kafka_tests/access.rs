@@ -248,6 +248,7 @@ async fn authorized_operations_follow_the_rules_and_are_returned_on_request() {
         ("admin", false, [i32::MIN; 3]),
         ("ana", true, [0x108, 0x108, 0x1000]),
     ] {
+        client = Client::of(&broker).await;
         log_in(&mut client, user, PASSWORD).await;
         let request = metadata::Request {
             topics: Some(vec![metadata::MetadataRequestTopic { name: Some("t".to_owned()), topic_id: [0; 16] }]),

@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderValue, header};
 use percent_encoding::percent_decode_str;
 use tidelog_broker::access::Access;
 use tidelog_broker::access::gate::Gate;
-use tidelog_broker::access::origin::Origin;
+use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_broker::replicas::Node;
 use tidelog_grpc::access_layer::bearer_token;

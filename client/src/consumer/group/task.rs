@@ -8,6 +8,7 @@ use futures_util::stream;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::groups_client::GroupsClient;
 use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::ids::TopicName;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -57,7 +58,9 @@ impl MemberHandle {
         let (auto_commit, request_timeout) = (settings.auto_commit, cluster.request_timeout);
         let addresses = cluster.bootstrap_text().into();
         let commits = Commits { commands: commands.downgrade(), request_timeout, addresses };
-        events::check_subscribed(&cluster, settings.group_id.to_string(), &settings.subscription.topics);
+        if events::has_warnings() && !settings.subscription.topics.is_empty() {
+            spawn(check_subscribed(Arc::clone(&cluster), settings.subscription.clone()));
+        }
         let admin = Admin::new(Arc::clone(&cluster));
         let task = MemberTask {
             cluster,
@@ -229,6 +232,15 @@ impl MemberTask {
             self.cluster.metadata.take_hint(&topic, partition, leader);
         }
         self.cluster.metadata.refresh_soon(vec![topic]);
+    }
+}
+
+/// Warns of the subscribed topics that the group cannot read.
+async fn check_subscribed(cluster: Arc<Cluster>, subscription: v1::MemberSubscription) {
+    let topics: Vec<TopicName> = subscription.topics.iter().filter_map(|topic| TopicName::new(topic).ok()).collect();
+    let Ok(errors) = cluster.metadata.refresh(topics.clone()).await else { return };
+    for (topic, error) in topics.iter().filter_map(|topic| Some((topic, errors.get(topic)?))) {
+        events::subscribed_topic_unavailable(&subscription.group_id, topic, error);
     }
 }
 

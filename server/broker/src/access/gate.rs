@@ -19,12 +19,12 @@ use super::cluster_secret::{ClusterSecret, Purpose};
 use super::failed_logins::{FailedLogins, PAUSE};
 use super::identity::{Credential, Identity};
 use super::jwt::{JwtError, JwtKeys};
-use super::origin::{ClientCertificate, Origin};
 use super::quota::Buckets;
 use super::tokens::{self, Holder, Session};
 use super::unauthorized::Unauthorized;
 use crate::clock::{after, now_ms};
 use crate::config::BrokerConfig;
+use crate::connections::origin::{ClientCertificate, Origin};
 use crate::metrics::{AccessMetrics, Label};
 
 /// The text for all credentials that are refused, so that it does not reveal which users and tokens exist.

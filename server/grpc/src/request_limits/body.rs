@@ -150,7 +150,7 @@ fn refusal(too_much: TooMuch) -> Status {
 #[cfg(test)]
 mod tests {
     use http_body_util::{BodyExt, Full};
-    use tidelog_broker::access::origin::Origin;
+    use tidelog_broker::connections::origin::Origin;
 
     use super::*;
     use crate::testing::{config, data_plane};

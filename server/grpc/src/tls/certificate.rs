@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
-use tidelog_broker::access::origin::ClientCertificate;
 use tidelog_broker::clock::now_ms;
+use tidelog_broker::connections::origin::ClientCertificate;
 use webpki::{EndEntityCert, Error, KeyUsage};
 
 /// The first second of the year 10000, which no certificate reaches.

@@ -12,7 +12,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
-use tidelog_broker::access::origin::ClientCertificate;
+use tidelog_broker::connections::origin::ClientCertificate;
 use tidelog_broker::connections::socket::Socket;
 
 use super::certificate;

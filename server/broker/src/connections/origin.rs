@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tidelog_proto::security::crypto::is_equal;
 
-use crate::connections::socket::Socket;
+use super::socket::Socket;
 
 /// The other end of a connection. All requests on the connection share it.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl Origin {
     }
 
     /// Records that a caller on this connection has authenticated, so that it does not give way to new connections.
-    pub(super) fn admit(&self) {
+    pub(crate) fn admit(&self) {
         self.socket.iter().for_each(|socket| socket.admit());
     }
 
