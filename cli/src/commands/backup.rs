@@ -96,6 +96,14 @@ impl Backup {
     async fn source(&self) -> Result<Source, CommandError> {
         let client = self.connection.connect().await?;
         let topic = client.admin().describe_topic(&self.topic).await?;
+        // Every topic has configs, and brokers hide all of them from a caller without the permission.
+        if topic.configs.is_empty() {
+            note(format_args!(
+                "the backup lacks the configs of the topic, so a restore would use the default retention and cleanup \
+                 policy; to save them, you need the permission describe-configs on topic:{}",
+                self.topic
+            ));
+        }
         // Read the committed offsets before the log end offsets: consumers keep committing, and no committed offset in
         // the backup may be beyond the copied records.
         let groups = match committed(&client.admin(), &topic).await {

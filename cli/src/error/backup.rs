@@ -31,8 +31,8 @@ pub(crate) enum BackupError {
     #[error("{cause}; topic {topic} is incomplete and could not be deleted: run tidelog topic delete {topic}")]
     Left { topic: String, cause: String },
     #[error(
-        "the backup holds no committed offsets of consumer groups: none were committed, or an older version made it; \
-         restore topic {topic} without --groups"
+        "the backup holds no committed offsets of consumer groups: none were committed, its user could not see the \
+         groups, or an older version made it; restore topic {topic} without --groups"
     )]
     NoGroups { topic: String },
     #[error("topic {topic} was restored, but the committed offsets of group {group} were not: {cause}")]

@@ -165,3 +165,13 @@ fn results_count_towards_the_produce_quota() {
     });
     assert_eq!(admin.json("queue describe a.jobs", "partition")[0]["accepted"], 1);
 }
+
+/// Such a backup reported success without a word, and its restore lost the topic's retention and cleanup policy.
+#[test]
+fn a_backup_says_that_it_lacks_the_configs_that_its_user_cannot_see() {
+    let (broker, admin, ana) = teams("");
+    for (shell, name, lacks_configs) in [(admin, "whole", false), (ana, "partial", true)] {
+        let run = shell.run(&format!("backup b.orders {}", broker.dir.path().join(name).display()));
+        assert_eq!((run.code, run.stderr.contains("describe-configs")), (0, lacks_configs), "{run:?}");
+    }
+}
