@@ -99,6 +99,8 @@ async fn the_client_reports_a_misspelt_topic_and_a_lost_broker() {
     let log = Log::default();
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt().with_env_filter("tidelog_client=info").with_ansi(false);
+    // With a single subscriber, tracing disables an event for good if a thread without that subscriber emits it first.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let _logging = tracing::subscriber::set_default(subscriber.with_writer(move || writer.clone()).finish());
     let (running, client) = Running::with_topic("orders", 1).await;
     let member = client.consumer().group("billing").subscribe(["orders", "ordres"]);
