@@ -39,6 +39,7 @@ pub(super) struct Policy {
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<String>,
     /// Maximum delivery rate of the whole queue, such as 50 (per second) or 10/min, or `none` for no limit.
+    /// Brokers have fixed shares of it, so a backlog in only some partitions can get less.
     #[arg(long, value_name = "N", value_parser = rate)]
     rate: Option<String>,
     /// Deliver only the records that match this expression; see `tidelog consume --help` for the syntax. `none` removes
