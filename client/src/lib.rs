@@ -87,11 +87,11 @@ pub use error::produce::{FailedRecords, ProduceError, ProducerConfigError, SendE
 pub use keyring::{Keyring, KeyringError};
 pub use producer::{Deliveries, Delivery, Partitioning, Producer, ProducerBuilder, RecordMetadata, SendAllError};
 pub use queue::{
-    ChangeSummary, ChangedRecords, DeadLetter, DeadLetterSource, DeadLetters, FailedAttempt, Failure, Interruption,
-    Job, JobBatch, JobContext, OpenedQueue, Pace, Queue, QueueBuilder, QueueConsumer, QueueConsumerBuilder,
-    QueueDescription, QueueError, QueueListing, QueueMember, QueueOwner, QueuePartition, QueueRecord, QueueStart,
-    RecordAction, RecordPages, RecordSelection, RecordState, RecordStatus, SettleError, Task, TaskId, TaskIdError,
-    TaskResult, TaskStatus, Worker,
+    ChangeSummary, ChangedRecords, DeadLetter, DeadLetterSource, DeadLetters, DeliveryState, FailedAttempt, Failure,
+    Interruption, Job, JobBatch, JobContext, OpenedQueue, Pace, Queue, QueueBuilder, QueueConsumer,
+    QueueConsumerBuilder, QueueDescription, QueueError, QueueListing, QueueMember, QueueOwner, QueuePartition,
+    QueueRecord, QueueStart, RecordAction, RecordPages, RecordSelection, RecordState, RecordStatus, SavedRecord,
+    Schedule, ScheduleListing, SettleError, Task, TaskId, TaskIdError, TaskResult, TaskStatus, Worker,
 };
 pub use record::{Record, RecordRef};
 pub use security::credentials::Credentials;

@@ -5,6 +5,7 @@
 //! - `consumer`, `job`, `worker`: receive and settle records; `member` is their background task
 //! - `task`: submits records and waits for their results; `deadlines` rejects those that could never be delivered
 //! - `records`: lists and changes records without acquiring their locks, including dead letters
+//! - `schedule`: submits tasks at fixed times; `saved`: the delivery state, for backups
 
 mod binding;
 mod builder;
@@ -17,6 +18,8 @@ mod job;
 mod member;
 mod owner;
 mod records;
+mod saved;
+mod schedule;
 mod status;
 mod task;
 mod worker;
@@ -38,6 +41,8 @@ pub use records::dead_letter::{DeadLetter, DeadLetterSource, FailedAttempt};
 pub use records::list::{QueueRecord, RecordPages, RecordSelection};
 pub use records::pace::Pace;
 pub use records::redrive::DeadLetters;
+pub use saved::{DeliveryState, SavedRecord};
+pub use schedule::{Schedule, ScheduleListing};
 pub use status::{RecordState, RecordStatus, TaskId, TaskIdError, TaskStatus};
 pub use task::Task;
 pub use worker::Worker;

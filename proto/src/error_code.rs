@@ -233,9 +233,9 @@ error_codes! {
     /// A quota is exceeded.
     ThrottlingQuotaExceeded = 89, "THROTTLING_QUOTA_EXCEEDED", RETRIABLE, RESOURCE_EXHAUSTED,
         "Try again later. The message names the quota.";
-    /// The user, role or token does not exist.
+    /// The user, role, token or schedule does not exist.
     ResourceNotFound = 91, "RESOURCE_NOT_FOUND", FINAL, NOT_FOUND,
-        "Check the name with `tidelog user list`, `tidelog role list` or `tidelog token list`.";
+        "Check the name with `tidelog user list`, `role list`, `token list` or `queue schedule list`.";
     /// The user or role exists already.
     DuplicateResource = 92, "DUPLICATE_RESOURCE", FINAL, ALREADY_EXISTS,
         "Choose another name, or change the existing user or role.";
@@ -266,10 +266,10 @@ error_codes! {
     /// This follower has deleted the requested records. The leader may have them.
     FetchFromLeader = 1003, "FETCH_FROM_LEADER", RETRIABLE, FAILED_PRECONDITION,
         "Send the request to the leader that the reply names.";
-    /// `ChangeRecords` (for example, a redrive or replay) would add a record to a queue whose delivery state is full.
+    /// A queue of the topic has reached its `length_max`, or `ChangeRecords` would add a record to a full queue.
     QueueStateFull = 1004, "QUEUE_STATE_FULL", RETRIABLE, RESOURCE_EXHAUSTED,
-        "Try again after members have settled records, or raise `unsettled_max` of the queue. Operators may exceed \
-         that limit by 2,000 records. Producers and members never get this error.";
+        "Try again after members have settled records; producers do so by themselves. Otherwise raise `length_max` \
+         or `unsettled_max` of the queue. A redrive or replay may exceed the latter by 2,000 records.";
     /// The credentials of an open call have expired or were revoked.
     SessionEnded = 1005, "SESSION_ENDED", RETRIABLE, UNAVAILABLE,
         "Make the call again with current credentials. The Rust client does so by itself.";

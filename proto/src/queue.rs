@@ -12,6 +12,10 @@ pub const PRIORITY: &str = "tidelog-priority";
 pub const MESSAGE_ID: &str = "tidelog-message-id";
 /// Header: the name of a queue. Only that queue delivers the record; other queues on the topic skip it.
 pub const ONLY_FOR_QUEUE: &str = "tidelog-only-for-queue";
+/// Header of a scheduled task: the name of its schedule.
+pub const SCHEDULE: &str = "tidelog-schedule";
+/// Header of a scheduled task: its tick, in milliseconds since 1970.
+pub const SCHEDULED_AT: &str = "tidelog-scheduled-at";
 
 /// The prefix of all headers that a queue adds to a dead letter.
 pub const DLQ_PREFIX: &str = "tidelog-dlq-";
@@ -42,6 +46,8 @@ pub const DLQ_SUFFIX: &str = ".dlq";
 pub const PRIORITY_MAX: u8 = 9;
 /// The maximum size of a task's result.
 pub const RESULT_BYTES_MAX: usize = 64 * 1024;
+/// The maximum size of the records that a member holds from one broker.
+pub const HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The maximum delay of a record. It applies even if the topic keeps its records forever.
 pub const DELAY_MAX: Duration = Duration::from_secs(3_650 * 24 * 60 * 60);
 /// The earliest time that a header may contain (March 1973). A smaller number is probably a mistake, such as seconds or

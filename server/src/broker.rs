@@ -34,6 +34,7 @@ use crate::alerts::{AlertGauges, rules};
 use crate::broker::advertised_address::advertised;
 use crate::broker::local_link::LocalLink;
 use crate::broker::process::{BindError, Ended, Ports, Process};
+use crate::schedules::ticker;
 use crate::security::service::SecurityService;
 use crate::security::startup::{self, Prepared};
 use crate::security::trust::TrustService;
@@ -104,6 +105,7 @@ impl Broker {
             spawn_once_registered(&node, Box::pin(upkeep::follow(Arc::clone(&node))));
             spawn_once_registered(&node, Box::pin(audit_topic::run(Arc::clone(&node))));
             spawn_once_registered(&node, Box::pin(rules::run(Arc::clone(&node))));
+            spawn_once_registered(&node, Box::pin(ticker::run(Arc::clone(&node))));
             visitors::attach(&node);
             // Start serving before joining: other brokers must be able to reach this one for it to join the cluster.
             let kafka = KafkaServer::start(&node, &FOR_KAFKA);

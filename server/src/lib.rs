@@ -38,6 +38,7 @@ pub mod broker;
 #[cfg(test)]
 mod kafka_tests;
 mod released;
+mod schedules;
 pub mod security;
 #[cfg(any(test, feature = "test-cluster"))]
 mod testing;

@@ -18,7 +18,7 @@ pub(super) async fn show(view: View<'_>) -> Shown {
     }
     let admin = view.client.admin();
     let (users, roles, tokens) = tokio::try_join!(admin.list_users(), admin.list_roles(), admin.list_tokens())?;
-    let users = users.users;
+    let (users, common_rules) = (users.users, admin.list_common_rules().await?);
     let user_rows: Vec<_> = users.iter().map(|user| user_row(user, &tokens)).collect();
     let role_rows: Vec<_> = roles.iter().map(|role| role_row(role, &users)).collect();
     let token_rows: Vec<_> = tokens.iter().map(token_row).collect();
@@ -32,9 +32,13 @@ pub(super) async fn show(view: View<'_>) -> Shown {
                 }
             }
             (stacked("Users", &USERS, &user_rows, "There are none. To create one, run: tidelog user create NAME"))
+            @if !common_rules.is_empty() {
+                h2 { "Rules of all users" }
+                (rules(&common_rules))
+            }
             p.hint {
-                "A user has its own rules and those of its roles. A rule that denies takes precedence, and what no "
-                "rule allows is denied. To change rules, use " code { "tidelog acl" } "."
+                "A user has its own rules, those of its roles, and those of all users. A rule that denies takes "
+                "precedence, and what no rule allows is denied. To change rules, use " code { "tidelog acl" } "."
             }
         }
         section id="roles" {

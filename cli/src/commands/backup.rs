@@ -3,14 +3,17 @@
 //! ```text
 //! DIR/0.log, 1.log, ...   the record batches of each partition, as stored: a plain Kafka log
 //! DIR/0/OFFSET.log        further files of a partition of 2 GiB or more, since Kafka's tools open only smaller files
+//! DIR/queues.json         the queues of the topic, with their configs, schedules and delivery state
+//! DIR/dead-letters/TOPIC  a backup of each dead-letter topic of these queues
 //! DIR/backup.json         written last: a backup without it is incomplete
 //! ```
 
 mod manifest;
 mod partition_files;
+mod queues;
 pub(crate) mod restore;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -20,16 +23,16 @@ use clap::Args;
 use serde_json::json;
 use tidelog_client::{
     Admin, AdminError, Client, ConfigSource, ErrorCode, GroupPartition, IsolationLevel, Offset, OutOfRange, Position,
-    QueueError, TopicDescription,
+    TopicDescription,
 };
 use tidelog_console::views::offsets::Place;
 use tidelog_console::views::partitions::offset_at;
-use tidelog_console::views::queues::TopicQueue;
 use tidelog_proto::text::parse_size;
 use tidelog_records::Totals;
 
 use self::manifest::{BackedUpPartition, GroupOffsets, Manifest};
 use self::partition_files::PartitionFiles;
+use self::queues::SavedQueues;
 use crate::error::{BackupError, CommandError, Interrupted};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
@@ -62,39 +65,87 @@ impl Backup {
 
     async fn back_up(&self, options: Options, mut interrupt: Interrupt) -> Result<Outcome, CommandError> {
         let interrupted = Interrupted::before("any record was copied");
-        let Source { client, topic, groups, queues, ends } = interrupt.cancels(interrupted, self.source()).await?;
+        let client = interrupt.cancels(interrupted.clone(), self.connection.connect()).await?;
+        let source = interrupt.cancels(interrupted, self.source(&client)).await?;
         self.create_dir()?;
         let mut copied = Copied { totals: Totals::default(), bytes: 0, progress: Progress::bytes(options.quiet) };
-        let partitions = tokio::select! {
-            partitions = self.copy_all(&client, ends, &mut copied) => partitions,
+        let written = tokio::select! {
+            written = self.write_with_dead_letters(&client, &source, &mut copied) => written,
             () = interrupt.asked() => {
                 Err(Interrupted::after(Counted(copied.totals.records, "record", "records")).into())
             }
         };
         let Copied { totals, bytes, progress } = copied;
         drop(progress);
-        let written = partitions.and_then(|partitions| {
-            let configs = own_configs(&topic);
-            let omitted_queues = queues.clone();
-            Manifest { topic: self.topic.clone(), partitions, configs, totals, groups, omitted_queues }.write(&self.dir)
-        });
         written.map_err(|error| BackupError::Unfinished { dir: self.dir.clone(), cause: error.to_string() })?;
+        let SavedQueues { saved, omitted } = &source.queues;
+        let names: Vec<&str> = saved.iter().map(|queue| queue.summary.queue.as_str()).collect();
         let (records, size, dir) = (Counted(totals.records, "record", "records"), ByteCount(bytes), self.dir.display());
         let mut output = Output::new(options.output);
-        output.line(
-            format_args!("topic {}: {records} backed up to {dir} ({size})", self.topic),
-            || json!({ "type": "backup", "topic": self.topic, "bytes": bytes, "totals": totals, "omitted_queues": queues }),
-        )?;
-        for queue in queues.iter().flatten() {
-            output.heading(format_args!("{queue} is not backed up: a backup holds no configs or state of queues"))?;
+        output.line(format_args!("topic {}: {records} backed up to {dir} ({size})", self.topic), || {
+            json!({
+                "type": "backup",
+                "topic": self.topic,
+                "bytes": bytes,
+                "totals": totals,
+                "queues": names,
+                "omitted_queues": omitted,
+            })
+        })?;
+        for queue in saved {
+            output.heading(format_args!("{} is backed up with its state", queue.summary))?;
+        }
+        for queue in omitted.iter().flatten() {
+            output.heading(format_args!("{queue} is not backed up"))?;
         }
         output.finish()?;
         Ok(Outcome::Done)
     }
 
+    /// Backs up the dead-letter topics of the queues, then the topic itself.
+    async fn write_with_dead_letters(
+        &self,
+        client: &Client,
+        source: &Source,
+        copied: &mut Copied,
+    ) -> Result<(), CommandError> {
+        let topics = source.queues.saved.iter().filter_map(|queue| queue.summary.dead_letter_topic.as_ref());
+        for topic in topics.collect::<BTreeSet<_>>() {
+            let inner = Self { topic: topic.clone(), dir: queues::dead_letters_dir(&self.dir, topic), ..self.clone() };
+            match inner.source(client).await {
+                Ok(source) if source.queues.omitted == Some(Vec::new()) => {
+                    inner.create_dir()?;
+                    inner.write(client, &source, copied).await?;
+                    copied.totals = Totals::default();
+                }
+                Ok(_) => note(format_args!("the backup lacks the dead letters in topic {topic}")),
+                Err(error) => note(format_args!("the backup lacks the dead letters in topic {topic}: {error}")),
+            }
+        }
+        self.write(client, source, copied).await
+    }
+
+    /// Copies each partition up to its end offset (exclusive), and completes the backup.
+    async fn write(&self, client: &Client, source: &Source, copied: &mut Copied) -> Result<(), CommandError> {
+        let mut partitions = Vec::new();
+        for (number, end) in (0..).zip(&source.ends) {
+            partitions.push(self.copy(client, number, *end, copied).await?);
+        }
+        queues::write(&self.dir, &source.queues.saved)?;
+        let manifest = Manifest {
+            topic: self.topic.clone(),
+            partitions,
+            configs: own_configs(&source.topic),
+            totals: copied.totals,
+            groups: source.groups.clone(),
+            has_queues: !source.queues.saved.is_empty(),
+            omitted_queues: source.queues.omitted.clone(),
+        };
+        manifest.write(&self.dir)
+    }
+
     /// Looks up the topic, its queues, its log end offsets, and the offsets that groups have committed for it.
-    async fn source(&self) -> Result<Source, CommandError> {
-        let client = self.connection.connect().await?;
+    async fn source(&self, client: &Client) -> Result<Source, CommandError> {
         let topic = client.admin().describe_topic(&self.topic).await?;
         // Every topic has configs, and brokers hide all of them from a caller without the permission.
         if topic.configs.is_empty() {
@@ -104,7 +155,7 @@ impl Backup {
                 self.topic
             ));
         }
-        // Read the committed offsets before the log end offsets: consumers keep committing, and no committed offset in
+        // Read the groups and queues before the log end offsets: consumers keep committing, and no committed offset in
         // the backup may be beyond the copied records.
         let groups = match committed(&client.admin(), &topic).await {
             Ok(groups) => groups,
@@ -113,13 +164,12 @@ impl Backup {
                 GroupOffsets::new()
             }
         };
-        let unknown = |error: &QueueError| note(format_args!("the backup lacks any queues of the topic: {error}"));
-        let queues = TopicQueue::list(&client, &self.topic).await.inspect_err(unknown).ok();
+        let queues = SavedQueues::of(client, &topic).await;
         let mut ends = Vec::new();
         for partition in &topic.partitions {
-            ends.push(self.offset(&client, partition.partition.get(), Place::End).await?);
+            ends.push(self.offset(client, partition.partition.get(), Place::End).await?);
         }
-        Ok(Source { client, topic, groups, queues, ends })
+        Ok(Source { topic, groups, queues, ends })
     }
 
     async fn offset(&self, client: &Client, partition: u32, place: Place) -> Result<Offset, CommandError> {
@@ -135,20 +185,6 @@ impl Backup {
             io::ErrorKind::AlreadyExists => BackupError::Exists { dir: self.dir.clone() }.into(),
             _ => CommandError::at(&self.dir)(error),
         })
-    }
-
-    /// Copies each partition up to its end offset (exclusive).
-    async fn copy_all(
-        &self,
-        client: &Client,
-        ends: Vec<Offset>,
-        copied: &mut Copied,
-    ) -> Result<Vec<BackedUpPartition>, CommandError> {
-        let mut partitions = Vec::new();
-        for (number, end) in (0..).zip(ends) {
-            partitions.push(self.copy(client, number, end, copied).await?);
-        }
-        Ok(partitions)
     }
 
     /// Copies a partition up to `end` (exclusive) into its files, and makes them durable.
@@ -181,11 +217,9 @@ impl Backup {
 
 /// The topic to back up, as it was when the backup started.
 struct Source {
-    client: Client,
     topic: TopicDescription,
     groups: GroupOffsets,
-    /// `None` if the queues could not be listed.
-    queues: Option<Vec<TopicQueue>>,
+    queues: SavedQueues,
     /// The log end offset of each partition.
     ends: Vec<Offset>,
 }

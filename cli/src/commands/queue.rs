@@ -11,6 +11,7 @@ mod owner;
 mod policy;
 mod records;
 mod replay;
+mod schedule;
 mod seek;
 mod submit;
 mod task;
@@ -110,6 +111,9 @@ pub(crate) enum QueueCommand {
   tidelog queue submit emails --value 'reminder' --delay 5m --ttl 1h
   echo 'welcome' | tidelog queue submit emails --message-id u7-welcome")]
     Submit(submit::Submit),
+    /// Submit a task at fixed times, and list and delete such schedules.
+    #[command(subcommand)]
+    Schedule(schedule::ScheduleCommand),
     /// Show the state and the result of a task.
     #[command(after_help = "Example:
   tidelog queue status emails/0/1")]
@@ -137,6 +141,7 @@ impl QueueCommand {
             Self::Replay(verb) => print(options, async |output| verb.run(output).await),
             Self::Dlq(verb) => print(options, async |output| verb.run(output).await),
             Self::Submit(verb) => print(options, async |output| verb.run(output).await),
+            Self::Schedule(verb) => print(options, async |output| verb.run(output).await),
             Self::Status(verb) => print(options, async |output| verb.run(output).await),
             Self::Cancel(verb) => print(options, async |output| verb.run(output).await),
         }

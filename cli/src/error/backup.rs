@@ -35,6 +35,15 @@ pub(crate) enum BackupError {
          groups, or an older version made it; restore topic {topic} without --groups"
     )]
     NoGroups { topic: String },
+    #[error(
+        "the backup holds no queues: the topic had none, its user could not see them, or an older version made it; \
+         restore topic {topic} without --queues"
+    )]
+    NoQueues { topic: String },
+    #[error("queue {queue} exists, so nothing was restored; delete it, or restore without --queues")]
+    QueueExists { queue: String },
+    #[error("topic {topic} was restored, but queue {queue} and those after it were not: {cause}")]
+    QueueNotRestored { topic: String, queue: String, cause: String },
     #[error("topic {topic} was restored, but the committed offsets of group {group} were not: {cause}")]
     GroupNotRestored { topic: String, group: String, cause: String },
 }

@@ -98,10 +98,10 @@ impl<'a> User<'a> {
     }
 
     fn shell(&self, line: &str) -> Command {
-        let program = Path::new(env!("CARGO_BIN_EXE_tidelog")).parent().unwrap();
+        let program = crate::shell::program();
         let mut command = Command::new("sh");
         command.args(["-c", line]).current_dir(self.home).env_clear().stdin(Stdio::null());
-        command.env("PATH", format!("{}:{}", program.display(), std::env::var("PATH").unwrap()));
+        command.env("PATH", format!("{}:{}", program.parent().unwrap().display(), std::env::var("PATH").unwrap()));
         command.env("HOME", self.home).env("TIDELOG_LOG", "warn").env("TIDELOG_DISK_RESERVE_BYTES", "0");
         // Use free ports. The documents assume one machine per broker, but here all brokers and other tests share a
         // machine.

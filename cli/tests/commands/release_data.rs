@@ -12,7 +12,7 @@ fn check(script: &str, arguments: &[&str], last: &str) {
         return tidelog_testkit::not_run(&format!("{} needs python3", script.display()));
     }
     let mut command = Command::new("python3");
-    let run = Run::of(command.arg(script).args(arguments).args(["--tidelog", env!("CARGO_BIN_EXE_tidelog")]));
+    let run = Run::of(command.arg(script).args(arguments).arg("--tidelog").arg(crate::shell::program()));
     assert_eq!(run.code, 0, "{}{}", run.stdout, run.stderr);
     assert!(run.stdout.contains(last), "{}", run.stdout);
 }

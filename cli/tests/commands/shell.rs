@@ -7,6 +7,11 @@ use std::process::{Command, Output, Stdio};
 use serde_json::Value;
 use tidelog_testkit::{Process, configure, tidelog};
 
+/// Returns the program under test: that of this build, unless `TIDELOG_PROGRAM` names another, such as a release.
+pub(crate) fn program() -> std::path::PathBuf {
+    std::env::var_os("TIDELOG_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_tidelog").into()).into()
+}
+
 /// The result of a run.
 #[derive(Debug)]
 pub(crate) struct Run {
@@ -74,7 +79,7 @@ impl Shell {
     /// Builds a `tidelog` command from `line`, without inheriting the test's own Tidelog settings. In `line`, put
     /// single quotes around an argument with spaces.
     pub(crate) fn command(&self, line: &str) -> Command {
-        let mut command = tidelog(env!("CARGO_BIN_EXE_tidelog"));
+        let mut command = tidelog(program());
         for (number, part) in line.split('\'').enumerate() {
             match number % 2 {
                 0 => command.args(part.split_whitespace()),

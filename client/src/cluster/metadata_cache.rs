@@ -158,13 +158,23 @@ impl MetadataCache {
     /// Returns the metadata of a topic, retrying until `deadline`. The broker may create a missing topic. If the topic
     /// is still unknown after [`UNKNOWN_TOPIC_TIMEOUT`], the lookup fails early.
     pub(crate) async fn topic(&self, name: &TopicName, deadline: Instant) -> Result<Arc<Topic>, MetadataError> {
+        self.look_up(name, true, deadline).await
+    }
+
+    /// Like [`MetadataCache::topic`], but creates the topic only if `may_create`.
+    pub(crate) async fn look_up(
+        &self,
+        name: &TopicName,
+        may_create: bool,
+        deadline: Instant,
+    ) -> Result<Arc<Topic>, MetadataError> {
         let mut failures = 0;
         let missing_at = deadline.min(Instant::now() + UNKNOWN_TOPIC_TIMEOUT);
         loop {
             if let Some(topic) = self.known_topic(name.as_str()) {
                 return Ok(topic);
             }
-            let error = match self.request(vec![name.clone()], true, failures == 0).await {
+            let error = match self.request(vec![name.clone()], may_create, failures == 0).await {
                 Ok(errors) => match errors.get(name) {
                     None => continue,
                     Some(error) => MetadataError::Topic(error.clone()),

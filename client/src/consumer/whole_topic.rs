@@ -30,23 +30,28 @@ impl WholeTopic {
         let failed = |error| lookup_failed(&topic, error);
         // The cache may lack partitions that were added lately.
         cluster.metadata.find(topic.clone()).await.map_err(|error| failed(MetadataError::Call(error)))?;
-        let count = cluster.metadata.topic(&topic, deadline).await.map_err(failed)?.partitions.len();
+        let count = cluster.metadata.look_up(&topic, false, deadline).await.map_err(failed)?.partitions.len();
         let numbers = (0_u32..).take(count);
         let mut assigned: Vec<Assigned> =
             numbers.map(|number| (self.topic.clone(), number, self.start, None)).collect();
-        if self.ends {
+        // A record that arrives after the consumer is built must not count as one before the end.
+        if self.ends || self.start == Position::End {
             let latest = OffsetSpec::Latest(isolation);
             let queries: Vec<_> = assigned.iter().map(|(topic, number, ..)| (topic.clone(), *number, latest)).collect();
             let ends = Admin::new(Arc::clone(cluster)).list_offsets(queries).await;
-            for ((.., end), listed) in assigned.iter_mut().zip(ends) {
-                *end = Some(match listed {
+            for ((.., start, end), listed) in assigned.iter_mut().zip(ends) {
+                let offset = match listed {
                     Ok(listed) => listed.offset.unwrap_or(Offset::ZERO),
                     Err(AdminError::Call(error)) => return Err(failed(MetadataError::Call(error))),
                     Err(AdminError::Refused { error, .. }) => return Err(failed(MetadataError::Topic(error))),
                     Err(AdminError::TopicName { .. } | AdminError::GroupName { .. }) => {
                         unreachable!("the topic's name is valid, and no group is named")
                     }
-                });
+                };
+                *end = self.ends.then_some(offset);
+                if *start == Position::End {
+                    *start = Position::Offset(offset);
+                }
             }
         }
         Ok(assigned)

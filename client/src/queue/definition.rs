@@ -108,6 +108,23 @@ impl Queue {
         self.cluster.call(Target::Any, queues_client::DELETE_QUEUE, request).await.map(drop).map_err(QueueError::Call)
     }
 
+    /// Gives a dead-letter topic to a queue that has none, and returns the changed queue. Creates the topic if it does
+    /// not exist.
+    ///
+    /// # Errors
+    /// If the queue has another dead-letter topic, the cluster version is below 3, or the call fails.
+    pub async fn attach_dead_letter_topic(&self, topic: &str) -> Result<Self, QueueError> {
+        let (name, dead_letter_topic) = (self.name().to_owned(), Some(topic.to_owned()));
+        let request =
+            v1::PutQueueRequest { name, dead_letter_topic, attach_dead_letter_topic: true, ..Default::default() };
+        let queue = self.cluster.call(Target::Any, queues_client::PUT_QUEUE, request).await?.queue.unwrap_or_default();
+        // A broker of 0.2.0 ignores the request.
+        if queue.dead_letter_topic.as_deref().unwrap_or_default() != topic {
+            return Err(self.malformed(FieldError::Missing { field: "queue.dead_letter_topic" }));
+        }
+        Self::listed(Arc::clone(&self.cluster), queue.into())
+    }
+
     async fn set_paused(&self, value: Option<String>) -> Result<(), QueueError> {
         let configs = vec![v1::ConfigChange { key: "paused".to_owned(), value }];
         let request = v1::PutQueueRequest { name: self.name().to_owned(), configs, ..v1::PutQueueRequest::default() };

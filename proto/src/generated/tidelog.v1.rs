@@ -220,7 +220,7 @@ pub enum ErrorCode {
     InvalidRecord = 87,
     /// A quota is exceeded. Retriable.
     ThrottlingQuotaExceeded = 89,
-    /// The user, role or token does not exist. Not retriable.
+    /// The user, role, token or schedule does not exist. Not retriable.
     ResourceNotFound = 91,
     /// The user or role exists already. Not retriable.
     DuplicateResource = 92,
@@ -240,7 +240,7 @@ pub enum ErrorCode {
     Overloaded = 1002,
     /// This follower has deleted the requested records. The leader may have them: see `leader`. Retriable.
     FetchFromLeader = 1003,
-    /// The delivery state of a queue has reached a limit. Retriable.
+    /// A queue has reached its maximum length, or its delivery state a limit. Retriable.
     QueueStateFull = 1004,
     /// The credentials of an open call have expired or were revoked. Retriable.
     SessionEnded = 1005,
@@ -1283,7 +1283,8 @@ pub struct Election {
 #[prost(skip_debug)]
 pub struct Alert {
     /// The alert rule: clock-skew, disk-space, group-lag, open-files, queue-dead-letters, queue-dead-letters-stuck,
-    /// queue-full, queue-retention, queue-stalled, slow-sync, under-replicated or without-leader. More rules may be added.
+    /// queue-full, queue-retention, queue-schedule, queue-stalled, slow-sync, under-replicated or without-leader. More
+    /// rules may be added.
     #[prost(string, tag = "1")]
     pub rule: ::prost::alloc::string::String,
     /// The affected consumer group or queue. Absent: the alert concerns the broker that reports it.
@@ -3986,7 +3987,8 @@ pub struct DeliveredRecord {
     /// The number of this attempt, from 1.
     #[prost(uint32, tag = "5")]
     pub attempt: u32,
-    /// The number of this delivery, from 1. Unlike `attempt`, it also counts deliveries that were released.
+    /// The number of this delivery, from 1. Unlike `attempt`, it also counts deliveries that were released,
+    /// and up to 50 that were snoozed.
     #[prost(uint32, tag = "6")]
     pub delivery_count: u32,
     /// The record may crash members: several were lost while they held it. A member with `reports_starts` renews the lock,
@@ -4066,6 +4068,10 @@ pub struct PutQueueRequest {
     /// queue, and an existing one keeps its owner. Needs cluster version 3.
     #[prost(string, optional, tag = "7")]
     pub owner: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether `dead_letter_topic` also applies to an existing queue. The call then fails if the queue has another one.
+    /// Needs cluster version 3.
+    #[prost(bool, tag = "8")]
+    pub attach_dead_letter_topic: bool,
 }
 /// The queue exists.
 #[derive(Debug)]
@@ -4243,7 +4249,7 @@ pub struct QueuePartition {
     /// The size of the delivery state, in bytes.
     #[prost(uint64, tag = "20")]
     pub state_bytes: u64,
-    /// Whether new records wait because the state has reached a limit.
+    /// Whether new records wait because the state has reached a limit, or are refused because of `length_max`.
     #[prost(bool, tag = "21")]
     pub is_full: bool,
     /// The time of the next delayed record, in milliseconds since the Unix epoch.
@@ -4286,8 +4292,8 @@ pub struct RecordStatus {
     /// When the delay or the backoff ends, in milliseconds since the Unix epoch.
     #[prost(int64, optional, tag = "5")]
     pub due_ms: ::core::option::Option<i64>,
-    /// The cause of the last failure: retry, rejected, timeout, member_lost, undecodable, invalid_header, expired or
-    /// retention. For a dropped record: expired, duplicate, missed or compacted.
+    /// The cause of the last failure: retry, rejected, timeout, member_lost, undecodable, invalid_header, expired,
+    /// retention or overflow. For a dropped record: expired, duplicate, missed or compacted.
     #[prost(string, optional, tag = "6")]
     pub cause: ::core::option::Option<::prost::alloc::string::String>,
     /// The reason of the last failure, for people.
@@ -4431,6 +4437,176 @@ pub struct AwaitRecordResponse {
     /// The result of a done record. Absent: it has none, or `result_retention_ms` has passed.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub result: ::core::option::Option<::prost::bytes::Bytes>,
+}
+/// Requests a page of a partition's delivery state.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ExportQueueRequest {
+    /// The queue.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    /// The partition.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The first offset to consider.
+    #[prost(uint64, tag = "3")]
+    pub from_offset: u64,
+    /// The `read_offset` of the first page. Absent in the request for that page.
+    #[prost(uint64, optional, tag = "4")]
+    pub read_offset: ::core::option::Option<u64>,
+}
+/// A page of a partition's delivery state.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ExportQueueResponse {
+    /// Records below this offset are settled, and all others are new, unless they are listed.
+    #[prost(uint64, tag = "1")]
+    pub read_offset: u64,
+    /// The unsettled records below `read_offset`, then the settled ones from there on, by offset.
+    #[prost(message, repeated, tag = "2")]
+    pub records: ::prost::alloc::vec::Vec<SavedRecord>,
+    /// The `from_offset` of the next page. Absent: the state is complete.
+    #[prost(uint64, optional, tag = "3")]
+    pub next_offset: ::core::option::Option<u64>,
+}
+/// The exported state of a record.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SavedRecord {
+    /// The offset.
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// Whether the record is settled.
+    #[prost(bool, tag = "2")]
+    pub is_settled: bool,
+    /// The number of failed attempts.
+    #[prost(uint32, tag = "3")]
+    pub attempts: u32,
+    /// When the backoff or snooze ends, in milliseconds since the Unix epoch.
+    #[prost(int64, optional, tag = "4")]
+    pub due_ms: ::core::option::Option<i64>,
+    /// Whether the record was reset, so that its delay and expiry no longer apply.
+    #[prost(bool, tag = "5")]
+    pub is_reset: bool,
+}
+/// Adds exported state to a queue.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ImportQueueRequest {
+    /// The queue.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    /// The partition.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The records by ascending offset, at most 1,000. Those that the queue already has a state for are ignored.
+    #[prost(message, repeated, tag = "3")]
+    pub records: ::prost::alloc::vec::Vec<SavedRecord>,
+}
+/// The state is durable.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ImportQueueResponse {}
+/// Submits a task to a queue at fixed times, called ticks.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct Schedule {
+    /// The name: 1 to 64 letters, digits, dots, hyphens and underscores.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The ticks: `MINUTE HOUR DAY MONTH WEEKDAY` as in a crontab, optionally after `SECOND`; or a name such as `@daily`.
+    #[prost(string, tag = "2")]
+    pub cron: ::prost::alloc::string::String,
+    /// The IANA time zone of the ticks, such as `Europe/Berlin`. Empty: UTC.
+    #[prost(string, tag = "3")]
+    pub time_zone: ::prost::alloc::string::String,
+    /// The key, value and headers of each task, at most 4 KiB. The broker adds the headers `tidelog-schedule` and
+    /// `tidelog-scheduled-at`. Absent in a response if the caller may not read the topic.
+    #[prost(message, optional, tag = "4")]
+    pub task: ::core::option::Option<Record>,
+}
+/// A schedule and its progress.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ScheduleListing {
+    /// The schedule.
+    #[prost(message, optional, tag = "1")]
+    pub schedule: ::core::option::Option<Schedule>,
+    /// The next tick, in milliseconds since the Unix epoch. In the past if its task could not be submitted yet.
+    #[prost(int64, optional, tag = "2")]
+    pub next_ms: ::core::option::Option<i64>,
+    /// The last tick whose task was submitted.
+    #[prost(int64, optional, tag = "3")]
+    pub last_ms: ::core::option::Option<i64>,
+    /// The user with whose permissions the tasks are submitted. Absent: the schedule was created without a login.
+    #[prost(string, optional, tag = "4")]
+    pub owner: ::core::option::Option<::prost::alloc::string::String>,
+    /// Set while the owner may not write to the topic: the reason. No tasks are submitted meanwhile.
+    #[prost(string, optional, tag = "5")]
+    pub suspension: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// Creates or replaces a schedule. The caller becomes its owner.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct PutScheduleRequest {
+    /// The queue.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    /// The schedule.
+    #[prost(message, optional, tag = "2")]
+    pub schedule: ::core::option::Option<Schedule>,
+}
+/// The schedule exists.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct PutScheduleResponse {
+    /// The schedule after the change.
+    #[prost(message, optional, tag = "1")]
+    pub schedule: ::core::option::Option<ScheduleListing>,
+}
+/// Deletes a schedule.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeleteScheduleRequest {
+    /// The queue.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    /// The schedule.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+/// The schedule is deleted.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeleteScheduleResponse {}
+/// Lists the schedules of a queue.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListSchedulesRequest {
+    /// The queue.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+}
+/// The schedules of a queue.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListSchedulesResponse {
+    /// The schedules, by name.
+    #[prost(message, repeated, tag = "1")]
+    pub schedules: ::prost::alloc::vec::Vec<ScheduleListing>,
 }
 /// The first record of a new queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -4625,6 +4801,31 @@ pub mod queues_client {
         super::AwaitRecordRequest,
         super::AwaitRecordResponse,
     > = client::Method::new("/tidelog.v1.Queues/AwaitRecord");
+    /// The method `ExportQueue`.
+    pub const EXPORT_QUEUE: client::Method<
+        super::ExportQueueRequest,
+        super::ExportQueueResponse,
+    > = client::Method::new("/tidelog.v1.Queues/ExportQueue");
+    /// The method `ImportQueue`.
+    pub const IMPORT_QUEUE: client::Method<
+        super::ImportQueueRequest,
+        super::ImportQueueResponse,
+    > = client::Method::new("/tidelog.v1.Queues/ImportQueue");
+    /// The method `PutSchedule`.
+    pub const PUT_SCHEDULE: client::Method<
+        super::PutScheduleRequest,
+        super::PutScheduleResponse,
+    > = client::Method::new("/tidelog.v1.Queues/PutSchedule");
+    /// The method `DeleteSchedule`.
+    pub const DELETE_SCHEDULE: client::Method<
+        super::DeleteScheduleRequest,
+        super::DeleteScheduleResponse,
+    > = client::Method::new("/tidelog.v1.Queues/DeleteSchedule");
+    /// The method `ListSchedules`.
+    pub const LIST_SCHEDULES: client::Method<
+        super::ListSchedulesRequest,
+        super::ListSchedulesResponse,
+    > = client::Method::new("/tidelog.v1.Queues/ListSchedules");
     /// Queues: deliver the records of a topic one by one. Each record is settled on its own.
     ///
     /// A queue reads an ordinary topic. Consumer groups and other queues read the same records independently. Members of a
@@ -4720,6 +4921,42 @@ pub mod queues_client {
         ) -> tonic::Result<tonic::Response<super::AwaitRecordResponse>> {
             client::unary(&mut self.inner, AWAIT_RECORD, request.into_request()).await
         }
+        /// Returns one page of a partition's delivery state, for a backup. Call the partition's leader.
+        pub async fn export_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportQueueRequest>,
+        ) -> tonic::Result<tonic::Response<super::ExportQueueResponse>> {
+            client::unary(&mut self.inner, EXPORT_QUEUE, request.into_request()).await
+        }
+        /// Adds exported state to a queue that starts at its `read_offset`. While the queue has `paused=restoring`, it reads
+        /// no later records, which could overtake these. Idempotent. Call the partition's leader.
+        pub async fn import_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImportQueueRequest>,
+        ) -> tonic::Result<tonic::Response<super::ImportQueueResponse>> {
+            client::unary(&mut self.inner, IMPORT_QUEUE, request.into_request()).await
+        }
+        /// Creates or replaces a schedule, which submits a task at fixed times. Idempotent. Needs cluster version 3.
+        pub async fn put_schedule(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PutScheduleRequest>,
+        ) -> tonic::Result<tonic::Response<super::PutScheduleResponse>> {
+            client::unary(&mut self.inner, PUT_SCHEDULE, request.into_request()).await
+        }
+        /// Deletes a schedule. The tasks that it has submitted stay.
+        pub async fn delete_schedule(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteScheduleRequest>,
+        ) -> tonic::Result<tonic::Response<super::DeleteScheduleResponse>> {
+            client::unary(&mut self.inner, DELETE_SCHEDULE, request.into_request()).await
+        }
+        /// Lists the schedules of a queue, by name.
+        pub async fn list_schedules(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListSchedulesRequest>,
+        ) -> tonic::Result<tonic::Response<super::ListSchedulesResponse>> {
+            client::unary(&mut self.inner, LIST_SCHEDULES, request.into_request()).await
+        }
     }
 }
 /// The server of the service `Queues`.
@@ -4796,6 +5033,32 @@ pub mod queues_server {
             &self,
             request: tonic::Request<super::AwaitRecordRequest>,
         ) -> tonic::Result<tonic::Response<super::AwaitRecordResponse>>;
+        /// Returns one page of a partition's delivery state, for a backup. Call the partition's leader.
+        async fn export_queue(
+            &self,
+            request: tonic::Request<super::ExportQueueRequest>,
+        ) -> tonic::Result<tonic::Response<super::ExportQueueResponse>>;
+        /// Adds exported state to a queue that starts at its `read_offset`. While the queue has `paused=restoring`, it reads
+        /// no later records, which could overtake these. Idempotent. Call the partition's leader.
+        async fn import_queue(
+            &self,
+            request: tonic::Request<super::ImportQueueRequest>,
+        ) -> tonic::Result<tonic::Response<super::ImportQueueResponse>>;
+        /// Creates or replaces a schedule, which submits a task at fixed times. Idempotent. Needs cluster version 3.
+        async fn put_schedule(
+            &self,
+            request: tonic::Request<super::PutScheduleRequest>,
+        ) -> tonic::Result<tonic::Response<super::PutScheduleResponse>>;
+        /// Deletes a schedule. The tasks that it has submitted stay.
+        async fn delete_schedule(
+            &self,
+            request: tonic::Request<super::DeleteScheduleRequest>,
+        ) -> tonic::Result<tonic::Response<super::DeleteScheduleResponse>>;
+        /// Lists the schedules of a queue, by name.
+        async fn list_schedules(
+            &self,
+            request: tonic::Request<super::ListSchedulesRequest>,
+        ) -> tonic::Result<tonic::Response<super::ListSchedulesResponse>>;
     }
     server::define!(QueuesServer, Queues);
     fn route<T: Queues>(call: server::Call<T>) -> server::Answer {
@@ -4826,6 +5089,21 @@ pub mod queues_server {
             }
             "/tidelog.v1.Queues/AwaitRecord" => {
                 call.unary(|service, request| service.await_record(request))
+            }
+            "/tidelog.v1.Queues/ExportQueue" => {
+                call.unary(|service, request| service.export_queue(request))
+            }
+            "/tidelog.v1.Queues/ImportQueue" => {
+                call.unary(|service, request| service.import_queue(request))
+            }
+            "/tidelog.v1.Queues/PutSchedule" => {
+                call.unary(|service, request| service.put_schedule(request))
+            }
+            "/tidelog.v1.Queues/DeleteSchedule" => {
+                call.unary(|service, request| service.delete_schedule(request))
+            }
+            "/tidelog.v1.Queues/ListSchedules" => {
+                call.unary(|service, request| service.list_schedules(request))
             }
             _ => server::unimplemented(),
         }

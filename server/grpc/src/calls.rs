@@ -92,8 +92,9 @@ calls! {
     "tidelog.v1.Queues" {
         Consume: Users, Fetch, "`read` on the queue and on its topic";
         PutQueue: Users, Request,
-            "`alter` on the queue and `read` on its topic; for a new queue also `write` on the dead-letter topic, and \
-             `create` if that is missing. To raise `retention_hold_ms` above 7 days, `alter-configs` on the topic, \
+            "`alter` on the queue and `read` on its topic; for a new dead-letter topic also `write` on that, and \
+             `create` if it is missing. To make the queue refuse records, `alter-configs` on the topic. \
+             To raise `retention_hold_ms` above 7 days, `alter-configs` on the topic, \
              unless it sets `queue_hold_max_ms`. To become the owner, `write` on the dead-letter topic; to name \
              another owner, `alter` on `security`. If nothing changes, `describe` on the queue and on its topic";
         DeleteQueue: Users, Request, "`delete` on the queue";
@@ -103,6 +104,11 @@ calls! {
         ChangeRecords: Users, Request, "`read` on the queue and on its topic";
         SeekQueue: Users, Request, "`read` on the queue and on its topic";
         AwaitRecord: Users, Request, "`read` on the queue, and `describe` on its topic";
+        ExportQueue: Users, Request, "`describe` on the queue, and `read` on its topic";
+        ImportQueue: Users, Request, "`read` on the queue and on its topic";
+        PutSchedule: Users, Request, "`alter` on the queue, and `write` on its topic";
+        DeleteSchedule: Users, Request, "`alter` on the queue";
+        ListSchedules: Users, Request, "`describe` on the queue; to see the tasks, `read` on its topic";
     }
     "tidelog.v1.Security" {
         Login: Everyone, Essential, "nothing";

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tidelog_broker::data_plane::ended;
 use tidelog_broker::queues::calls::definition::{delete_queue, list_queues, put_queue};
-use tidelog_broker::queues::calls::{describe, records};
+use tidelog_broker::queues::calls::{describe, records, saved};
 use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::{CallError, shutting_down};
 use tidelog_grpc::services::queues::QueuesService;
 use tidelog_proto::api::v1;
+
+use crate::schedules::calls as schedules;
 
 pub(crate) fn service(node: Arc<Node>) -> QueuesService {
     QueuesService {
@@ -32,6 +34,13 @@ pub(crate) fn service(node: Arc<Node>) -> QueuesService {
         change_records: |node, access, request| until_shutdown(node, records::change(node, access, request)),
         seek_queue: |node, access, request| until_shutdown(node, records::seek(node, access, request)),
         await_record: |node, access, request| until_shutdown(node, records::wait(node, access, request)),
+        export_queue: |node, access, request| until_shutdown(node, saved::export(node, access, request)),
+        import_queue: |node, access, request| until_shutdown(node, saved::import(node, access, request)),
+        put_schedule: |node, access, request| Box::pin(async { Ok(schedules::put(node, access, request).await?) }),
+        delete_schedule: |node, access, request| {
+            Box::pin(async { Ok(schedules::delete(node, access, request).await?) })
+        },
+        list_schedules: |node, access, request| Box::pin(async { Ok(schedules::list(node, access, request).await?) }),
     }
 }
 

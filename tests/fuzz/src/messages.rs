@@ -31,7 +31,9 @@ pub const CHECKS: &[fn(Bytes)] = checks! {
     v1: UpgradeClusterRequest UpgradeClusterResponse ConsumeRequest ConsumeResponse PutQueueRequest PutQueueResponse
         DeleteQueueRequest DeleteQueueResponse ListQueuesRequest ListQueuesResponse DescribeQueueRequest
         DescribeQueueResponse ListRecordsRequest ListRecordsResponse ChangeRecordsRequest ChangeRecordsResponse
-        SeekQueueRequest SeekQueueResponse AwaitRecordRequest AwaitRecordResponse;
+        SeekQueueRequest SeekQueueResponse AwaitRecordRequest AwaitRecordResponse ExportQueueRequest
+        ExportQueueResponse ImportQueueRequest ImportQueueResponse PutScheduleRequest PutScheduleResponse
+        DeleteScheduleRequest DeleteScheduleResponse ListSchedulesRequest ListSchedulesResponse;
     v1: LoginRequest LoginResponse DescribeCallerRequest DescribeCallerResponse CreateUserRequest AlterUserRequest
         DeleteUserRequest ListUsersRequest ListUsersResponse CreateRoleRequest DeleteRoleRequest ListRolesRequest
         ListRolesResponse ChangeRulesRequest CheckAccessRequest CheckAccessResponse CreateTokenRequest

@@ -76,7 +76,8 @@ impl Matrix {
         let created = admin.create_topic(NewTopic::new("orders").partitions(1).config("segment_bytes", "1048576"));
         created.await.unwrap();
         self.names.topic_id = admin.describe_topic("orders").await.unwrap().id.as_bytes().to_vec().into();
-        client.queue("emails").topic("orders").open().await.unwrap();
+        let queue = client.queue("emails").topic("orders").open().await.unwrap();
+        queue.put_schedule(tidelog_client::Schedule::new("report", "0 0 29 2 *", Record::task("a"))).await.unwrap();
         send(client, ["a", "b", "c"].map(|value| Record::to("orders").value(value))).await;
         let commit =
             OffsetCommit { topic: "orders".to_owned(), partition: 0, offset: Offset::new(1), metadata: String::new() };
@@ -93,7 +94,9 @@ impl Matrix {
         let records = v1::ListRecordsRequest { queue: "emails".to_owned(), ..Default::default() };
         let group = v1::DescribeGroupRequest { group_id: "billing".to_owned() };
         let topic = v1::DescribeTopicsRequest { topics: Vec::from_iter(named("orders")) };
+        let schedules = v1::ListSchedulesRequest { queue: "emails".to_owned() };
         let described = [
+            self.admin.call(&sent::<v1::ListSchedulesResponse>("Queues/ListSchedules", &schedules)).await,
             self.admin.call(&sent::<v1::ListRecordsResponse>("Queues/ListRecords", &records)).await,
             self.admin.call(&sent::<v1::DescribeGroupResponse>("Groups/DescribeGroup", &group)).await,
             self.admin.call(&sent::<v1::DescribeTopicsResponse>("Admin/DescribeTopics", &topic)).await,

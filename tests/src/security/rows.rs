@@ -262,6 +262,10 @@ fn queues(names: &Names) -> Vec<Row> {
     let unchanged = v1::ConfigChange { key: "attempts_max".to_owned(), value: None };
     let long_hold = v1::ConfigChange { key: "retention_hold_ms".to_owned(), value: Some("8d".to_owned()) };
     let cancel = v1::RecordAction::Cancel.into();
+    let refusing = [("length_max", "9"), ("on_overflow", "refuse")]
+        .map(|(key, value)| v1::ConfigChange { key: key.to_owned(), value: Some(value.to_owned()) });
+    let settled = v1::SavedRecord { is_settled: true, ..Default::default() };
+    let schedule = v1::Schedule { name: "new".to_owned(), cron: "0 0 29 2 *".to_owned(), ..Default::default() };
     vec![
         row!("Queues/PutQueue", PutQueueRequest { name: "new".to_owned(), topic: named(names.topic) }
             -> PutQueueResponse, "alter group:new", "read topic:orders", "write topic:new.dlq", "create topic:new.dlq"),
@@ -284,6 +288,18 @@ fn queues(names: &Names) -> Vec<Row> {
             -> SeekQueueResponse, "read group:emails", "read topic:orders"),
         row!("Queues/AwaitRecord", AwaitRecordRequest { queue: queue() }
             -> AwaitRecordResponse, "read group:emails", "describe topic:orders"),
+        row!("Queues/PutQueue", PutQueueRequest { name: queue(), configs: refusing.into() }
+            -> PutQueueResponse, "alter group:emails", "read topic:orders", "alter-configs topic:orders"),
+        row!("Queues/ExportQueue", ExportQueueRequest { queue: queue() }
+            -> ExportQueueResponse, "describe group:emails", "read topic:orders"),
+        row!("Queues/ImportQueue", ImportQueueRequest { queue: queue(), records: vec![settled] }
+            -> ImportQueueResponse, "read group:emails", "read topic:orders"),
+        row!("Queues/PutSchedule", PutScheduleRequest { queue: queue(), schedule: Some(schedule) }
+            -> PutScheduleResponse, "alter group:emails", "write topic:orders"),
+        row!("Queues/DeleteSchedule", DeleteScheduleRequest { queue: queue(), name: "report".to_owned() }
+            -> DeleteScheduleResponse, "alter group:emails"),
+        row!("Queues/ListSchedules", ListSchedulesRequest { queue: queue() }
+            -> ListSchedulesResponse, "describe group:emails"),
         Row::new(consume(names.queue), &["read group:emails", "read topic:orders"]),
     ]
 }

@@ -96,7 +96,7 @@ pub(crate) enum InputError {
     #[error("the object has no field {name:?}, which --key-field names")]
     NoKeyField { name: String },
     #[error(
-        "--key-field needs a JSON object in each line; for an object of several lines, add --whole-files; split an \
+        "--key-field needs a JSON object in each line, or with --whole-files in each file; split an \
          array with jq -c '.[]' FILE"
     )]
     NotAnObject,

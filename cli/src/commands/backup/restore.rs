@@ -1,19 +1,24 @@
 //! `tidelog restore`: creates a topic from a backup.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{Admin, Client, Compression, ConfigChange, NewTopic, Offset, OffsetCommit, Partitioning};
+use tidelog_client::{
+    Admin, Client, Compression, ConfigChange, NewTopic, Offset, OffsetCommit, Partitioning, QueueError,
+};
+use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_records::Totals;
 use tidelog_records::restore::{Renumbered, Restoring};
 
 use super::manifest::Manifest;
+use super::queues::{self, SavedQueue};
 use crate::error::{BackupError, CommandError, Interrupted};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, Interrupt, running};
-use crate::terminal::{Counted, Output, Progress, Table, or_dash, printable};
+use crate::terminal::{Counted, Output, Progress, Table, note, or_dash, printable};
 
 /// Permissive topic configs for the duration of the restore, so that no restored record is rejected, changed or
 /// deleted. The configs from the backup replace them once all records are written.
@@ -42,8 +47,27 @@ pub(crate) struct Restore {
     /// have no members.
     #[arg(long)]
     groups: bool,
+    /// Restore the queues too, with their configs, schedules, unsettled records and dead letters. Their names must be
+    /// free.
+    #[arg(long)]
+    queues: bool,
     #[command(flatten)]
     connection: Connection,
+}
+
+/// A backup on disk.
+struct Saved {
+    dir: PathBuf,
+    manifest: Manifest,
+    queues: Vec<SavedQueue>,
+}
+
+impl Saved {
+    fn read(path: &Path) -> Result<Self, CommandError> {
+        let (dir, manifest) = Manifest::read(path)?;
+        let queues = if manifest.has_queues { queues::read(&dir)? } else { Vec::new() };
+        Ok(Self { dir, manifest, queues })
+    }
 }
 
 impl Restore {
@@ -52,40 +76,28 @@ impl Restore {
     }
 
     async fn restore(&self, options: Options, mut interrupt: Interrupt) -> Result<Outcome, CommandError> {
-        let (dir, manifest) = Manifest::read(&self.dir)?;
+        let saved = Saved::read(&self.dir)?;
+        let (manifest, totals) = (&saved.manifest, saved.manifest.totals);
         if self.groups && manifest.groups.is_empty() {
             return Err(BackupError::NoGroups { topic: self.topic.clone() }.into());
         }
+        // The queue of a dead-letter topic exists only with the queue that writes to it.
+        let restorable = |queue: &&SavedQueue| !queue.summary.queue.ends_with(DLQ_SUFFIX);
+        let queues: Vec<&SavedQueue> = saved.queues.iter().filter(restorable).collect();
+        if self.queues && queues.is_empty() {
+            return Err(BackupError::NoQueues { topic: self.topic.clone() }.into());
+        }
         let interrupted = Interrupted::before("anything was restored");
         let client = interrupt.cancels(interrupted, self.connection.connect()).await?;
-        let admin = client.admin();
-        let partition_count = u32::try_from(manifest.partitions.len()).unwrap_or(u32::MAX);
-        let topic = NewTopic::new(&self.topic).partitions(partition_count);
-        let own = manifest.configs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        let others = own.filter(|(key, _)| OPEN.iter().all(|(open, _)| open != key));
-        let topic = others.chain(OPEN).fold(topic, |topic, (key, value)| topic.config(key, value));
-        admin.create_topic(topic).await?;
-
-        let mut totals = Totals::default();
-        let filled = tokio::select! {
-            filled = self.fill(&client, &dir, &manifest, &mut totals, options) => filled,
-            () = interrupt.asked() => {
-                interrupt.explain(format_args!("deleting topic {}, which is incomplete", self.topic));
-                let all = Counted(manifest.totals.records, "record", "records");
-                Err(Interrupted::after(format_args!("{} of {all}", totals.records)).into())
+        if self.queues {
+            let existing = client.queues().await.map_err(QueueError::Call)?;
+            if let Some(taken) = existing.iter().find(|it| queues.iter().any(|saved| saved.summary.queue == it.name)) {
+                return Err(BackupError::QueueExists { queue: taken.name.clone() }.into());
             }
-        };
-        let partitions = match filled {
-            Ok(partitions) => partitions,
-            Err(error) => {
-                let (topic, cause) = (self.topic.clone(), error.to_string());
-                let deleted = admin.delete_topic(&self.topic).await;
-                return Err(match deleted {
-                    Ok(()) => BackupError::Unrestored { topic, cause }.into(),
-                    Err(_) => BackupError::Left { topic, cause }.into(),
-                });
-            }
-        };
+        }
+        let partitions = self.restore_topic(&client, &saved, options, &mut interrupt).await?;
+        let left_out = queues.iter().filter(|_| !self.queues).map(|queue| &queue.summary);
+        let omitted = manifest.omitted_queues.as_ref().map(|omitted| left_out.chain(omitted).collect::<Vec<_>>());
         let mut output = Output::new(options.output);
         let records = Counted(totals.records, "record", "records");
         output.line(
@@ -96,18 +108,143 @@ impl Restore {
                     "topic": self.topic,
                     "from": manifest.topic,
                     "totals": totals,
-                    "omitted_queues": manifest.omitted_queues,
+                    "omitted_queues": omitted,
                 })
             },
         )?;
         self.partitions_table(&partitions).write(&mut output)?;
-        self.name_omitted_queues(&manifest, &mut output)?;
+        self.name_omitted_queues(manifest, &mut output)?;
         output.flush()?;
         if self.groups {
-            self.restore_groups(&admin, &manifest, &partitions, &mut output).await?;
+            self.restore_groups(&client.admin(), manifest, &partitions, &mut output).await?;
+        }
+        if self.queues {
+            self.restore_queues(&client, (&saved, &queues), &partitions, (options, &mut interrupt), &mut output)
+                .await?;
+        }
+        for queue in queues.iter().filter(|_| !self.queues) {
+            output.heading(format_args!("{} is not restored, because --queues is not set", queue.summary))?;
         }
         output.finish()?;
         Ok(Outcome::Done)
+    }
+
+    /// Creates the topic with its records, or else leaves none.
+    async fn restore_topic(
+        &self,
+        client: &Client,
+        saved: &Saved,
+        options: Options,
+        interrupt: &mut Interrupt,
+    ) -> Result<Vec<Renumbered>, CommandError> {
+        let (admin, manifest) = (client.admin(), &saved.manifest);
+        let partition_count = u32::try_from(manifest.partitions.len()).unwrap_or(u32::MAX);
+        let topic = NewTopic::new(&self.topic).partitions(partition_count);
+        let own = manifest.configs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        let others = own.filter(|(key, _)| OPEN.iter().all(|(open, _)| open != key));
+        let topic = others.chain(OPEN).fold(topic, |topic, (key, value)| topic.config(key, value));
+        admin.create_topic(topic).await?;
+
+        let mut totals = Totals::default();
+        let filled = tokio::select! {
+            filled = self.fill(client, saved, &mut totals, options) => filled,
+            () = interrupt.asked() => {
+                interrupt.explain(format_args!("deleting topic {}, which is incomplete", self.topic));
+                let all = Counted(manifest.totals.records, "record", "records");
+                Err(Interrupted::after(format_args!("{} of {all}", totals.records)).into())
+            }
+        };
+        match filled {
+            Ok(partitions) => Ok(partitions),
+            Err(error) => {
+                let (topic, cause) = (self.topic.clone(), error.to_string());
+                let deleted = admin.delete_topic(&self.topic).await;
+                Err(match deleted {
+                    Ok(()) => BackupError::Unrestored { topic, cause }.into(),
+                    Err(_) => BackupError::Left { topic, cause }.into(),
+                })
+            }
+        }
+    }
+
+    async fn restore_queues(
+        &self,
+        client: &Client,
+        (saved, queues): (&Saved, &[&SavedQueue]),
+        partitions: &[Renumbered],
+        (options, interrupt): (Options, &mut Interrupt),
+        output: &mut Output,
+    ) -> Result<(), CommandError> {
+        let mut dead_letters = BTreeMap::new();
+        for queue in queues {
+            let (summary, name) = (&queue.summary, &queue.summary.queue);
+            let restored = async {
+                if let Some(topic) =
+                    summary.dead_letter_topic.as_ref().filter(|topic| !dead_letters.contains_key(*topic))
+                {
+                    let restored = self.restore_dead_letters(client, saved, topic, options, interrupt).await?;
+                    dead_letters.insert(topic.clone(), restored);
+                }
+                let letters = summary.dead_letter_topic.as_ref().and_then(|topic| dead_letters.get(topic)?.as_ref());
+                self.restore_queue(client, queue, partitions, letters).await
+            };
+            restored.await.map_err(|error: CommandError| BackupError::QueueNotRestored {
+                topic: self.topic.clone(),
+                queue: name.clone(),
+                cause: error.to_string(),
+            })?;
+            let object = || json!({ "type": "queue", "queue": name, "topic": self.topic, "backlog": summary.backlog });
+            output.line(format_args!("{summary} is restored"), object)?;
+        }
+        Ok(())
+    }
+
+    /// Restores a dead-letter topic, unless it exists or the backup lacks it.
+    async fn restore_dead_letters(
+        &self,
+        client: &Client,
+        saved: &Saved,
+        topic: &str,
+        options: Options,
+        interrupt: &mut Interrupt,
+    ) -> Result<Option<(Saved, Vec<Renumbered>)>, CommandError> {
+        let dir = queues::dead_letters_dir(&saved.dir, topic);
+        if client.admin().list_topics(false).await?.iter().any(|listed| listed.name.as_str() == topic) {
+            note(format_args!("topic {topic} exists, so its dead letters stay as they are"));
+            return Ok(None);
+        }
+        if !dir.exists() {
+            note(format_args!("the backup lacks the dead letters of topic {topic}"));
+            return Ok(None);
+        }
+        let (inner, saved) = (Self { topic: topic.to_owned(), ..self.clone() }, Saved::read(&dir)?);
+        let partitions = inner.restore_topic(client, &saved, options, interrupt).await?;
+        Ok(Some((saved, partitions)))
+    }
+
+    /// Creates a queue with its state, or else leaves none. `letters` is its dead-letter topic, if that was restored.
+    async fn restore_queue(
+        &self,
+        client: &Client,
+        saved: &SavedQueue,
+        partitions: &[Renumbered],
+        letters: Option<&(Saved, Vec<Renumbered>)>,
+    ) -> Result<(), CommandError> {
+        let (queue, name) = (saved.create(client, &self.topic).await?, format!("{}{DLQ_SUFFIX}", saved.summary.queue));
+        let filled = async {
+            if let Some((letters, partitions)) = letters
+                && let Some(saved) = letters.queues.iter().find(|queue| queue.summary.queue == name)
+            {
+                saved.import(&client.queue(&name).open().await?, partitions).await?;
+            }
+            saved.import(&queue, partitions).await?;
+            saved.resume(&queue).await
+        };
+        let filled = filled.await;
+        if filled.is_err() {
+            drop(queue.delete().await);
+        }
+        Ok(filled?)
     }
 
     fn name_omitted_queues(&self, manifest: &Manifest, output: &mut Output) -> Result<(), CommandError> {
@@ -175,8 +312,7 @@ impl Restore {
     async fn fill(
         &self,
         client: &Client,
-        dir: &Path,
-        manifest: &Manifest,
+        Saved { dir, manifest, queues }: &Saved,
         totals: &mut Totals,
         options: Options,
     ) -> Result<Vec<Renumbered>, CommandError> {
@@ -189,7 +325,8 @@ impl Restore {
         let mut partitions = Vec::new();
         for (number, partition) in (0..).zip(&manifest.partitions) {
             let committed = manifest.groups.values().filter_map(|offsets| offsets.get(&number).copied());
-            let mut renumbered = Renumbered::new(committed);
+            let mut renumbered =
+                Renumbered::new(committed.chain(queues.iter().flat_map(|it| it.offsets(number as usize))));
             for path in partition.files(dir, number) {
                 restoring.file(path, number, partition.start..partition.end, &mut renumbered).await?;
             }

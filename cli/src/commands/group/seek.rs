@@ -68,6 +68,17 @@ impl Seek {
         if !targets.deleted.is_empty() {
             note(format_args!("skipped the offsets of deleted topics: {}", listed(&targets.deleted)));
         }
+        for number in numbers(&self.partitions) {
+            if targets.offsets.keys().all(|(_, found)| *found != number) {
+                let source = self.to_group.as_ref().unwrap_or(&self.group);
+                let source =
+                    self.from_file.as_ref().map_or(format!("group {source}"), |path| path.display().to_string());
+                note(format_args!("partition {number} is not set: {source} has no offset for it"));
+            }
+        }
+        if before.is_empty() && !self.partitions.is_empty() && !targets.offsets.is_empty() {
+            note("the group has no other offsets, so it reads all other partitions from their start");
+        }
         if targets.offsets.is_empty() {
             return Err(match &self.from_file {
                 Some(path) => CommandError::NoOffsets { path: path.clone() },

@@ -223,8 +223,9 @@ impl Snapshot {
         let mut table = Table::new(&["TOPIC", "PARTITIONS", "WITHOUT LEADER", "RECORDS/S", "END"]);
         for (rate, topic) in topics.into_iter().take(rows_max) {
             let (name, partitions) = (topic.name.to_string(), topic.partitions.len());
-            let unled = topic.partitions.iter().filter(|partition| partition.leader.is_none()).count();
-            let end: u64 = self.ends_of(&name).map(|(_, end)| end).sum();
+            // A leader that does not answer is none, even if the metadata still names it.
+            let unled = partitions.saturating_sub(self.ends_of(&name).count());
+            let end = (unled == 0).then(|| self.ends_of(&name).map(|(_, end)| end).sum::<u64>());
             let object = json!({
                 "type": "topic",
                 "topic": name,
@@ -234,7 +235,7 @@ impl Snapshot {
                 "records_per_second": rate,
                 "end": end,
             });
-            table.row([name, partitions.to_string(), unled.to_string(), format!("{rate:.0}"), end.to_string()], object);
+            table.row([name, partitions.to_string(), unled.to_string(), format!("{rate:.0}"), or_dash(end)], object);
         }
         table
     }

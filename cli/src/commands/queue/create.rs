@@ -45,10 +45,15 @@ impl Create {
         if let Some(topic) = &self.dead_letter_topic {
             queue = queue.dead_letter_topic(Some(topic.as_str()).filter(|topic| *topic != "none"));
         }
-        let opened = self.policy.apply(queue).put().await?;
-        let kept = opened.queue.listing().dead_letter_topic.as_deref().unwrap_or("none");
-        if self.dead_letter_topic.as_ref().is_some_and(|topic| topic != kept) {
-            note(format_args!("the dead-letter topic of an existing queue cannot change; it is still {kept}"));
+        let mut opened = self.policy.apply(queue).put().await?;
+        match (self.dead_letter_topic.as_deref(), &opened.queue.listing().dead_letter_topic) {
+            (Some(wanted), None) if wanted != "none" => {
+                opened.queue = opened.queue.attach_dead_letter_topic(wanted).await?;
+            }
+            (Some(wanted), Some(kept)) if wanted != kept => {
+                note(format_args!("the queue keeps its dead-letter topic {kept} until that topic is deleted"));
+            }
+            _ => {}
         }
         output.line(report(&opened, &start), || {
             json!({

@@ -46,6 +46,12 @@ impl Describe {
             members.write(output)?;
             output.heading("")?;
         }
+        // Only brokers that know `length_max` have schedules.
+        let schedules = if listing.config("length_max").is_some() { queue.schedules().await? } else { Vec::new() };
+        if !schedules.is_empty() {
+            super::schedule::print(&queue, &schedules, output)?;
+            output.heading("")?;
+        }
         configs_table(listing).write(output)
     }
 }
@@ -86,11 +92,9 @@ fn heading(queue: &Summary, missing: &[u32]) -> Vec<String> {
     if let (unread @ 1.., "true") = (sum(|it| it.unread), config(&queue.listing, "priority")) {
         lines.push(format!("the priority of {} has no effect yet", Counted(unread, "unread record", "unread records")));
     }
-    lines.extend(
-        partitions()
-            .filter(|partition| partition.is_full)
-            .map(|full| format!("partition {} is full: new records wait until others are settled", full.partition)),
-    );
+    lines.extend(partitions().filter(|partition| partition.is_full).map(|full| {
+        format!("partition {} is full: new records wait, or are refused, until others are settled", full.partition)
+    }));
     lines
 }
 

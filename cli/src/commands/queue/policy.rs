@@ -42,6 +42,13 @@ pub(super) struct Policy {
     /// Brokers have fixed shares of it, so a backlog in only some partitions can get less.
     #[arg(long, value_name = "N", value_parser = rate)]
     rate: Option<String>,
+    /// Maximum number of records that wait in each partition, up to 100000, or `none` for no limit.
+    #[arg(long, value_name = "N", alias = "max-length")]
+    length_max: Option<String>,
+    /// What happens at --length-max. With `drop-oldest`, the default, the oldest records become dead letters. With
+    /// `refuse`, the partition refuses new records, also for other readers, and producers retry until their timeout.
+    #[arg(long, value_parser = ["drop-oldest", "refuse"])]
+    on_overflow: Option<String>,
     /// Deliver only the records that match this expression; see `tidelog consume --help` for the syntax. `none` removes
     /// the filter.
     #[arg(long, value_name = "EXPR", value_parser = filter)]
@@ -70,6 +77,9 @@ pub(crate) struct Alter {
     /// topic, so first check which users may read that.
     #[arg(long, value_name = "USER")]
     owner: Option<Name>,
+    /// Dead-letter topic for a queue that has none, or whose topic was deleted. It is created if it does not exist.
+    #[arg(long, value_name = "TOPIC")]
+    dead_letter_topic: Option<String>,
     #[command(flatten)]
     policy: Policy,
     #[command(flatten)]
@@ -112,6 +122,8 @@ impl Policy {
             ("priority", self.priority.map(|is_on| is_on.to_string())),
             ("ttl_ms", self.ttl.clone()),
             ("rate", self.rate.clone()),
+            ("length_max", self.length_max.clone()),
+            ("on_overflow", self.on_overflow.clone()),
         ];
         configs.into_iter().filter_map(|(key, value)| Some((key, value?)))
     }
@@ -119,7 +131,7 @@ impl Policy {
 
 impl Alter {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
-        if self.policy == Policy::default() && self.owner.is_none() {
+        if self.policy == Policy::default() && self.owner.is_none() && self.dead_letter_topic.is_none() {
             return Err(UsageError::NothingToAlter.into());
         }
         self.policy.check()?;
@@ -129,9 +141,17 @@ impl Alter {
             super::owner::warn_if_withheld(&before, owner).await?;
             before.set_owner(owner).await?;
             super::owner::print(&before, output).await?;
-            if self.policy == Policy::default() {
-                return Ok(());
-            }
+        }
+        if let Some(topic) = &self.dead_letter_topic {
+            let topic = Some(topic.as_str()).filter(|topic| *topic != NONE);
+            before.attach_dead_letter_topic(topic.unwrap_or_default()).await?;
+            output.line(
+                format_args!("queue {}: its dead-letter topic is {}", self.queue, topic.unwrap_or(NONE)),
+                || json!({ "type": "queue", "queue": self.queue, "dead_letter_topic": topic }),
+            )?;
+        }
+        if self.policy == Policy::default() {
+            return Ok(());
         }
         let after = self.policy.apply(client.queue(&self.queue)).open().await?;
         let (mut lines, mut changed) = (Vec::new(), json!({}));

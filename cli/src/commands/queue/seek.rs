@@ -4,7 +4,8 @@ use clap::Args;
 use serde_json::json;
 use tidelog_console::views::offsets::Place;
 use tidelog_console::views::partitions::chosen;
-use tidelog_console::views::queues::{Move, plan};
+use tidelog_console::views::queues::{Move, filter_of, plan};
+use tidelog_proto::queue::DLQ_SUFFIX;
 
 use crate::error::CommandError;
 use crate::ranges::{PartitionSpan, numbers};
@@ -46,19 +47,22 @@ impl Seek {
 
 impl Moved {
     pub(super) async fn purge(&self, output: &mut Output) -> Result<(), CommandError> {
-        let records = self.seek(Place::End, output).await?;
+        let (records, is_filtered) = self.seek(Place::End, output).await?;
         if self.dry_run {
             return Ok(());
         }
         let (queue, counted) = (&self.queue, Counted(records, "record", "records"));
+        // The backlog includes unread records, which the filter may exclude.
+        let bound = if is_filtered && records > 0 { "up to " } else { "" };
+        let kept = if queue.ends_with(DLQ_SUFFIX) { "the topic is" } else { "the topic and the dead letters are" };
         output.line(
-            format_args!("queue {queue}: {counted} purged; the topic and the dead letters are unchanged"),
+            format_args!("queue {queue}: {bound}{counted} purged; {kept} unchanged"),
             || json!({ "type": "purged", "queue": queue, "records": records }),
         )
     }
 
-    /// Moves the partitions, and returns the backlog that they had.
-    async fn seek(&self, to: Place, output: &mut Output) -> Result<u64, CommandError> {
+    /// Moves the partitions, and returns the backlog that they had, and whether the queue has a filter.
+    async fn seek(&self, to: Place, output: &mut Output) -> Result<(u64, bool), CommandError> {
         let client = self.connection.connect().await?;
         let (admin, queue) = (client.admin(), client.queue(&self.queue).open().await?);
         let partitions = chosen(&admin.describe_topic(queue.topic()).await?, &numbers(&self.partitions))?;
@@ -94,6 +98,6 @@ impl Moved {
         if self.dry_run {
             output.heading("nothing was set: this was a dry run")?;
         }
-        Ok(backlog)
+        Ok((backlog, filter_of(queue.listing()).is_some()))
     }
 }

@@ -21,6 +21,19 @@ use crate::terminal::{LocalTimestamp, Output, note};
 pub(crate) struct Submit {
     /// Name of the queue.
     queue: String,
+    #[command(flatten)]
+    content: Content,
+    #[command(flatten)]
+    delivery: Delivery,
+    #[command(flatten)]
+    waiting: Waiting,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// The flags that make up the record of a task.
+#[derive(Clone, Debug, Args)]
+pub(super) struct Content {
     /// Value of the record [default: all bytes of the standard input].
     #[arg(short, long, value_name = "TEXT", allow_hyphen_values = true)]
     value: Option<String>,
@@ -33,29 +46,14 @@ pub(crate) struct Submit {
     /// Header of the record. Can be repeated.
     #[arg(short = 'H', long, value_name = "NAME:VALUE", value_parser = values::header)]
     header: Vec<(String, String)>,
-    #[command(flatten)]
-    delivery: Delivery,
     /// Make the other queues of the topic skip the record.
     #[arg(long)]
-    only_this_queue: bool,
-    #[command(flatten)]
-    waiting: Waiting,
-    #[command(flatten)]
-    connection: Connection,
+    pub(super) only_this_queue: bool,
 }
 
 impl Submit {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
-        let mut record = Record::task(self.value()?);
-        if let Some(key) = &self.key {
-            record = record.key(key.clone());
-        }
-        for (name, value) in &self.header {
-            record = record.header(name.clone(), value.clone());
-        }
-        if self.only_this_queue {
-            record = record.header(ONLY_FOR_QUEUE, self.queue.clone());
-        }
+        let record = self.content.record(&self.queue)?;
         let queue = self.connection.queue(&self.queue).await?;
         let task = queue.submit(self.delivery.apply(record)).await?;
         self.note_surprises(&queue, &task).await;
@@ -63,18 +61,6 @@ impl Submit {
             return self.waiting.write_result(&task, output).await;
         }
         output.line(task.id(), || id_object(task.id()))
-    }
-
-    fn value(&self) -> Result<Bytes, CommandError> {
-        match (&self.value, &self.file) {
-            (Some(value), _) => Ok(value.clone().into()),
-            (None, Some(path)) => Ok(read_bytes(path)?),
-            (None, None) if io::stdin().is_terminal() => Err(UsageError::NoValue.into()),
-            (None, None) => {
-                let value = read_bytes(Path::new("-"))?;
-                if value.is_empty() { Err(UsageError::NoValue.into()) } else { Ok(value) }
-            }
-        }
     }
 
     /// Warns if the task will not be delivered as the user probably expects, for example because the queue is paused.
@@ -97,6 +83,34 @@ impl Submit {
             && task.status().await.is_ok_and(|found| found.status.state == RecordState::Skipped)
         {
             note("the queue skips this task, which does not match its filter");
+        }
+    }
+}
+
+impl Content {
+    pub(super) fn record(&self, queue: &str) -> Result<Record, CommandError> {
+        let mut record = Record::task(self.value()?);
+        if let Some(key) = &self.key {
+            record = record.key(key.clone());
+        }
+        for (name, value) in &self.header {
+            record = record.header(name.clone(), value.clone());
+        }
+        if self.only_this_queue {
+            record = record.header(ONLY_FOR_QUEUE, queue.to_owned());
+        }
+        Ok(record)
+    }
+
+    fn value(&self) -> Result<Bytes, CommandError> {
+        match (&self.value, &self.file) {
+            (Some(value), _) => Ok(value.clone().into()),
+            (None, Some(path)) => Ok(read_bytes(path)?),
+            (None, None) if io::stdin().is_terminal() => Err(UsageError::NoValue.into()),
+            (None, None) => {
+                let value = read_bytes(Path::new("-"))?;
+                if value.is_empty() { Err(UsageError::NoValue.into()) } else { Ok(value) }
+            }
         }
     }
 }

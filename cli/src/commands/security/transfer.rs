@@ -7,6 +7,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidelog_client::{Admin, Effect, Grantee, Name, Quota, Rule, UserChange};
+use tidelog_records::input::read_to_string;
 
 use crate::error::{CommandError, SecurityError};
 use crate::options::{Options, Outcome};
@@ -53,6 +54,8 @@ enum Step {
     AddRules(Grantee, Vec<Rule>),
     AlterUser(Name, Vec<UserChange>),
     SetQuota(Option<Name>, Rates),
+    /// Comes last, because it fails for the last admin that can log in.
+    Disable(Name),
 }
 
 pub(super) async fn export(admin: &Admin, options: Options) -> Result<Outcome, CommandError> {
@@ -75,11 +78,11 @@ pub(super) async fn export(admin: &Admin, options: Options) -> Result<Outcome, C
 }
 
 pub(super) async fn import(admin: &Admin, path: &Path, options: Options) -> Result<Outcome, CommandError> {
-    let bytes = std::fs::read(path).map_err(CommandError::at(path))?;
-    let export = serde_json::from_slice(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes));
-    let steps = export.map_err(|error| error.to_string()).and_then(steps);
-    let steps = steps.map_err(|reason| SecurityError::NotAnExport { path: path.to_owned(), reason })?;
+    let export = serde_json::from_str(&read_to_string(path)?);
     let (users, roles) = (admin.list_users().await?.users, admin.list_roles().await?);
+    let is_enabled = |name: &Name| users.iter().any(|user| user.name == name.as_str() && user.is_enabled);
+    let steps = export.map_err(|error| error.to_string()).and_then(|export| steps(export, is_enabled));
+    let steps = steps.map_err(|reason| SecurityError::NotAnExport { path: path.to_owned(), reason })?;
     let (mut new_users, mut new_roles) = (Vec::new(), Vec::new());
     for step in steps {
         let done = match step {
@@ -91,6 +94,11 @@ pub(super) async fn import(admin: &Admin, path: &Path, options: Options) -> Resu
             }
             Step::AddRules(grantee, rules) => admin.change_rules(&grantee, &rules, &[]).await,
             Step::AlterUser(name, changes) => admin.alter_user(&name, changes).await,
+            Step::Disable(name) => admin.alter_user(&name, vec![UserChange::Enabled(false)]).await.inspect_err(|_| {
+                note(format_args!(
+                    "user {name} is still enabled; give another admin a password, and repeat the import"
+                ));
+            }),
             Step::SetQuota(name, Rates { produce_bytes, fetch_bytes, requests }) => {
                 admin.set_quota(name.as_ref(), Some(Quota { produce_bytes, fetch_bytes, requests })).await
             }
@@ -107,17 +115,26 @@ pub(super) async fn import(admin: &Admin, path: &Path, options: Options) -> Resu
 
 /// Parses all of an export, so that a malformed one changes nothing. A user gets its roles and names after its rules,
 /// and all users get those that allow last, so that a rule that denies is never missing in between.
-fn steps(export: Export) -> Result<Vec<Step>, String> {
+fn steps(export: Export, is_enabled: impl Fn(&Name) -> bool) -> Result<Vec<Step>, String> {
+    if export.kind != "export" {
+        return Err(r#"it lacks the field "type": "export""#.to_owned());
+    }
     let name = |text: &String| Name::new(text).map_err(|error| error.to_string());
     let rules = |texts: &[String]| texts.iter().map(|text| rule(text)).collect::<Result<Vec<Rule>, String>>();
     let (denying, allowing) = rules(&export.common_rules)?.into_iter().partition(|rule| rule.effect == Effect::Deny);
-    let mut steps = vec![Step::AddRules(Grantee::all_users(), denying)];
+    let (mut steps, mut disabled) = (vec![Step::AddRules(Grantee::all_users(), denying)], Vec::new());
     for (role, texts) in &export.roles {
         steps.extend([Step::CreateRole(name(role)?), Step::AddRules(Grantee::Role(name(role)?), rules(texts)?)]);
     }
     for (user, held) in export.users {
         let user = name(&user)?;
-        let mut changes = Vec::from_iter(held.disabled.then_some(UserChange::Enabled(false)));
+        let mut changes = Vec::new();
+        // A new user is disabled before it gets its roles and names.
+        if held.disabled && is_enabled(&user) {
+            disabled.push(Step::Disable(user.clone()));
+        } else if held.disabled {
+            changes.push(UserChange::Enabled(false));
+        }
         for role in &held.roles {
             changes.push(UserChange::AddRole(name(role)?));
         }
@@ -129,6 +146,7 @@ fn steps(export: Export) -> Result<Vec<Step>, String> {
     }
     steps.push(Step::AddRules(Grantee::all_users(), allowing));
     steps.extend(export.default_quota.map(|rates| Step::SetQuota(None, rates)));
+    steps.append(&mut disabled);
     steps.retain(|step| !matches!(step, Step::AddRules(_, rules) if rules.is_empty()));
     Ok(steps)
 }

@@ -84,7 +84,8 @@ impl Delete {
         })?;
         writers.iter().flatten().try_for_each(|queue| {
             output.heading(format_args!(
-                "queue {queue} drops its dead letters from now on; to keep them again, delete the queue and create it"
+                "queue {queue} drops its dead letters from now on; to keep them again, run: tidelog queue alter \
+                 {queue} --dead-letter-topic {queue}.dlq"
             ))
         })?;
         queues.iter().flatten().try_for_each(|queue| {

@@ -20,8 +20,8 @@ fn commands_name_the_queues_that_they_leave_out_or_delete() {
     };
     let [first, second] = ["first", "second"].map(|name| broker.path(name));
 
-    names(broker.done(&format!("backup orders {first}")), " is not backed up");
-    assert_eq!(broker.column(&format!("backup orders {second}"), "backup", "omitted_queues"), queues(2));
+    names(broker.done(&format!("backup orders {first}")), " is backed up");
+    assert_eq!(broker.column(&format!("backup orders {second}"), "backup", "queues"), [json!(["emails"])]);
     names(get(&broker.http_address, "/topics/orders", "localhost").1, ".");
     names(broker.done("topic delete orders"), " is deleted with it; its dead-letter topic emails.dlq stays");
     names(broker.done(&format!("restore orders {first}")), " is not restored");
@@ -59,6 +59,13 @@ fn commands_and_forms_warn_of_the_queues_that_lose_their_order_or_their_dead_let
         assert!(text.contains("ueue emails drops its dead letters"), "{text}");
     }
     assert_eq!(broker.column("topic delete plain.dlq", "deleted", "queues_dropping_dead_letters"), [json!(["plain"])]);
+
+    broker.done("queue alter emails --dead-letter-topic again");
+    broker.take("emails", 2);
+    broker.add_dead_letters("a:dead\n");
+    assert!(
+        broker.run("queue alter emails --dead-letter-topic other").stderr.contains("keeps its dead-letter topic again")
+    );
 }
 
 #[test]
@@ -74,4 +81,38 @@ fn a_purge_discards_the_backlog_of_one_queue() {
     assert_eq!(broker.done("queue records emails -f %v,"), "new,");
     assert_eq!(broker.done("queue records other -f %v,"), "delayed,ready,new,");
     assert_eq!(broker.done("queue dlq emails -f %v"), "dead");
+}
+
+#[test]
+fn a_restored_queue_has_its_configs_schedules_unsettled_records_and_dead_letters() {
+    let broker = Broker::with_queue("", "--order key --backoff 1h");
+    broker.produce("orders", "deleted\n");
+    broker.take("emails", 1);
+    broker.done("topic delete-records orders -p 0 --before 1");
+    broker.add_dead_letters("x:dropped\ny:dead\n");
+    broker.done("queue dlq emails drop --filter key==\"x\" --yes");
+    broker.produce("orders -f %k:%v", "a:failed\na:blocked\nb:done\n");
+    broker.run("queue consume emails -n 2 --exec 'grep -q done'");
+    broker.done("queue submit emails -v delayed --delay 1h");
+    broker.done("queue submit emails -v ready");
+    broker.done("queue schedule create emails report @yearly --time-zone Asia/Tokyo -v report");
+    let state = |broker: &Broker| {
+        let records =
+            ["value", "state", "attempts", "due_ms"].map(|it| broker.column("queue records emails", "record", it));
+        let configs = broker.json("queue describe emails", "config");
+        (records, configs, broker.json("queue schedule list emails", "schedule"), broker.done("queue dlq emails -f %v"))
+    };
+    let (before, dir) = (state(&broker), broker.path("backup"));
+    assert_eq!(
+        (json!(before.0[1]), before.3.as_str()),
+        (json!(["backoff", "blocked", "delayed", "available"]), "dead")
+    );
+    broker.done(&format!("backup orders {dir}"));
+    assert!(broker.run(&format!("restore copy {dir} --queues")).stderr.contains("queue emails exists"));
+
+    let other = Broker::start();
+    other.done(&format!("restore orders {dir} --queues"));
+    assert_eq!(state(&other), before);
+    other.done("queue dlq emails redrive --all");
+    assert_eq!(other.take("emails", 2), ["dead", "ready"]);
 }

@@ -76,8 +76,14 @@ impl Failure {
 
 impl<'a, E: Into<Box<dyn std::error::Error + 'a>>> From<E> for Failure {
     fn from(error: E) -> Self {
-        Self::retry(error.into())
+        Self::retry(with_causes(&*error.into()))
     }
+}
+
+/// Joins an error with the causes that its message does not include.
+fn with_causes(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(error.source(), |cause| cause.source()).map(ToString::to_string);
+    causes.fold(error.to_string(), |text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") })
 }
 
 impl fmt::Display for Failure {

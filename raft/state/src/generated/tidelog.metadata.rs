@@ -301,7 +301,7 @@ pub struct Quota {
 pub struct Command {
     #[prost(
         oneof = "command::Verb",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
     )]
     pub verb: ::core::option::Option<command::Verb>,
 }
@@ -348,6 +348,11 @@ pub mod command {
         /// since cluster version 2
         #[prost(message, tag = "19")]
         Security(super::SecurityCommand),
+        /// since cluster version 3, like AdvanceSchedule
+        #[prost(message, tag = "20")]
+        ChangeSchedule(super::ChangeSchedule),
+        #[prost(message, tag = "21")]
+        AdvanceSchedule(super::AdvanceSchedule),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -509,6 +514,7 @@ pub struct PutQueue {
     /// by partition
     #[prost(uint64, repeated, tag = "3")]
     pub starts: ::prost::alloc::vec::Vec<u64>,
+    /// since cluster version 3 also for an existing queue that has none
     #[prost(bytes = "bytes", optional, tag = "4")]
     pub dead_letter_topic: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(message, repeated, tag = "5")]
@@ -536,6 +542,55 @@ pub struct QueueOwner {
 pub struct DeleteQueue {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeSchedule {
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub schedule: ::core::option::Option<Schedule>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdvanceSchedule {
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub from: ::core::option::Option<ScheduleCursor>,
+    #[prost(message, optional, tag = "4")]
+    pub to: ::core::option::Option<ScheduleCursor>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Schedule {
+    #[prost(string, tag = "1")]
+    pub cron: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub time_zone: ::prost::alloc::string::String,
+    /// tidelog.v1.Record
+    #[prost(bytes = "bytes", tag = "3")]
+    pub task: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "4")]
+    pub owner: ::core::option::Option<QueueOwner>,
+    #[prost(message, optional, tag = "5")]
+    pub cursor: ::core::option::Option<ScheduleCursor>,
+}
+/// the task of the first tick after `after_ms` has this producer, partition and sequence
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScheduleCursor {
+    #[prost(sint64, tag = "1")]
+    pub after_ms: i64,
+    #[prost(uint64, tag = "2")]
+    pub producer: u64,
+    #[prost(uint32, tag = "3")]
+    pub partition: u32,
+    #[prost(uint32, tag = "4")]
+    pub sequence: u32,
+    /// the last tick whose task was submitted
+    #[prost(sint64, optional, tag = "5")]
+    pub last_ms: ::core::option::Option<i64>,
 }
 /// At most 32 MiB. All fields are always present, so truncation is detected.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -685,4 +740,7 @@ pub struct Queue {
     /// since cluster version 3
     #[prost(message, optional, tag = "7")]
     pub owner: ::core::option::Option<QueueOwner>,
+    /// ordered by name, without `queue`; since cluster version 3
+    #[prost(message, repeated, tag = "8")]
+    pub schedules: ::prost::alloc::vec::Vec<ChangeSchedule>,
 }

@@ -106,7 +106,8 @@ pub struct Dead {
     #[prost(uint32, tag = "2")]
     pub cause: u32,
 }
-/// Causes: 1 retry, 2 rejected, 3 timeout, 4 member lost, 5 undecodable, 6 invalid header, 7 expired, 8 retention.
+/// Causes: 1 retry, 2 rejected, 3 timeout, 4 member lost, 5 undecodable, 6 invalid header, 7 expired, 8 retention,
+/// 9 overflow (since cluster version 3).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Failure {
     #[prost(uint64, tag = "1")]

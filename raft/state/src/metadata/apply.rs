@@ -16,6 +16,7 @@ mod remove_broker;
 mod replace_broker;
 mod replace_replica;
 mod replicas;
+mod schedules;
 #[cfg(test)]
 pub(crate) mod test_commands;
 #[cfg(test)]
@@ -112,6 +113,12 @@ impl MetadataState {
             MetadataCommand::RemoveBroker { broker_id } => self.remove_broker(*broker_id),
             MetadataCommand::PutQueue(command) => self.put_queue(cluster, command),
             MetadataCommand::DeleteQueue { name } => self.delete_queue(name),
+            MetadataCommand::ChangeSchedule { queue, name, schedule } => {
+                self.change_schedule(cluster, queue, name, schedule.as_ref())
+            }
+            MetadataCommand::AdvanceSchedule { queue, name, from, to } => {
+                Ok(self.advance_schedule(queue, name, *from, *to))
+            }
             MetadataCommand::Security(command) => self.change_security(cluster, command),
             MetadataCommand::ReplicaDataDeleted { broker_id, topic_id } => self.confirm_deletion(*broker_id, *topic_id),
         }

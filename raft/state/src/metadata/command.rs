@@ -123,6 +123,26 @@ pub enum MetadataCommand {
         /// Name.
         name: GroupId,
     },
+    /// Creates, replaces or deletes a schedule. Requires [`ClusterVersion::THIRD`].
+    ChangeSchedule {
+        /// The queue.
+        queue: GroupId,
+        /// The name of the schedule.
+        name: String,
+        /// `None` deletes the schedule. It keeps its cursor if its ticks and its partition stay the same.
+        schedule: Option<super::Schedule>,
+    },
+    /// Moves the cursor of a schedule. Has no effect unless the schedule exists and has the cursor `from`.
+    AdvanceSchedule {
+        /// The queue.
+        queue: GroupId,
+        /// The name of the schedule.
+        name: String,
+        /// The expected cursor.
+        from: super::ScheduleCursor,
+        /// The new cursor.
+        to: super::ScheduleCursor,
+    },
     /// Changes users, roles, tokens or access settings. Requires [`ClusterVersion::SECOND`].
     Security(SecurityCommand),
     /// Confirms that a broker has deleted all data of a deleted topic.
@@ -185,7 +205,8 @@ pub struct PutQueue {
     /// The offset at which the queue starts in each partition. Partitions beyond the end of the list start at 0.
     /// Ignored for an existing queue.
     pub starts: Vec<Offset>,
-    /// The topic that receives the queue's dead letters; `None` drops them. Ignored for an existing queue.
+    /// The topic that receives the queue's dead letters; `None` drops them. An existing queue takes it only if it has
+    /// none, from cluster version 3 on.
     pub dead_letter_topic: Option<TopicId>,
     /// Config changes.
     pub configs: Vec<ConfigChange>,

@@ -211,6 +211,14 @@ pub enum MetadataError {
         /// Name.
         name: GroupId,
     },
+    /// The schedule does not exist.
+    #[error("queue {queue} has no schedule {name}; to list its schedules, run: tidelog queue schedule list {queue}")]
+    UnknownSchedule {
+        /// The queue.
+        queue: GroupId,
+        /// The name of the schedule.
+        name: String,
+    },
     /// A queue of this name already exists and reads another topic.
     #[error("queue {name} already exists, for another topic")]
     QueueExists {
@@ -305,6 +313,7 @@ impl MetadataError {
             Self::Config(error) => error.code(),
             Self::QueueConfig(error) => error.code(),
             Self::Security(error) => error.code(),
+            Self::UnknownSchedule { .. } => ErrorCode::ResourceNotFound,
             Self::UnknownQueue { .. } => ErrorCode::GroupIdNotFound,
             Self::Limit(passed) => passed.code(),
         }

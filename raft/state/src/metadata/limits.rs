@@ -29,11 +29,15 @@ pub enum MetadataLimit {
     Queues,
     /// Partitions of all queues together.
     QueuePartitions,
+    /// Schedules of all queues together.
+    Schedules,
+    /// Size of the task of a schedule, in bytes.
+    ScheduleTaskBytes,
 }
 
 impl MetadataLimit {
     /// All limits.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::Topics,
         Self::PartitionsPerTopic,
         Self::Partitions,
@@ -44,6 +48,8 @@ impl MetadataLimit {
         Self::ConfigsBytes,
         Self::Queues,
         Self::QueuePartitions,
+        Self::Schedules,
+        Self::ScheduleTaskBytes,
     ];
 
     /// Returns the name used in replies.
@@ -78,6 +84,9 @@ impl MetadataLimit {
             Self::Queues => ("queues_max", 2_000),
             // This limit exists because the metadata stores a start offset for every partition of every queue.
             Self::QueuePartitions => ("queue_partitions_max", 1_000_000),
+            // Each tick changes the metadata.
+            Self::Schedules => ("schedules_max", 1_000),
+            Self::ScheduleTaskBytes => ("schedule_task_bytes_max", 4 * 1024),
         }
     }
 
@@ -115,6 +124,8 @@ impl LimitPassed {
             | MetadataLimit::ProducerIdsPerBlock
             | MetadataLimit::ConfigsBytes
             | MetadataLimit::Queues
+            | MetadataLimit::Schedules
+            | MetadataLimit::ScheduleTaskBytes
             | MetadataLimit::QueuePartitions => ErrorCode::InvalidRequest,
         }
     }

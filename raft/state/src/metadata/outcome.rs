@@ -34,7 +34,7 @@ pub enum MetadataOutcome {
     BrokerReplaced(BrokerId),
     /// The broker was removed from the cluster.
     BrokerRemoved(BrokerId),
-    /// The queue was created, or its configs were changed.
+    /// The queue was created, or its configs or schedules were changed.
     QueuePut(Arc<Queue>),
     /// The queue was deleted.
     QueueDeleted(GroupId),

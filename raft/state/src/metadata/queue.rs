@@ -1,16 +1,20 @@
-//! The metadata of a queue: its topic, its start offsets, its configs and its owner.
+//! The metadata of a queue: its topic, its start offsets, its configs, its owner and its schedules.
 
 mod configs;
+mod schedule;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, TopicId};
 use tidelog_proto::security::Name;
+use tidelog_proto::sorted_map::SortedMap;
 
 pub use configs::{
     QUEUE_CONFIGS, QueueConfigError, QueueConfigKey, QueueConfigKind, QueueConfigs, QueuePolicy, canonical_queue_config,
 };
+pub use schedule::{Schedule, ScheduleCursor};
 
 use crate::queues::QueueNumber;
 
@@ -31,6 +35,8 @@ pub struct Queue {
     pub configs: QueueConfigs,
     /// `None` if the queue was created without a login, or below cluster version 3.
     pub owner: Option<QueueOwner>,
+    /// The schedules that submit tasks to the queue, by name.
+    pub schedules: SortedMap<String, Arc<Schedule>>,
 }
 
 /// The user with whose permissions a queue reads its topic and writes dead letters.
@@ -54,5 +60,9 @@ impl Queue {
     pub fn start(&self, partition: PartitionId) -> Offset {
         let place = usize::try_from(partition.get()).unwrap_or(usize::MAX);
         self.starts.get(place).copied().unwrap_or(Offset::ZERO)
+    }
+
+    pub(super) fn needs_third_version(&self) -> bool {
+        self.owner.is_some() || !self.schedules.is_empty() || self.configs.need_third_version()
     }
 }

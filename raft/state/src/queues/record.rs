@@ -223,11 +223,13 @@ pub enum FailureCause {
     Expired = 7,
     /// Retention is about to delete the unsettled record, or would delete it before its delay ends.
     Retention = 8,
+    /// The queue is longer than its `length_max`.
+    Overflow = 9,
 }
 
 impl FailureCause {
     /// All causes, ordered by number.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Retry,
         Self::Rejected,
         Self::Timeout,
@@ -236,6 +238,7 @@ impl FailureCause {
         Self::InvalidHeader,
         Self::Expired,
         Self::Retention,
+        Self::Overflow,
     ];
 
     /// Returns the name used in headers of dead letters and in metrics.
@@ -250,6 +253,7 @@ impl FailureCause {
             Self::InvalidHeader => "invalid_header",
             Self::Expired => "expired",
             Self::Retention => "retention",
+            Self::Overflow => "overflow",
         }
     }
 }

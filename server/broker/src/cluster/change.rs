@@ -35,7 +35,7 @@ pub async fn apply(
 }
 
 /// Converts the error of a failed metadata change.
-pub(crate) fn propose_error(error: &ProposeError) -> v1::Error {
+pub fn propose_error(error: &ProposeError) -> v1::Error {
     match error {
         ProposeError::Refused(error) => error.into(),
         ProposeError::RefusedElsewhere { code, message } => v1::Error::new(*code, message.clone()),

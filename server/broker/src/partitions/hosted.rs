@@ -1,10 +1,13 @@
 //! A partition with a replica on this broker.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use tidelog_log::{ReadBatches, ReadError, ReadPlace};
 use tidelog_proto::batch::DecodeLimits;
+use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::Offset;
 use tidelog_raft::ReplicatedLog;
 use tidelog_raft::metadata::TopicSettings;
@@ -22,13 +25,45 @@ pub struct HostedPartition {
     /// partition.
     removed: watch::Sender<bool>,
     traffic: TopicTraffic,
+    end_limits: Mutex<Vec<Weak<EndLimit>>>,
+}
+
+/// Makes a partition refuse batches once its log has reached an offset. Applies until it is dropped.
+#[derive(Debug)]
+pub(crate) struct EndLimit {
+    /// The queue that is full at this offset.
+    queue: GroupId,
+    end: AtomicU64,
+}
+
+impl EndLimit {
+    pub(crate) fn set(&self, end: Offset) {
+        self.end.store(end.get(), Ordering::Relaxed);
+    }
 }
 
 impl HostedPartition {
     /// Wraps a replica, and counts its reads and writes in `traffic`.
     #[must_use]
     pub fn new(log: Arc<dyn ReplicatedLog>, settings: Arc<TopicSettings>, traffic: TopicTraffic) -> Self {
-        Self { log, settings: ArcSwap::new(settings), removed: watch::Sender::new(false), traffic }
+        let (settings, removed) = (ArcSwap::new(settings), watch::Sender::new(false));
+        Self { log, settings, removed, traffic, end_limits: Mutex::default() }
+    }
+
+    /// Adds a limit for a queue, which has no effect until it is set.
+    pub(crate) fn limit_end(&self, queue: &GroupId) -> Arc<EndLimit> {
+        let limit = Arc::new(EndLimit { queue: queue.clone(), end: AtomicU64::new(u64::MAX) });
+        let mut limits = self.end_limits.lock();
+        limits.retain(|limit| limit.strong_count() > 0);
+        limits.push(Arc::downgrade(&limit));
+        limit
+    }
+
+    /// Returns a queue whose limit the log has reached.
+    pub(crate) fn full_queue(&self) -> Option<GroupId> {
+        let is_reached =
+            |limit: &Arc<EndLimit>| self.log.reader().log_end_offset().get() >= limit.end.load(Ordering::Relaxed);
+        self.end_limits.lock().iter().filter_map(Weak::upgrade).find(is_reached).map(|limit| limit.queue.clone())
     }
 
     pub(crate) fn traffic(&self) -> &TopicTraffic {

@@ -8,6 +8,7 @@ use tidelog_proto::batch::{
     self, Compression, ProduceLimits, ProducerStamp, RecordBatch, TimestampType, validate_produced,
 };
 use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::group::GroupId;
 use tidelog_raft::{BatchObserver, Pending, ProduceError};
 
 use crate::blocking_pool::BlockingPool;
@@ -20,6 +21,9 @@ use crate::reply_error;
 /// Batches above this size are validated on the blocking pool. For smaller ones, waking another thread costs more than
 /// the validation.
 const CHECKED_INLINE_BYTES_MAX: usize = 512 * 1024;
+
+/// How long a producer waits before it repeats a batch that a full queue has refused.
+const QUEUE_FULL_RETRY_MS: u32 = 100;
 
 /// The program that encoded a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +48,8 @@ pub enum Refusal {
     Log(ProduceError),
     /// Free disk space is below the reserve.
     DiskFull(DiskShortage),
+    /// This queue has reached its maximum length.
+    QueueFull(GroupId),
     /// The batch was not committed before its deadline. It may be stored nevertheless.
     OutOfTime,
     /// The broker stopped before it validated the batch.
@@ -69,6 +75,13 @@ impl Refusal {
                 reply_error::produce_error(&plane.table.load(), leadership, stamp.map(|stamp| stamp.epoch), error)
             }
             Self::DiskFull(shortage) => reply_error::disk_full(shortage.to_string()),
+            Self::QueueFull(queue) => {
+                let message = format!("queue {queue} has reached its length_max in this partition");
+                v1::Error {
+                    retry_after_ms: Some(QUEUE_FULL_RETRY_MS),
+                    ..v1::Error::new(ErrorCode::QueueStateFull, message)
+                }
+            }
             Self::OutOfTime => {
                 let message = "the batch was not committed in time; it may or may not be appended";
                 v1::Error::new(ErrorCode::RequestTimedOut, message)
@@ -98,6 +111,9 @@ pub(crate) async fn append(
     }
     if let Some(shortage) = plane.disk_shortage() {
         return Err(Refusal::DiskFull(shortage));
+    }
+    if let Some(queue) = partition.full_queue() {
+        return Err(Refusal::QueueFull(queue));
     }
     let (settings, now_ms) = (partition.settings(), now_ms());
     let mut limits =

@@ -3,6 +3,7 @@
 pub mod definition;
 mod quota;
 pub mod records;
+pub mod saved;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -28,10 +28,12 @@ mod changes;
 mod duplicates;
 mod keys;
 mod lanes;
+mod length;
 mod loaded;
 mod locks;
 mod message_ids;
 mod operations;
+mod saved;
 mod status;
 mod suspects;
 #[cfg(test)]
@@ -40,6 +42,7 @@ mod tracked;
 
 use keys::Keys;
 use lanes::Lanes;
+use length::is_waiting;
 use loaded::Loaded;
 pub(crate) use locks::{Outcome, Settled};
 use message_ids::MessageIds;
@@ -89,6 +92,8 @@ pub(crate) struct Dispatcher {
     /// How many of `records` only wait for their delivery time, and are not parked because they hold a key. They do not
     /// count towards `unsettled_max`; the size limit of the state bounds them.
     scheduled: usize,
+    /// How many tracked and parked records count towards `length_max`. Reflects uncommitted decisions.
+    length: usize,
     available: Lanes,
     suspects: Suspects,
     loaded: Loaded,
@@ -159,6 +164,7 @@ impl Dispatcher {
             position: summary.frontier,
             records: BTreeMap::new(),
             scheduled: 0,
+            length: summary.delayed.len() + summary.blocked.len(),
             available: Lanes::default(),
             suspects: Suspects::default(),
             loaded: Loaded::default(),
@@ -237,6 +243,7 @@ impl Dispatcher {
     /// Starts to track a record. The caller must then call [`Dispatcher::enter`] or [`Dispatcher::decide`].
     fn track(&mut self, offset: Offset, state: UnsettledRecord) {
         self.keys.activate(state.order);
+        self.length += usize::from(!self.is_parked(offset));
         self.records.insert(offset, Tracked::new(state));
     }
 
@@ -290,6 +297,7 @@ impl Dispatcher {
     fn enter(&mut self, offset: Offset, now: Now) {
         let Some(record) = self.records.get_mut(&offset) else { return };
         record.is_pending = false;
+        record.set_waiting(is_waiting(record.state.phase), &mut self.length);
         match record.state.phase {
             RecordPhase::Available if record.is_suspect && !self.suspects.admit(offset) => {}
             RecordPhase::Available => self.available.insert(offset, record),
@@ -337,10 +345,18 @@ impl Dispatcher {
     /// Queues a change to a record's state for the next commit. The record must be in `records`, and must have no other
     /// uncommitted decision.
     fn decide(&mut self, offset: Offset, decision: Decision) {
+        let mut length = self.length;
         let Some(record) = self.leave(offset) else { return };
         debug_assert!(!record.is_pending, "record {offset} has two decisions");
         record.is_pending = true;
+        let waits = match &decision {
+            Decision::End(..) => false,
+            Decision::Keep(state, _) => is_waiting(state.phase),
+            Decision::Delay(_) | Decision::Block => true,
+        };
+        record.set_waiting(waits, &mut length);
         let order = record.state.order;
+        self.length = length;
         if matches!(decision, Decision::Block) {
             self.keys.block(order, offset);
             self.keys.deactivate(order);

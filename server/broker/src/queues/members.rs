@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use tidelog_proto::api::v1;
+use tidelog_proto::queue::HELD_BYTES_MAX;
 use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
@@ -13,9 +14,8 @@ use tokio::time::Instant;
 use super::dispatcher::Holder;
 use crate::reply_error::{CallError, overloaded};
 
-/// The default and the maximum of `ConsumeOpen.bytes_max`.
+/// The default of `ConsumeOpen.bytes_max`.
 const HELD_BYTES_DEFAULT: usize = 8 * 1024 * 1024;
-const HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// If a member stops reading and this many bytes of responses pile up, the broker ends its stream.
 const UNREAD_BYTES_MAX: usize = 2 * HELD_BYTES_MAX;

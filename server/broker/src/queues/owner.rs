@@ -14,7 +14,7 @@ use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_proto::security::{AccessMode, Effect, Grantee, Name, Operation, Resource};
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::metadata::security::{Roles, Security};
-use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue, QueueOwner};
+use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue, QueueOwner, Schedule};
 
 use crate::access::Access;
 use crate::access::gate::Requirement;
@@ -26,10 +26,10 @@ use crate::replicas::Node;
 /// How many roles of a JWT a queue stores, which bounds the size of the metadata.
 const JWT_ROLES_MAX: usize = 8;
 
-/// The topics that a queue uses for its owner.
+/// The topics that a queue or a schedule uses for its owner.
 pub(super) struct Topics {
-    source: TopicName,
-    dead_letters: Option<TopicName>,
+    read: Option<TopicName>,
+    written: Option<TopicName>,
 }
 
 /// Returns why a queue is suspended, if it is.
@@ -48,6 +48,17 @@ pub(super) fn may_write(node: &Node, name: &GroupId) -> bool {
     let (gate, state) = (&node.plane.gate, node.metadata.state().borrow().clone());
     let is_known = gate.is_current() || gate.requirement() != Requirement::Login;
     is_known && state.queue(name).is_some_and(|queue| suspension(&state, queue).is_none())
+}
+
+/// Returns the caller as the owner of a schedule that writes to a topic; `None` without a login.
+pub fn of_schedule(state: &MetadataState, access: &Access, topic: &TopicName) -> Option<QueueOwner> {
+    Topics { read: None, written: Some(topic.clone()) }.caller(state.security(), access.identity())
+}
+
+/// Returns why a schedule may not write to its topic, if that is so.
+pub fn schedule_suspension(state: &MetadataState, schedule: &Schedule, topic: &TopicName) -> Option<String> {
+    let owner = schedule.owner.as_ref().filter(|_| state.security().mode == AccessMode::Login)?;
+    Topics { read: None, written: Some(topic.clone()) }.lacking(state.security(), owner)
 }
 
 /// Returns a finding for each suspended queue whose first partition this broker leads.
@@ -70,7 +81,7 @@ pub fn findings(node: &Node) -> Vec<Finding> {
 impl Topics {
     fn of(state: &MetadataState, queue: &Queue) -> Option<Self> {
         let name = |topic_id| state.topic(topic_id).map(|topic| topic.name.clone());
-        Some(Self { source: name(queue.topic_id)?, dead_letters: queue.dead_letter_topic.and_then(name) })
+        Some(Self { read: Some(name(queue.topic_id)?), written: queue.dead_letter_topic.and_then(name) })
     }
 
     /// Returns the topics that the queue has after a request; `None` if the request names no topic that exists.
@@ -84,7 +95,7 @@ impl Topics {
             return Self::of(state, queue);
         }
         let dead_letters = request.dead_letter_topic.clone().unwrap_or_else(|| format!("{name}{DLQ_SUFFIX}"));
-        Some(Self { source: state.select(source)?.name.clone(), dead_letters: TopicName::new(dead_letters).ok() })
+        Some(Self { read: Some(state.select(source)?.name.clone()), written: TopicName::new(dead_letters).ok() })
     }
 
     /// Returns the owner that a request sets: the one that it names, or else the caller if the queue is new.
@@ -109,7 +120,7 @@ impl Topics {
     /// itself another user's permissions may let a queue use them.
     pub(super) fn authorize(&self, security: &Security, access: &Access, owner: &QueueOwner) -> Result<(), v1::Error> {
         if access.identity().user() == Some(&owner.user) {
-            if let Some(topic) = &self.dead_letters {
+            if let Some(topic) = &self.written {
                 access.topic::<WriteTopic>(&TopicSelector::Name(topic.clone()), None)?;
             }
             return Ok(());
@@ -137,8 +148,8 @@ impl Topics {
     }
 
     fn needs(&self) -> impl Iterator<Item = (Operation, Resource<'_>)> {
-        let write = self.dead_letters.iter().map(|topic| (Operation::Write, Resource::Topic(topic.as_str())));
-        [(Operation::Read, Resource::Topic(self.source.as_str()))].into_iter().chain(write)
+        let write = self.written.iter().map(|topic| (Operation::Write, Resource::Topic(topic.as_str())));
+        self.read.iter().map(|topic| (Operation::Read, Resource::Topic(topic.as_str()))).chain(write)
     }
 
     fn lacking(&self, security: &Security, owner: &QueueOwner) -> Option<String> {

@@ -13,6 +13,7 @@ use tokio::sync::{oneshot, watch};
 use super::budget::Share;
 use super::dispatcher::{Dispatcher, Now, Ticket};
 use super::reader::RecordReader;
+use crate::partitions::hosted::EndLimit;
 
 /// If a lock ID is at most this many leader epochs ahead, it is assumed to come from a newer leader. An ID further
 /// ahead is invalid.
@@ -39,6 +40,8 @@ pub struct LedPartition {
     pub(super) high_watermark: watch::Receiver<Offset>,
     /// Retention is about to delete the records below this offset, so they must not become unsettled again.
     pub(super) retained_from: Offset,
+    /// Makes the partition refuse records while the queue is full. `None` unless the queue has `on_overflow=refuse`.
+    pub(super) end_limit: Option<Arc<EndLimit>>,
     pub(super) activity: Activity,
     pub(super) waiters: Waiters,
     /// Never sends a value. Dropping it cancels the partition's operations in progress.
@@ -100,6 +103,17 @@ impl LedPartition {
     /// Passes the current log start offset to the dispatcher.
     pub(super) fn follow_log_start(&mut self) {
         self.dispatcher.evict(self.group.reader().log_start_offset());
+    }
+
+    /// Applies `length_max`: drops the oldest records, or tells the partition from where on to refuse new ones.
+    pub(super) fn limit_length(&mut self) {
+        self.dispatcher.drop_overflow();
+        match self.dispatcher.full_at() {
+            Some(end) => {
+                self.end_limit.get_or_insert_with(|| self.reader.hosted.limit_end(&self.reader.queue)).set(end);
+            }
+            None => self.end_limit = None,
+        }
     }
 
     /// Registers a request that continues once all decisions made so far are committed.

@@ -268,6 +268,7 @@ impl QueueTask {
         }
         let (has_available, rate_due) = self.deliver(now);
         for number in numbers {
+            self.led.get_mut(&number).into_iter().for_each(LedPartition::limit_length);
             self.read_more(number, now);
             self.copy_dead(number);
             self.commit(number, now);

@@ -52,7 +52,7 @@ pub struct Node {
     pub metadata: MetadataGroup,
     pub(super) features: &'static [&'static dyn Feature],
     pub plane: Arc<DataPlane>,
-    pub(crate) producer_ids: ProducerIds,
+    pub producer_ids: ProducerIds,
     pub started_ms: i64,
     /// The open replicas. Changed only by the reconciling task, and drained at shutdown.
     partitions: Mutex<BTreeMap<LogIdentity, Arc<OpenPartition>>>,

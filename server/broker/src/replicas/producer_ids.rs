@@ -13,7 +13,7 @@ const BLOCK: u32 = 1000;
 
 /// The producer IDs that this broker may assign.
 #[derive(Debug, Default)]
-pub(crate) struct ProducerIds {
+pub struct ProducerIds {
     /// The unused IDs, as non-empty ranges in the order in which they were allocated.
     blocks: Mutex<VecDeque<Range<u64>>>,
 }
@@ -23,7 +23,7 @@ impl ProducerIds {
     ///
     /// # Errors
     /// All allocated IDs are used, and the metadata group cannot allocate more.
-    pub(crate) async fn next(&self, broker_id: BrokerId, metadata: &MetadataGroup) -> Result<ProducerId, ProposeError> {
+    pub async fn next(&self, broker_id: BrokerId, metadata: &MetadataGroup) -> Result<ProducerId, ProposeError> {
         loop {
             if let Some(id) = self.take() {
                 return Ok(id);

@@ -60,4 +60,9 @@ queue_calls! {
     change_records(ChangeRecordsRequest) -> ChangeRecordsResponse;
     seek_queue(SeekQueueRequest) -> SeekQueueResponse;
     await_record(AwaitRecordRequest) -> AwaitRecordResponse;
+    export_queue(ExportQueueRequest) -> ExportQueueResponse;
+    import_queue(ImportQueueRequest) -> ImportQueueResponse;
+    put_schedule(PutScheduleRequest) -> PutScheduleResponse;
+    delete_schedule(DeleteScheduleRequest) -> DeleteScheduleResponse;
+    list_schedules(ListSchedulesRequest) -> ListSchedulesResponse;
 }

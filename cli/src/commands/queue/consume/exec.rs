@@ -10,6 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::json;
 use tidelog_client::{Interruption, Job, SettleError, TaskId};
+use tidelog_proto::queue::HELD_BYTES_MAX;
 use tidelog_proto::queue::RESULT_BYTES_MAX;
 use tidelog_records::format::OutputRecord;
 use tidelog_records::queue::Intake;
@@ -29,9 +30,6 @@ const REJECTED: i32 = 65;
 
 /// `EX_UNAVAILABLE` of sysexits.h: this member cannot process the record now.
 const RELEASED: i32 = 69;
-
-/// The size of the unsettled records at which a broker pauses the deliveries to a member, whatever it asks for.
-const HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The command of `--exec`.
 pub(super) struct Exec<'a> {

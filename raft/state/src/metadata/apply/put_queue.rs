@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use tidelog_proto::group::GroupId;
+use tidelog_proto::ids::TopicId;
 use tidelog_proto::security::Name;
+use tidelog_proto::sorted_map::SortedMap;
 
 use super::{MetadataError, MetadataLimit, MetadataOutcome, MetadataState, check_configs_bytes};
 use crate::metadata::command::PutQueue;
 use crate::metadata::security::SecurityError;
 use crate::metadata::state::Cluster;
-use crate::metadata::{ClusterVersion, Queue, QueueConfigs};
+use crate::metadata::{ClusterVersion, Queue, QueueConfigs, QueueOwner};
 use crate::queues::QueueNumber;
 
 impl MetadataState {
@@ -17,12 +19,7 @@ impl MetadataState {
     pub(super) fn put_queue(&mut self, cluster: Cluster, command: &PutQueue) -> Result<MetadataOutcome, MetadataError> {
         cluster.require(ClusterVersion::SECOND)?;
         check_configs_bytes(&command.configs)?;
-        if let Some(owner) = &command.owner {
-            cluster.require(ClusterVersion::THIRD)?;
-            if (owner.jwt_subject.is_none() || owner.is_linked) && !self.security.users.contains_key(&owner.user) {
-                return Err(SecurityError::UnknownUser(owner.user.clone()).into());
-            }
-        }
+        self.check_owner(cluster, command.owner.as_ref())?;
         let name = &command.name;
         let queue = match self.queues.get(name) {
             Some(queue) if queue.topic_id != command.topic_id => {
@@ -31,6 +28,7 @@ impl MetadataState {
             Some(queue) => Queue {
                 configs: queue.configs.altered(&command.configs)?,
                 owner: command.owner.clone().or_else(|| queue.owner.clone()),
+                dead_letter_topic: self.attached(cluster, queue, command.dead_letter_topic)?,
                 ..Queue::clone(queue)
             },
             None => {
@@ -55,23 +53,60 @@ impl MetadataState {
                     dead_letter_topic: command.dead_letter_topic,
                     configs,
                     owner: command.owner.clone(),
+                    schedules: SortedMap::new(),
                 }
             }
         };
+        if queue.needs_third_version() {
+            cluster.require(ClusterVersion::THIRD)?;
+        }
         if self.queues.get(name).is_some_and(|before| **before == queue) {
             return Ok(MetadataOutcome::Unchanged);
         }
-        let queue = Arc::new(queue);
-        Arc::make_mut(&mut self.queues).insert(name.clone(), Arc::clone(&queue));
-        Ok(MetadataOutcome::QueuePut(queue))
+        Ok(self.store_queue(queue))
     }
 
-    /// Marks the owner of a deleted user's queues as deleted.
+    pub(super) fn store_queue(&mut self, queue: Queue) -> MetadataOutcome {
+        let queue = Arc::new(queue);
+        Arc::make_mut(&mut self.queues).insert(queue.name.clone(), Arc::clone(&queue));
+        MetadataOutcome::QueuePut(queue)
+    }
+
+    pub(super) fn check_owner(&self, cluster: Cluster, owner: Option<&QueueOwner>) -> Result<(), MetadataError> {
+        let Some(owner) = owner else { return Ok(()) };
+        cluster.require(ClusterVersion::THIRD)?;
+        if (owner.jwt_subject.is_none() || owner.is_linked) && !self.security.users.contains_key(&owner.user) {
+            return Err(SecurityError::UnknownUser(owner.user.clone()).into());
+        }
+        Ok(())
+    }
+
+    /// Returns the dead-letter topic of an existing queue after a command that names `wanted`.
+    fn attached(
+        &self,
+        cluster: Cluster,
+        queue: &Queue,
+        wanted: Option<TopicId>,
+    ) -> Result<Option<TopicId>, MetadataError> {
+        let has_none = queue.dead_letter_topic.is_none_or(|topic_id| self.topic(topic_id).is_none());
+        match wanted.filter(|_| has_none && cluster.version >= ClusterVersion::THIRD) {
+            Some(topic_id) => self.changeable_topic(topic_id).map(|_| wanted),
+            None => Ok(queue.dead_letter_topic),
+        }
+    }
+
+    /// Marks the owner of a deleted user's queues and schedules as deleted.
     pub(super) fn disown_queues(&mut self, user: &Name) {
-        let is_owned = |queue: &Queue| queue.owner.as_ref().is_some_and(|owner| owner.user == *user);
-        for mut queue in self.queues().filter(|queue| is_owned(queue)).cloned().collect::<Vec<_>>() {
-            Arc::make_mut(&mut queue).owner.iter_mut().for_each(|owner| owner.is_deleted = true);
-            Arc::make_mut(&mut self.queues).insert(queue.name.clone(), queue);
+        let is_user = |owner: &Option<QueueOwner>| owner.as_ref().is_some_and(|owner| owner.user == *user);
+        let disown = |owner: &mut Option<QueueOwner>| {
+            owner.iter_mut().filter(|owner| owner.user == *user).for_each(|owner| owner.is_deleted = true);
+        };
+        let is_owned = |queue: &Queue| is_user(&queue.owner) || queue.schedules.values().any(|it| is_user(&it.owner));
+        for queue in self.queues().filter(|queue| is_owned(queue)).cloned().collect::<Vec<_>>() {
+            let mut queue = Arc::unwrap_or_clone(queue);
+            disown(&mut queue.owner);
+            queue.schedules.values_mut().for_each(|schedule| disown(&mut Arc::make_mut(schedule).owner));
+            self.store_queue(queue);
         }
     }
 

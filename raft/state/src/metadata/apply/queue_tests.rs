@@ -6,10 +6,14 @@ use tidelog_proto::ids::PartitionId;
 use tidelog_proto::security::Name;
 
 use super::test_commands::{
-    Cluster, add_partitions, create, delete, delete_queue, format, put_queue, register, set, topic, topic_id,
+    Cluster, add_partitions, create, delete, delete_queue, format, put_queue, register, schedule, set, start, topic,
+    topic_id,
 };
 use crate::metadata::security::monitor;
-use crate::metadata::{ClusterVersion, MetadataCommand, MetadataError, MetadataOutcome, QueueOwner};
+use crate::metadata::{
+    ClusterVersion, MetadataCommand, MetadataError, MetadataOutcome, MetadataState, QueueOwner, RegisterBroker,
+    Schedule,
+};
 
 fn of_version_2() -> Cluster {
     let mut cluster = Cluster::of(2);
@@ -69,7 +73,7 @@ fn queues_need_a_topic_its_partitions_and_cluster_version_2() {
 }
 
 #[test]
-fn owners_and_the_limit_of_holds_need_cluster_version_3() {
+fn owners_holds_lengths_and_schedules_need_cluster_version_3() {
     let (mut cluster, user) = (of_version_2(), Name::new("ana").unwrap());
     let MetadataCommand::PutQueue(mut owned) = put_queue("mails", 1, &[], &[]) else { unreachable!() };
     let jwt_subject = Some("ana".to_owned());
@@ -82,8 +86,43 @@ fn owners_and_the_limit_of_holds_need_cluster_version_3() {
         MetadataCommand::PutQueue(owned),
         MetadataCommand::AlterTopicConfigs { topic_id: topic_id(1), changes },
         MetadataCommand::CreateTopic(limited),
+        put_queue("mails", 1, &[], &[set("length_max", "5")]),
+        put_queue("mails", 1, &[], &[set("on_overflow", "drop_oldest")]),
+        put_queue("mails", 1, &[], &[set("paused", "restoring")]),
+        change_schedule(Some(schedule("@daily", 1))),
     ] {
         let refused = cluster.apply(&command);
         assert!(matches!(refused, Err(MetadataError::NeedsClusterVersion { needs: ClusterVersion::THIRD, .. })));
     }
+}
+
+fn change_schedule(schedule: Option<Schedule>) -> MetadataCommand {
+    MetadataCommand::ChangeSchedule { queue: GroupId::new("mails").unwrap(), name: "report".to_owned(), schedule }
+}
+
+#[test]
+fn a_schedule_advances_once_from_a_cursor_and_keeps_it_while_its_ticks_stay() {
+    let (mut cluster, queue) = (of_version_2(), GroupId::new("mails").unwrap());
+    let knowing = RegisterBroker { cluster_version_max: ClusterVersion::THIRD, ..start(1, 9) };
+    let upgrade = MetadataCommand::SetClusterVersion { cluster_version: ClusterVersion::THIRD };
+    for command in [MetadataCommand::RegisterBroker(knowing), upgrade, put_queue("mails", 1, &[], &[])] {
+        cluster.apply(&command).unwrap();
+    }
+    let mut apply = |command: MetadataCommand| {
+        assert_eq!(MetadataCommand::decode(&command.encode().unwrap()).as_ref(), Ok(&command));
+        cluster.apply(&command).unwrap();
+        assert_eq!(MetadataState::decode(cluster.state.encode()).as_ref(), Ok(&cluster.state));
+        cluster.state.queue(&queue).unwrap().schedules.values().next().map(|schedule| schedule.cursor.after_ms)
+    };
+    let advance = |from, to| MetadataCommand::AdvanceSchedule {
+        queue: queue.clone(),
+        name: "report".to_owned(),
+        from: schedule("", from).cursor,
+        to: schedule("", to).cursor,
+    };
+    assert_eq!(apply(change_schedule(Some(schedule("@daily", 1)))), Some(1));
+    assert_eq!([apply(advance(1, 2)), apply(advance(1, 3))], [Some(2); 2]);
+    assert_eq!(apply(change_schedule(Some(Schedule { task: "new".into(), ..schedule("@daily", 4) }))), Some(2));
+    assert_eq!(apply(change_schedule(Some(schedule("@hourly", 5)))), Some(5));
+    assert_eq!([apply(change_schedule(None)), apply(advance(5, 6))], [None; 2]);
 }

@@ -143,6 +143,14 @@ pub(crate) fn put_queue(name: &str, topic: u32, starts: &[u64], configs: &[Confi
     })
 }
 
+pub(crate) fn schedule(cron: &str, after_ms: i64) -> crate::metadata::Schedule {
+    let (producer, partition) =
+        (tidelog_proto::ids::ProducerId::new(after_ms.unsigned_abs()), tidelog_proto::ids::PartitionId::new(0));
+    let cursor = crate::metadata::ScheduleCursor { after_ms, producer, partition, sequence: 0, last_ms: None };
+    let (cron, time_zone) = (cron.to_owned(), "UTC".to_owned());
+    crate::metadata::Schedule { cron, time_zone, task: bytes::Bytes::new(), owner: None, cursor }
+}
+
 pub(crate) fn delete_queue(name: &str) -> MetadataCommand {
     MetadataCommand::DeleteQueue { name: GroupId::new(name).unwrap() }
 }

@@ -67,7 +67,7 @@ const fn word(words: &'static [&'static str]) -> QueueConfigKind {
 
 /// All queue configs, ordered by key.
 #[rustfmt::skip]
-pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
+pub const QUEUE_CONFIGS: [QueueConfigKey; 20] = [
     key("attempts_max", limit(1, 1_000), "5",
         "Number of failed attempts after which a record becomes a dead letter. An attempt fails when the member asks \
          for a retry, the lock expires, or the member is lost, unless another record may have been the cause. After \
@@ -81,6 +81,9 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
          the same partition with this ID within that time; 0 disables deduplication."),
     key("filter", QueueConfigKind::Filter, "none",
         "The queue skips records that do not match. A change applies to the records that it has not read yet."),
+    key("length_max", limit(1, 100_000), "none",
+        "Maximum number of records that wait in each partition: ready, delayed, blocked or in backoff. Records that \
+         members hold do not count. See `on_overflow`. Needs cluster version 3."),
     key("lock_max_ms", number(SECOND_MS, 7 * DAY_MS), "3600000",
         "How long a member can keep a record by renewing its lock."),
     key("lock_ms", number(SECOND_MS, DAY_MS / 2), "30000",
@@ -89,10 +92,14 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
         "With order by key: whether a dead letter blocks its key until it is redriven or dropped."),
     key("on_expiry", word(&["dead_letter", "drop"]), "dead_letter",
         "What happens to an expired record."),
+    key("on_overflow", word(&["drop_oldest", "refuse"]), "drop_oldest",
+        "What happens at `length_max`: the oldest records become dead letters, or the partition refuses new records \
+         until the queue is shorter. Needs cluster version 3."),
     key("order", word(&["none", "key"]), "none",
         "With `key`, a record is delivered only after all earlier records of its key are settled."),
-    key("paused", word(&["false", "true"]), "false",
-        "Stops deliveries. Members can still settle their records."),
+    key("paused", word(&["false", "true", "restoring"]), "false",
+        "Stops deliveries. Members can still settle their records. With `restoring`, which `tidelog restore` sets for \
+         a moment, the queue also stops reading its topic."),
     key("priority", word(&["false", "true"]), "false",
         "Delivers records with a higher priority first."),
     key("rate", QueueConfigKind::Rate, "none",
@@ -110,7 +117,7 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 18] = [
     key("unsettled_max", number(10, 100_000), "50000",
         "The queue stops reading a partition when this many of its records are in progress: available, acquired, \
          waiting for a retry, or being copied to the dead-letter topic. Delayed records do not count, and dead letters \
-         only while they block a key."),
+         only while they block a key. It is at least twice `length_max`."),
 ];
 
 /// Configs set for a queue. Every value is valid for its key.
@@ -128,12 +135,15 @@ pub struct QueuePolicy {
     pub backoff_max: Duration,
     pub dedup_window: Duration,
     pub filter: Option<Filter>,
+    pub length_max: Option<usize>,
+    pub refuses_overflow: bool,
     pub lock: Duration,
     pub lock_max: Duration,
     pub blocks_on_dead_letter: bool,
     pub drops_expired: bool,
     pub orders_by_key: bool,
     pub is_paused: bool,
+    pub is_restoring: bool,
     pub has_priority: bool,
     pub rate: Option<f64>,
     pub reconnect_timeout: Duration,
@@ -195,6 +205,11 @@ impl QueueConfigs {
         self.set.get(key.name).map_or(key.default, String::as_str)
     }
 
+    /// Checks whether brokers of cluster version 2 would reject these configs.
+    pub(in crate::metadata) fn need_third_version(&self) -> bool {
+        self.iter().any(|config| matches!(config, ("length_max" | "on_overflow", _) | ("paused", "restoring")))
+    }
+
     /// Returns the effective `retention_hold_ms`.
     #[must_use]
     pub fn retention_hold(&self) -> Duration {
@@ -208,6 +223,7 @@ impl QueueConfigs {
         let text = |name| find(name).map_or(NONE, |key| self.in_force(&key));
         let limit = |name| text(name).parse().ok().map(Duration::from_millis);
         let time = |name| limit(name).unwrap_or_default();
+        let length_max: Option<usize> = text("length_max").parse().ok();
         QueuePolicy {
             attempts_max: text("attempts_max").parse().ok(),
             backoff: time("backoff_ms"),
@@ -217,19 +233,22 @@ impl QueueConfigs {
             },
             dedup_window: time("dedup_window_ms"),
             filter: stored_filter(text("filter")).ok(),
+            length_max,
+            refuses_overflow: text("on_overflow") == "refuse",
             lock: time("lock_ms"),
             lock_max: time("lock_max_ms").max(time("lock_ms")),
             blocks_on_dead_letter: text("on_dead_letter") == "block",
             drops_expired: text("on_expiry") == "drop",
             orders_by_key: text("order") == "key",
-            is_paused: text("paused") == "true",
+            is_paused: text("paused") != "false",
+            is_restoring: text("paused") == "restoring",
             has_priority: text("priority") == "true",
             rate: text("rate").parse().ok(),
             reconnect_timeout: time("reconnect_timeout_ms"),
             result_retention: time("result_retention_ms"),
             retention_hold: self.retention_hold(),
             ttl: limit("ttl_ms"),
-            unsettled_max: text("unsettled_max").parse().unwrap_or(0),
+            unsettled_max: text("unsettled_max").parse().unwrap_or(0).max(2 * length_max.unwrap_or(0)),
         }
     }
 }

@@ -56,6 +56,8 @@ stored_variants! {
         RecoverPartition { [broker_id = broker_ids] topic_id, partition }
         RemoveBroker { broker_id }
         DeleteQueue { name }
+        ChangeSchedule { queue, name, schedule }
+        AdvanceSchedule { queue, name, from, to }
     }
     Self::RegisterBroker(command) => Verb::RegisterBroker(command.stored()),
     Verb::RegisterBroker(stored) => Self::RegisterBroker(Stored::restored(stored, "register_broker")?);

@@ -139,7 +139,7 @@ impl MetadataState {
         let mut numbers = HashSet::new();
         for queue in self.queues() {
             let is_issued = queue.number.get() <= self.last_queue && numbers.insert(queue.number.get());
-            let needs = if queue.owner.is_some() { ClusterVersion::THIRD } else { ClusterVersion::SECOND };
+            let needs = if queue.needs_third_version() { ClusterVersion::THIRD } else { ClusterVersion::SECOND };
             let is_supported = self.cluster_version() >= Some(needs);
             if !is_issued || !is_supported || self.topic(queue.topic_id).is_none() {
                 return Err(Contradiction::Queue { name: queue.name.clone() });

@@ -12,7 +12,7 @@ use crate::metadata::shared_map::SharedMap;
 use crate::metadata::state::Cluster;
 use crate::metadata::{
     Broker, ClusterVersion, ConfigChange, DeletedTopic, KafkaConfig, MetadataLimit, MetadataState, Partition, Queue,
-    QueueConfigs, QueueOwner, RemovedBroker, Topic, TopicConfigs,
+    QueueConfigs, QueueOwner, RemovedBroker, Schedule, ScheduleCursor, Topic, TopicConfigs,
 };
 use crate::stored::{Stored, StoredEntry, StoredError, stored_entries, stored_structs};
 
@@ -122,7 +122,9 @@ fn decode_entries<K, V: StoredEntry<K, M>, M: Message + Default, Map: FromIterat
 stored_structs! {
     Cluster = Cluster { [id = cluster_id] [version = cluster_version] }
     Topic = Topic { [id = topic_id] name, internal, replication_factor, partitions, configs, replicas_wanted }
-    Queue = Queue { number, name, topic_id, starts, dead_letter_topic, configs, owner }
+    Queue = Queue { number, name, topic_id, starts, dead_letter_topic, configs, owner, schedules }
+    Schedule = Schedule { cron, time_zone, task, owner, cursor }
+    ScheduleCursor = ScheduleCursor { after_ms, producer, partition, sequence, last_ms }
     QueueOwner = QueueOwner { user, jwt_subject, jwt_roles, is_deleted, is_linked }
 }
 
@@ -132,6 +134,27 @@ stored_entries! {
     }
     broker_id: BrokerId => RemovedBroker = RemovedBroker { directory_id, next_incarnation }
     topic_id: TopicId => DeletedTopic = DeletedTopic { pending }
+}
+
+impl StoredEntry<String, messages::ChangeSchedule> for Arc<Schedule> {
+    fn stored_entry(&self, name: &String) -> messages::ChangeSchedule {
+        messages::ChangeSchedule { queue: String::new(), name: name.clone(), schedule: Some(self.as_ref().stored()) }
+    }
+
+    fn restored_entry(stored: messages::ChangeSchedule) -> Result<(String, Self), StoredError> {
+        let schedule = stored.schedule.ok_or(StoredError::NotOurs)?;
+        Ok((stored.name, Self::new(Schedule::restored(schedule, "schedule")?)))
+    }
+}
+
+impl Stored<Option<messages::ScheduleCursor>> for ScheduleCursor {
+    fn stored(&self) -> Option<messages::ScheduleCursor> {
+        Some(self.stored())
+    }
+
+    fn restored(stored: Option<messages::ScheduleCursor>, field: &'static str) -> Result<Self, StoredError> {
+        Self::restored(stored.ok_or(StoredError::Field { field })?, field)
+    }
 }
 
 impl Stored<messages::Partition> for Partition {

@@ -12,12 +12,12 @@ use tidelog_proto::ids::{Offset, ProducerId, RaftIndex};
 use super::messages::Content;
 use super::snapshot::seal;
 use crate::metadata::apply::test_commands::{
-    Cluster, allocate, broker_id, confirm, create, delete, name, set, start, topic, topic_id,
+    Cluster, allocate, broker_id, confirm, create, delete, name, schedule, set, start, topic, topic_id,
 };
 use crate::metadata::{
     Broker, ClusterVersion, Contradiction, DeletedTopic, LimitPassed, METADATA_TOPIC_ID, MetadataCommand,
-    MetadataLimit, MetadataState, Queue, QueueConfigs, RegisterBroker, SNAPSHOT_BYTES_MAX, SnapshotError, StoredError,
-    Topic, TopicConfigKey,
+    MetadataLimit, MetadataState, Queue, QueueConfigs, RegisterBroker, SNAPSHOT_BYTES_MAX, Schedule, SnapshotError,
+    StoredError, Topic, TopicConfigKey,
 };
 use crate::queues::QueueNumber;
 use crate::replica_id::ReplicaId;
@@ -276,6 +276,10 @@ fn snapshot_of_a_cluster_at_its_limits_fits() {
             dead_letter_topic: Some(topic_id(2)),
             configs: QueueConfigs::default(),
             owner: None,
+            schedules: (u64::from(number) <= MetadataLimit::Schedules.allowed())
+                .then(|| ("n".repeat(64), Arc::new(Schedule { task: vec![0; 4096].into(), ..schedule("*", 0) })))
+                .into_iter()
+                .collect(),
         };
         cluster.state.queue_partition_count += queue.starts.len();
         queues.insert(queue.name.clone(), Arc::new(queue));

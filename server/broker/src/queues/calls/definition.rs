@@ -12,15 +12,16 @@ use tidelog_proto::queue::{DLQ_QUEUE, DLQ_SUFFIX};
 use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::metadata::{
-    MetadataCommand, MetadataOutcome, MetadataState, PutQueue, QUEUE_CONFIGS, Queue, QueueConfigKey, Topic,
-    canonical_queue_config,
+    ClusterVersion, MetadataCommand, MetadataOutcome, MetadataState, PutQueue, QUEUE_CONFIGS, Queue, QueueConfigKey,
+    QueueConfigs, Topic, canonical_queue_config,
 };
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::access::Access;
 use crate::access::permission::{
-    AlterGroup, DeleteGroup, DescribeGroup, DescribeTopic, NamedTopic, Permission, ReadTopic, WriteTopic,
+    AlterGroup, AlterTopicConfigs, DeleteGroup, DescribeGroup, DescribeTopic, NamedTopic, Permission, ReadTopic,
+    WriteTopic,
 };
 use crate::access::permit::{Denied, Permit};
 use crate::cluster::change::propose;
@@ -41,14 +42,23 @@ const DEAD_LETTER_RETENTION_MS: &str = "2592000000";
 /// The `batch_bytes_max` of a new dead-letter topic: the largest value that the config allows.
 const DEAD_LETTER_BYTES_MAX: &str = "8323072";
 
+/// Authorizes an operation on a queue, and returns the queue.
+pub async fn permitted<P: Permission<Target = GroupId>>(
+    node: &Node,
+    access: &Access,
+    name: &str,
+) -> Result<(Arc<Queue>, Permit<P>), v1::Error> {
+    let permit = access.permit(queue_name(name)?)?;
+    Ok((existing(node, &permit).await?, permit))
+}
+
 /// Authorizes an operation on a queue, and returns the queue and its task.
 pub(super) async fn task<P: Permission<Target = GroupId>>(
     node: &Node,
     access: &Access,
     name: &str,
 ) -> Result<(Arc<Queue>, mpsc::Sender<Command>, Permit<P>), CallError> {
-    let permit = access.permit(queue_name(name)?)?;
-    let queue = existing(node, &permit).await?;
+    let (queue, permit) = permitted(node, access, name).await?;
     let mut running = node.queues().running.subscribe();
     drop(timeout(METADATA_LAG_MAX, running.wait_for(|running| running.contains_key(&queue.name))).await);
     let task = running.borrow().get(&queue.name).cloned();
@@ -76,7 +86,7 @@ async fn existing(node: &Node, permit: &Permit<impl Permission<Target = GroupId>
     state.borrow().queue(name).cloned().ok_or_else(|| unknown(name.as_str()))
 }
 
-/// Creates a queue, or changes its configs or its owner.
+/// Creates a queue, or changes its configs, its owner or its dead-letter topic.
 pub async fn put_queue(
     node: &Node,
     access: &Access,
@@ -102,8 +112,9 @@ pub async fn put_queue(
         configs,
         owner: owner.transpose()?.flatten(),
     };
+    let dead_letters = new_dead_letter_topic(&state, &name, &request)?;
     // Clients open an existing queue with this call, which then changes nothing.
-    let is_unchanged = state.queue(&name).is_some_and(|queue| {
+    let is_unchanged = state.queue(&name).filter(|_| dead_letters.is_none()).is_some_and(|queue| {
         let command = MetadataCommand::PutQueue(PutQueue { topic_id: queue.topic_id, ..command.clone() });
         state.validate(&command) == Ok(MetadataOutcome::Unchanged)
     });
@@ -117,23 +128,23 @@ pub async fn put_queue(
         topics.authorize(state.security(), access, owner)?;
     }
     holds::authorize(node, &state, access, &command, &topic)?;
+    authorize_refusal(&state, access, &command, &topic)?;
     // Validate first, so that a request with invalid configs does not leave a dead-letter topic behind.
     state.validate(&MetadataCommand::PutQueue(command.clone())).map_err(|error| v1::Error::from(&error))?;
-    if let Some(permit) = permit.as_ref().filter(|_| created) {
+    if created {
         check_new_name(node, &command.name).await?;
         (command.starts, skipped) = starts(node, &topic, &request).await?;
-        let dead_letters = request.dead_letter_topic.unwrap_or_else(|| format!("{}{DLQ_SUFFIX}", command.name));
-        if !dead_letters.is_empty() {
-            let topic_id = dead_letter_topic(node, access, &dead_letters, &topic).await?;
-            command.dead_letter_topic = Some(topic_id);
-            // An existing topic may contain the dead letters of a deleted queue with the same name.
-            let starts = match state.topic(topic_id) {
-                Some(existing) => offsets(node, existing, v1::NamedOffset::Latest).await?,
-                None => Vec::new(),
-            };
-            // Create the dead-letter queue first, so that the main queue never exists without it.
-            put_dead_letter_queue(node, permit, topic_id, starts).await?;
-        }
+    }
+    if let Some((permit, dead_letters)) = permit.as_ref().zip(dead_letters) {
+        let topic_id = dead_letter_topic(node, access, &dead_letters, &topic).await?;
+        command.dead_letter_topic = Some(topic_id);
+        // An existing topic may contain the dead letters of a deleted queue with the same name.
+        let starts = match state.topic(topic_id) {
+            Some(existing) => offsets(node, existing, v1::NamedOffset::Latest).await?,
+            None => Vec::new(),
+        };
+        // Create the dead-letter queue first, so that the main queue never exists without it.
+        put_dead_letter_queue(node, permit, topic_id, starts).await?;
     }
     if let Some(permit) = &permit {
         propose(node, permit, &MetadataCommand::PutQueue(command)).await?;
@@ -145,6 +156,52 @@ pub async fn put_queue(
     let delay_max_ms = u64::try_from(delay_max(retention, &policy).as_millis()).ok();
     let queue = Some(listing(&node.metadata.state().borrow(), &queue));
     Ok(v1::PutQueueResponse { queue, created, skipped, delay_max_ms })
+}
+
+/// Returns the dead-letter topic that a request gives to a queue which has none yet.
+fn new_dead_letter_topic(
+    state: &MetadataState,
+    name: &GroupId,
+    request: &v1::PutQueueRequest,
+) -> Result<Option<String>, v1::Error> {
+    let wanted = request.dead_letter_topic.clone().unwrap_or_else(|| format!("{name}{DLQ_SUFFIX}"));
+    let refused = |message: String| Err(invalid("dead_letter_topic", message));
+    match state.queue(name).map(|queue| queue.dead_letter_topic.and_then(|topic_id| state.topic(topic_id))) {
+        None => {}
+        Some(_) if !request.attach_dead_letter_topic => return Ok(None),
+        Some(Some(current)) if current.name.as_str() == wanted => return Ok(None),
+        Some(Some(current)) => {
+            let current = &current.name;
+            return refused(format!("queue {name} keeps its dead-letter topic {current} until that topic is deleted"));
+        }
+        Some(None) if name.as_str().ends_with(DLQ_SUFFIX) => {
+            return refused(format!("{name} is a queue of dead letters, and has none of its own"));
+        }
+        Some(None) if state.cluster_version() < Some(ClusterVersion::THIRD) => {
+            let message = "to attach a dead-letter topic needs cluster version 3; run: tidelog cluster upgrade";
+            return Err(v1::Error::new(ErrorCode::UnsupportedVersion, message));
+        }
+        Some(None) => {}
+    }
+    Ok(Some(wanted).filter(|wanted| !wanted.is_empty()))
+}
+
+/// Authorizes a command that lets a queue refuse the records of its topic, or do so sooner. That stops the topic for
+/// all its readers.
+fn authorize_refusal(
+    state: &MetadataState,
+    access: &Access,
+    command: &PutQueue,
+    topic: &Topic,
+) -> Result<(), v1::Error> {
+    let limit = |configs: &QueueConfigs| Some(configs.policy()).filter(|it| it.refuses_overflow)?.length_max;
+    let before = state.queue(&command.name).map(|queue| queue.configs.clone()).unwrap_or_default();
+    // The metadata rejects invalid configs.
+    let after = before.altered(&command.configs).ok().filter(|after| *after != before).and_then(|after| limit(&after));
+    if after.is_some_and(|after| limit(&before).is_none_or(|before| after < before)) {
+        access.topic::<AlterTopicConfigs>(&TopicSelector::Name(topic.name.clone()), None)?;
+    }
+    Ok(())
 }
 
 /// Creates the dead-letter queue of a queue. Its unsettled records are the dead letters of that queue.

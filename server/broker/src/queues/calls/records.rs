@@ -34,7 +34,7 @@ const PAGE_RECORDS: usize = 100;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A handle through which an API call accesses one queue in one partition that this broker leads.
-struct LedQueue<'a> {
+pub(super) struct LedQueue<'a> {
     node: &'a Node,
     task: mpsc::Sender<Command>,
     identity: LogIdentity,
@@ -237,7 +237,7 @@ fn explain(
     Ok(status)
 }
 
-fn check_below(offset: Offset, limit: Offset, high_watermark: Offset) -> Result<(), CallError> {
+pub(super) fn check_below(offset: Offset, limit: Offset, high_watermark: Offset) -> Result<(), CallError> {
     if offset < limit {
         return Ok(());
     }
@@ -248,7 +248,7 @@ fn check_below(offset: Offset, limit: Offset, high_watermark: Offset) -> Result<
 impl<'a> LedQueue<'a> {
     /// Authorizes operations on a queue and on its topic, and confirms that this broker leads the partition. Returns a
     /// handle to the queue's state there, and the partition's high watermark.
-    async fn open<Q, T>(
+    pub(super) async fn open<Q, T>(
         node: &'a Node,
         access: &Access,
         queue: &str,
@@ -276,7 +276,7 @@ impl<'a> LedQueue<'a> {
     }
 
     /// Runs a function in the task of the queue.
-    async fn visit<T: Send + 'static>(
+    pub(super) async fn visit<T: Send + 'static>(
         &self,
         visit: impl FnOnce(&mut LedPartition) -> T + Send + 'static,
     ) -> Result<T, CallError> {
@@ -299,7 +299,7 @@ impl<'a> LedQueue<'a> {
 
     /// Reads the records at `offsets`, and returns the delivery properties (`Terms`) of each; `None` for a record that
     /// the log no longer has.
-    async fn terms(&self, offsets: Vec<Offset>) -> Result<Vec<(Offset, Option<Terms>)>, CallError> {
+    pub(super) async fn terms(&self, offsets: Vec<Offset>) -> Result<Vec<(Offset, Option<Terms>)>, CallError> {
         let read_all = move |reader: &RecordReader| {
             let mut all = Vec::new();
             while all.len() < offsets.len() {
@@ -328,7 +328,7 @@ impl<'a> LedQueue<'a> {
         self.visit(move |led| led.dispatcher.drop_duplicate(offset, original)).await
     }
 
-    fn not_leader(&self) -> CallError {
+    pub(super) fn not_leader(&self) -> CallError {
         let here = self.node.partitions().get(&self.identity).map(|open| *open.group.leadership().borrow());
         let unled = Leadership { leader: None, epoch: LeaderEpoch::new(0), is_serving: false };
         let leadership = here.or_else(|| self.node.peers().leader(self.identity)).unwrap_or(unled);

@@ -31,7 +31,7 @@ const UNPASSED_MAX: u64 = 16_384;
 const RELOAD_MAX: usize = 256;
 
 /// Why a record cannot be delivered now.
-enum Obstacle {
+pub(super) enum Obstacle {
     Dead(FailureCause, Option<Arc<str>>),
     Dropped(Ending),
     NotDue(i64),
@@ -42,9 +42,11 @@ impl Dispatcher {
     /// available, or if a limit is reached.
     pub(crate) fn wanted(&self, has_members: bool) -> usize {
         let is_short = self.available.len() < READ_AHEAD && !self.loaded.is_full();
-        let reads_ahead = self.policy.has_priority || is_short;
-        let is_busy = self.steps.len() >= STEPS_MAX || self.has_overdue || self.seek.is_some();
-        if is_busy || !(reads_ahead || self.available.len() == 0) {
+        let reads_ahead = self.policy.has_priority || self.policy.length_max.is_some() || is_short;
+        // Overdue records are older than unread ones, and go first. A queue with a maximum length must read to count.
+        let yields = self.has_overdue && (self.policy.length_max.is_none() || self.available.len() < READ_AHEAD);
+        let is_busy = self.steps.len() >= STEPS_MAX || yields || self.seek.is_some();
+        if is_busy || self.policy.is_restoring || !(reads_ahead || self.available.len() == 0) {
             return 0;
         }
         // The queue may have to pass many delayed, blocked or filtered records before it finds a deliverable one. Use
@@ -205,7 +207,13 @@ impl Dispatcher {
         self.woken = self.ticket();
     }
 
-    fn obstacle(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<Obstacle> {
+    pub(super) fn obstacle(
+        &self,
+        offset: Offset,
+        state: &UnsettledRecord,
+        terms: &Terms,
+        now: Now,
+    ) -> Option<Obstacle> {
         let is_reset = state.order.is_reset();
         match &terms.defect {
             Some((FailureCause::InvalidHeader, _)) if is_reset => {}
@@ -234,7 +242,7 @@ impl Dispatcher {
         Some(Obstacle::NotDue(due_ms.min(terms.expires_ms.unwrap_or(due_ms))))
     }
 
-    fn hold_back(&mut self, offset: Offset, obstacle: Obstacle) {
+    pub(super) fn hold_back(&mut self, offset: Offset, obstacle: Obstacle) {
         // The compact map of delayed records stores no key, lock ID or failures. So a record can be parked there only
         // if it has none of these.
         let can_park = |state: &UnsettledRecord| state.order.key().is_none() && state.lock_id == 0;

@@ -67,6 +67,7 @@ impl Dispatcher {
             self.superseded.pop_first();
         }
         record.state.phase = RecordPhase::Locked { since_ms: now.ms, is_cancelled: false };
+        record.set_waiting(false, &mut self.length);
         record.lease = Some(Lease::new(holder, content.bytes, now.instant + self.policy.lock_max));
         // The lock's expiry timer is registered only when the lock is committed. Most records are settled sooner and
         // never need one.
@@ -291,7 +292,9 @@ impl Dispatcher {
 
     fn release_to(&mut self, offset: Offset, phase: RecordPhase) {
         let Some(state) = self.unless_cancelled(offset) else { return };
-        let releases = state.releases.saturating_add(1);
+        // A job may snooze forever, and must still have free releases.
+        let is_counted = phase == RecordPhase::Available || state.releases < RELEASES_FREE / 2;
+        let releases = state.releases.saturating_add(is_counted.into());
         self.decide(offset, Decision::Keep(UnsettledRecord { phase, releases, ..state }, None));
     }
 

@@ -8,7 +8,7 @@ use super::{Decision, Dispatcher, Now};
 use crate::queues::record::{Terms, millis};
 
 /// Eviction pauses while this many updates and dead letters, taken together, are waiting to be written.
-const EVICTING_MAX: usize = 1024;
+pub(super) const EVICTING_MAX: usize = 1024;
 
 /// How many records operators may add beyond `unsettled_max`, so that they can still repair a full queue.
 const OPERATOR_ROOM: usize = 2_000;
@@ -68,7 +68,7 @@ impl Dispatcher {
         {
             return Changed::Later;
         }
-        let has_room = may_grow && self.in_progress() < self.policy.unsettled_max + OPERATOR_ROOM;
+        let has_room = may_grow && self.has_operator_room();
         let phase = known.map(|known| known.state.phase);
         if matches!(action, RecordAction::Reset | RecordAction::Redrive) {
             return self.reset(offset, action == RecordAction::Redrive, terms, has_room);
@@ -106,6 +106,10 @@ impl Dispatcher {
             }
         }
         Changed::Yes
+    }
+
+    pub(super) fn has_operator_room(&self) -> bool {
+        self.in_progress() < self.policy.unsettled_max + OPERATOR_ROOM
     }
 
     fn reset(&mut self, offset: Offset, only_dead: bool, terms: Option<&Terms>, has_room: bool) -> Changed {

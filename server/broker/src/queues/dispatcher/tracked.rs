@@ -104,6 +104,8 @@ pub(super) struct Tracked {
     pub(super) is_suspect: bool,
     /// Whether the record only waits for its delivery time, and so counts in `Dispatcher::scheduled`.
     pub(super) is_scheduled: bool,
+    /// Whether the record counts in `Dispatcher::length`.
+    pub(super) is_waiting: bool,
     /// The sort key for delivery, lowest first. For a delayed record it is the due time. All other records have the
     /// maximum value, so a delayed record goes first once it is due.
     pub(super) rank: i64,
@@ -122,10 +124,16 @@ impl Tracked {
             losses: 0,
             is_suspect: false,
             is_scheduled: false,
+            is_waiting: true,
             rank: i64::MAX,
             timer: None,
             lease: None,
         }
+    }
+
+    /// Adds the record to `length`, or removes it.
+    pub(super) fn set_waiting(&mut self, is_waiting: bool, length: &mut usize) {
+        *length = *length + usize::from(is_waiting) - usize::from(std::mem::replace(&mut self.is_waiting, is_waiting));
     }
 
     pub(super) fn member_id(&self) -> Option<&Arc<str>> {

@@ -70,10 +70,12 @@ pub(super) async fn copy(
 ) -> Copied {
     let source = reader.hosted.log().identity();
     let metadata = node.metadata.state().borrow().clone();
+    let count = metadata.topic(topic_id).map_or(1, |topic| topic.partition_count().max(1));
+    // The writer may have been chosen for an earlier dead-letter topic with more partitions.
+    let writer = writer.filter(|writer| writer.partition.get() < count);
     let new_writer = async {
         let producer = node.producer_ids.next(node.config.node_id, &node.metadata).await;
         let producer = producer.map_err(|_| unavailable("no producer ID is available"))?;
-        let count = metadata.topic(topic_id).map_or(1, |topic| topic.partition_count().max(1));
         Ok(Copied::Writer(DeadLetterWriter { producer, partition: PartitionId::new(source.partition.get() % count) }))
     };
     let attempt = async {

@@ -28,8 +28,10 @@ impl QueueTask {
         self.mark_changed();
         let metadata = self.metadata.borrow().clone();
         let queue = metadata.queue(&self.queue.name).filter(|queue| queue.number == self.queue.number);
-        if let Some(queue) = queue.filter(|queue| queue.configs != self.queue.configs) {
-            (self.queue, self.policy) = (Arc::clone(queue), Arc::new(queue.configs.policy()));
+        if let Some(queue) = queue
+            && std::mem::replace(&mut self.queue, Arc::clone(queue)).configs != queue.configs
+        {
+            self.policy = Arc::new(queue.configs.policy());
         }
         let topic = metadata.topic(self.queue.topic_id);
         self.retention = topic.and_then(|topic| retention_of(&topic.configs.settings(&self.node.config.topic)));
@@ -131,6 +133,7 @@ impl QueueTask {
             },
             high_watermark,
             retained_from: Offset::ZERO,
+            end_limit: None,
             activity: Activity::default(),
             waiters: Waiters::default(),
             alive: watch::Sender::new(()),

@@ -39,7 +39,10 @@ impl QueueTask {
                 let message = format!("queue {}, partition {number}: {problem}", self.queue.name);
                 report.findings.push(Finding { rule, group: Some(self.queue.name.to_string()), message });
             };
-            if counts.is_full {
+            if led.dispatcher.full_at().is_some_and(|full_at| led.end() >= full_at) {
+                counts.is_full = true;
+                find(AlertRule::QueueFull, "new records are refused because the queue has reached its length_max");
+            } else if counts.is_full {
                 find(
                     AlertRule::QueueFull,
                     "new records wait because too many are unsettled; see unsettled_max and queue_memory_bytes_max",

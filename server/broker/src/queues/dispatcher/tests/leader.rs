@@ -112,7 +112,7 @@ impl Leader {
         self.replicated.get(self.dispatcher.takeover.queue).cloned().unwrap_or_default()
     }
 
-    fn queued(&self, offset: u64) -> Option<QueuedRecord> {
+    pub(super) fn queued(&self, offset: u64) -> Option<QueuedRecord> {
         let record = self.log.get(&offset)?;
         let mut terms = Terms::of(record, "jobs", &self.dispatcher.policy, || record.timestamp);
         if record.headers.iter().any(|header| header.key == UNDECODABLE) {
@@ -127,6 +127,7 @@ impl Leader {
         self.dispatcher.evict(at(self.log_start));
         self.dispatcher.wake(self.now, true);
         self.dispatcher.deliverable(self.now);
+        self.dispatcher.drop_overflow();
     }
 
     /// Reads some of the records that the dispatcher wants. Returns `false` if there are none.

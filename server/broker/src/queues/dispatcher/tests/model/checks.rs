@@ -164,6 +164,7 @@ impl Model {
         let wanted = || open().filter(|entry| !self.may_be_skipped(entry));
         let waiting = counts.undelivered + counts.available + counts.backoff + counts.delayed + counts.blocked;
         assert!((wanted().count()..=open().count()).contains(&place(waiting + counts.acquired)), "Q2: {counts:?}");
+        assert_eq!(self.leader.dispatcher.length, place(waiting - counts.unread), "the length: {counts:?}");
         let next_due = self.leader.dispatcher.next_due(now);
         assert!(next_due.is_none_or(|due| due > now.instant), "Q8: the task would spin");
         assert_eq!(self.held(|lock| next_due.is_none_or(|due| due > lock.expires)), [], "Q8: locks without a timer");

@@ -1,0 +1,166 @@
+//! `queues.json`: the queues of a backup, and how they are saved and restored.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use tidelog_client::{Client, DeliveryState, Queue, QueueError, Record, Schedule, TopicDescription};
+use tidelog_console::views::queues::TopicQueue;
+use tidelog_records::restore::Renumbered;
+
+use crate::error::{BackupError, CommandError};
+use crate::session::state_file;
+use crate::terminal::note;
+
+const FILE: &str = "queues.json";
+
+/// The queues of a topic.
+pub(super) struct SavedQueues {
+    pub(super) saved: Vec<SavedQueue>,
+    /// Those that could not be saved; `None` if the queues could not be listed.
+    pub(super) omitted: Option<Vec<TopicQueue>>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedQueue {
+    pub(super) summary: TopicQueue,
+    /// The configs that differ from their defaults.
+    configs: BTreeMap<String, String>,
+    schedules: Vec<SavedSchedule>,
+    /// The delivery state, by partition.
+    partitions: Vec<DeliveryState>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SavedSchedule {
+    name: String,
+    cron: String,
+    time_zone: String,
+    key: Option<Base64>,
+    value: Option<Base64>,
+    headers: Vec<(String, Option<Base64>)>,
+}
+
+struct Base64(Bytes);
+
+impl SavedQueues {
+    /// Exports the queues of a topic, and names those that cannot be exported.
+    pub(super) async fn of(client: &Client, topic: &TopicDescription) -> Self {
+        let unknown = |error: &QueueError| note(format_args!("the backup lacks any queues of the topic: {error}"));
+        let Ok(listed) = TopicQueue::list(client, topic.name.as_str()).await.inspect_err(unknown) else {
+            return Self { saved: Vec::new(), omitted: None };
+        };
+        let (mut saved, mut omitted) = (Vec::new(), Vec::new());
+        for summary in listed {
+            match SavedQueue::of(client, summary.clone(), topic).await {
+                Ok(queue) => saved.push(queue),
+                Err(error) => {
+                    note(format_args!("the backup lacks queue {}: {}", summary.queue, CommandError::from(error)));
+                    omitted.push(summary);
+                }
+            }
+        }
+        Self { saved, omitted: Some(omitted) }
+    }
+}
+
+impl SavedQueue {
+    async fn of(client: &Client, summary: TopicQueue, topic: &TopicDescription) -> Result<Self, QueueError> {
+        let (queue, mut partitions) = (client.queue(&summary.queue).open().await?, Vec::new());
+        for partition in &topic.partitions {
+            partitions.push(queue.export_state(partition.partition.get()).await?);
+        }
+        let set = queue.listing().configs.iter().filter(|(_, (_, is_default))| !is_default);
+        let configs = set.map(|(key, (value, _))| (key.clone(), value.clone())).collect();
+        let schedules = queue.schedules().await?.into_iter().map(|listed| {
+            let Schedule { name, cron, time_zone, key, value, headers, .. } = listed.schedule;
+            let headers = headers.into_iter().map(|(name, value)| (name, value.map(Base64))).collect();
+            SavedSchedule { name, cron, time_zone, key: key.map(Base64), value: value.map(Base64), headers }
+        });
+        Ok(Self { summary, configs, schedules: schedules.collect(), partitions })
+    }
+
+    /// Lists the old offsets of a partition that [`SavedQueue::import`] must convert.
+    pub(super) fn offsets(&self, partition: usize) -> impl Iterator<Item = u64> {
+        self.partitions.get(partition).into_iter().flat_map(|state| {
+            let listed = state.records.iter().flat_map(|record| [record.offset, record.offset.saturating_add(1)]);
+            listed.chain([state.read_offset])
+        })
+    }
+
+    /// Creates the queue on a restored topic. It neither reads nor delivers until [`SavedQueue::resume`].
+    pub(super) async fn create(&self, client: &Client, topic: &str) -> Result<Queue, QueueError> {
+        let TopicQueue { queue, dead_letter_topic, .. } = &self.summary;
+        let queue = client.queue(queue).topic(topic).dead_letter_topic(dead_letter_topic.as_deref());
+        let configs = self.configs.iter().filter(|(key, _)| *key != "paused");
+        configs.fold(queue, |queue, (key, value)| queue.config(key, value)).config("paused", "restoring").open().await
+    }
+
+    /// Gives a queue the saved delivery state.
+    pub(super) async fn import(&self, queue: &Queue, partitions: &[Renumbered]) -> Result<(), QueueError> {
+        for ((number, state), renumbered) in (0..).zip(&self.partitions).zip(partitions) {
+            let mut state = state.clone();
+            state.read_offset = renumbered.new_offset(state.read_offset);
+            // Retention or compaction may have removed a record before it was copied.
+            state.records.retain_mut(|record| {
+                let next = renumbered.new_offset(record.offset.saturating_add(1));
+                record.offset = renumbered.new_offset(record.offset);
+                record.offset < next
+            });
+            queue.import_state(number, &state).await?;
+        }
+        Ok(())
+    }
+
+    /// Lets a restored queue deliver, unless it was paused, and starts its schedules.
+    pub(super) async fn resume(&self, queue: &Queue) -> Result<(), QueueError> {
+        let bytes = |saved: &Option<Base64>| saved.as_ref().map(|bytes| bytes.0.clone());
+        for SavedSchedule { name, cron, time_zone, key, value, headers } in &self.schedules {
+            let mut schedule = Schedule::new(name, cron, Record::to("")).time_zone(time_zone);
+            (schedule.key, schedule.value) = (bytes(key), bytes(value));
+            schedule.headers = headers.iter().map(|(name, value)| (name.clone(), bytes(value))).collect();
+            queue.put_schedule(schedule).await?;
+        }
+        match self.configs.get("paused").is_some_and(|paused| paused != "false") {
+            true => queue.pause().await,
+            false => queue.resume().await,
+        }
+    }
+}
+
+/// Returns where a backup keeps the backup of a dead-letter topic.
+pub(super) fn dead_letters_dir(dir: &Path, topic: &str) -> PathBuf {
+    dir.join("dead-letters").join(topic)
+}
+
+pub(super) fn write(dir: &Path, queues: &[SavedQueue]) -> Result<(), CommandError> {
+    if queues.is_empty() {
+        return Ok(());
+    }
+    let path = dir.join(FILE);
+    let json = serde_json::to_vec(queues).map_err(|error| CommandError::at(&path)(error.into()))?;
+    state_file::write_private(&path, &json)
+}
+
+pub(super) fn read(dir: &Path) -> Result<Vec<SavedQueue>, CommandError> {
+    let path = dir.join(FILE);
+    let bytes = std::fs::read(&path).map_err(CommandError::at(&path))?;
+    let queues = serde_json::from_slice(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes));
+    Ok(queues.map_err(|error| BackupError::Description { path, reason: error.to_string() })?)
+}
+
+impl Serialize for Base64 {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&STANDARD.encode(&self.0))
+    }
+}
+
+impl<'de> Deserialize<'de> for Base64 {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let bytes = STANDARD.decode(String::deserialize(deserializer)?).map_err(serde::de::Error::custom)?;
+        Ok(Self(bytes.into()))
+    }
+}

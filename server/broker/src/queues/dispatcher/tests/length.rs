@@ -1,0 +1,41 @@
+//! The maximum length.
+
+use tidelog_proto::queue::DELIVER_AT;
+use tidelog_raft::queues::FailureCause::Overflow;
+
+use super::leader::{ACCEPT, Leader, RETRY, START_MS, at};
+
+#[test]
+fn the_oldest_waiting_records_overflow_whatever_they_wait_for() {
+    let mut leader = Leader::new("length_max=3 order=key", &["held", "failed"]);
+    let held = leader.deliver(1).unwrap();
+    leader.process(RETRY);
+    leader.produce("", &[(DELIVER_AT, START_MS + 60_000)]);
+    leader.produce("held", &[]);
+    assert_eq!(leader.copy_dead(), []);
+    ["a", "b", "c"].into_iter().for_each(|key| leader.produce(key, &[]));
+    assert_eq!(leader.copy_dead(), [(1, Overflow), (2, Overflow), (3, Overflow)]);
+    leader.finish(held, ACCEPT);
+    assert_eq!(leader.drain(), [4, 5, 6]);
+}
+
+#[test]
+fn only_the_newest_matching_records_of_a_long_backlog_stay_through_a_failover() {
+    let mut leader = Leader::new(r#"length_max=2000 filter=key=="a""#, &["a", "b"].repeat(6000));
+    leader.run();
+    leader.fail_over();
+    while !leader.copy_dead().is_empty() {}
+    let counts = leader.counts();
+    assert_eq!((counts.undelivered, counts.dead_letters, counts.first_unsettled_offset), (2000, 4000, 8000));
+}
+
+#[test]
+fn a_refusing_queue_drops_nothing_and_makes_room_by_delivering() {
+    let mut leader = Leader::new("length_max=2 on_overflow=refuse", &[""; 3]);
+    assert_eq!(leader.dispatcher.full_at(), Some(at(2)));
+    assert_eq!((leader.copy_dead(), leader.dispatcher.full_at()), (vec![], Some(at(3))));
+    for (member, full_at) in [(0, 3), (1, 4)] {
+        leader.deliver(member).unwrap();
+        assert_eq!(leader.dispatcher.full_at(), Some(at(full_at)));
+    }
+}
