@@ -123,10 +123,11 @@ examples PYTHON='python3':
     cargo build --locked -p tidelog
     proto/examples/check "${CARGO_TARGET_DIR:-target}/debug/tidelog" {{ PYTHON }}
 
-# Check the recipes for Compose and Kubernetes, as root; packaging/recipes/check names the packages that PYTHON needs
+# Run the recipes of the manual, as root; `check` and `pages` in packaging/recipes name what they need
 recipes PYTHON='python3':
     cargo build --locked -p tidelog
     {{ PYTHON }} packaging/recipes/check "${CARGO_TARGET_DIR:-target}/debug/tidelog"
+    {{ PYTHON }} packaging/recipes/pages "${CARGO_TARGET_DIR:-target}/debug/tidelog"
 
 # Check the licences, sources and known vulnerabilities of all dependencies
 deny:
