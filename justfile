@@ -20,7 +20,11 @@ fix:
 test *FILTER:
     cargo test --workspace -- {{ FILTER }}
 
-# Run what the quick tests leave out: all seeds of the log, and long faults of real clusters
+# Run the slow tests, which CI runs too: simulated and real faults, permissions, and the examples of the help
+slow:
+    tests/prove/slow
+
+# Run all that the quick tests leave out: the slow ones, all seeds of the log, and long faults of real clusters
 long:
     tests/prove/long
 

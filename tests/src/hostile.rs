@@ -50,6 +50,7 @@ const GROWTH_BYTES_MAX: u64 = 192 * 1024 * 1024;
 const ROWS_MIN: usize = 300;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `just slow` runs it"]
 async fn every_row_has_its_expected_result_and_leaks_nothing() {
     let rows = table();
     assert!(rows.len() >= ROWS_MIN, "{} rows", rows.len());

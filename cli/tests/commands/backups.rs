@@ -54,6 +54,7 @@ fn a_backup_restores_records_and_configs_in_another_cluster() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn an_interrupted_backup_or_restore_reports_how_far_it_came() {
     let broker = Broker::start();
     broker.done("topic create t");

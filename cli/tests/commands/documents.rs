@@ -24,7 +24,7 @@ const ENDLESS: [&str; 5] =
 const ENDS: [&str; 6] = [":end", ":yesterday", " -n ", "--rounds", "--last", "--duration 2"];
 
 /// Setup for examples in help texts. Each pair has the prefix of an example, and a command to run before that example.
-const BEFORE: [(&str, &str); 21] = [
+const BEFORE: [(&str, &str); 22] = [
     ("tidelog backup", "tidelog consume orders --group billing -o start -n 1"),
     ("tidelog topic create", "tidelog topic delete orders"),
     ("tidelog topic delete-records", "tidelog topic create orders -p 12 -r 3; seq 2000 | tidelog produce orders -p 0"),
@@ -37,6 +37,7 @@ const BEFORE: [(&str, &str); 21] = [
     ("tidelog group seek billing --to @-1h", "tidelog consume orders --group billing-old -o start -n 1"),
     ("tidelog context use", "tidelog context add staging 10.0.0.1:7420"),
     ("tidelog context remove", "tidelog context add staging 10.0.0.1:7420"),
+    ("tidelog cluster health", "tidelog cluster health --exit-when-healthy --timeout 20"),
     ("tidelog cluster replace 2", "tidelog dev kill 2"),
     ("tidelog cluster transfer-leader", "tidelog cluster health --exit-when-healthy --timeout 20"),
     ("tidelog cluster remove 4", "tidelog cluster health --exit-when-healthy --timeout 60"),
@@ -188,8 +189,11 @@ fn examples(command: &str, found: &mut Vec<String>) {
 #[test]
 fn every_command_of_the_readme_works() {
     let cluster = DevCluster::up_on_default_ports();
+    // The README's `dev up` starts these brokers again.
+    cluster.done("dev down");
     fs::write(cluster.home.path().join("text.txt"), "some text\n".repeat(1000)).unwrap();
     let mut user = User::new(cluster.home.path(), Vec::new());
+    tutorial::follow(&user, "README.md");
     let commands = commands("README.md");
     assert!(commands.len() > 10, "{commands:?}");
     commands.iter().for_each(|command| user.follow(command));
@@ -208,6 +212,7 @@ fn every_command_of_the_queue_manual_works() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn every_procedure_of_the_operations_manual_works() {
     let home = TempDir::new().unwrap();
     let documented = (1..=5).map(|host| format!("10.0.0.{host}:7420"));
@@ -228,6 +233,7 @@ fn every_procedure_of_the_operations_manual_works() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn every_example_of_the_help_works() {
     let cluster = DevCluster::up_on_default_ports();
     let home = cluster.home.path();

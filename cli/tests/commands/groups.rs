@@ -238,6 +238,7 @@ async fn group_reads_every_record_across_joins_leaves_and_crashes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `just slow` runs it"]
 async fn a_silent_member_loses_its_partitions_when_its_session_expires() {
     const SESSION: Duration = Duration::from_secs(10);
     let broker = Broker::start();
@@ -303,6 +304,7 @@ async fn careful_member(client: Client, commits: Arc<Mutex<BTreeMap<u32, Commits
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `just slow` runs it"]
 async fn members_resume_at_the_last_acknowledged_commit_after_the_coordinator_is_killed() {
     let cluster = DevCluster::up(3);
     let client = Client::connect(cluster.bootstrap()).await.unwrap();

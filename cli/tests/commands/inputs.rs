@@ -112,7 +112,7 @@ fn flags_override_the_guesses_about_a_file_and_a_note_shows_them() {
     let valid = broker.file("valid", "{\"id\":0}\n");
     broker.refuses(&format!("produce t --key-field id {valid} {second}"), "files before it, and set --skip 1");
     let run = broker.run(&format!("produce t --key-field id {first}"));
-    assert!(run.stderr.contains("add --whole-files") && !run.stderr.contains("--skip"), "{run:?}");
+    assert!(run.stderr.contains("with --whole-files") && !run.stderr.contains("--skip"), "{run:?}");
 }
 
 /// Regression test: `--format json` stored the field `value`, and dropped all fields that it did not know.

@@ -67,6 +67,7 @@ async fn a_large_partition_moves_at_the_limited_rate_while_brokers_are_killed() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `just slow` runs it"]
 async fn partitions_move_and_a_lost_disk_is_replaced_under_load() {
     let cluster = DevCluster::up_on_default_ports();
     let mut load = load(&cluster).await;

@@ -199,8 +199,8 @@ mod tests {
 
     /// Parses a time in UTC, such as `2027-03-28 00:30:00`.
     fn ms(text: &str) -> i64 {
-        let parts: Vec<u8> = text[2..].split(['-', ' ', ':']).map(|part| part.parse().unwrap()).chain([0]).collect();
-        let time = UtcDateTime::new(2000 + i32::from(parts[0]), parts[1], parts[2], parts[3], parts[4], parts[5], 0);
+        let parts: Vec<u8> = text[5..].split(['-', ' ', ':']).map(|part| part.parse().unwrap()).chain([0]).collect();
+        let time = UtcDateTime::new(text[..4].parse().unwrap(), parts[0], parts[1], parts[2], parts[3], parts[4], 0);
         time.unwrap().unix_time() * 1000
     }
 

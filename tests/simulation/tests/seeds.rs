@@ -37,6 +37,7 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn simulated_clusters_keep_all_guarantees_under_faults() {
     let dir = tempfile::tempdir().unwrap();
     let first = number("TIDELOG_CLUSTER_SEED_FROM").unwrap_or(REPEATED);
@@ -65,6 +66,7 @@ fn simulated_queues_keep_all_guarantees_under_faults() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_seed_keeps_all_guarantees_and_reproduces_its_history_and_trace() {
     let dir = tempfile::tempdir().unwrap();
     let seeds = 0..number("TIDELOG_CLUSTER_REPEATED").unwrap_or(REPEATED);

@@ -241,6 +241,7 @@ fn every_call_has_a_row() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `just slow` runs it"]
 async fn an_open_cluster_serves_every_call_without_credentials() {
     let mut matrix = Matrix::start(AccessMode::Open).await;
     for place in 0..rows(&matrix.names).len() {
@@ -250,6 +251,7 @@ async fn an_open_cluster_serves_every_call_without_credentials() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `just slow` runs it"]
 async fn each_call_needs_exactly_its_permissions() {
     let mut matrix = Matrix::start(AccessMode::Login).await;
     for place in 0..rows(&matrix.names).len() {
@@ -266,6 +268,7 @@ async fn each_call_needs_exactly_its_permissions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `just slow` runs it"]
 async fn admins_make_the_calls_of_clients_and_brokers_make_all() {
     let mut matrix = Matrix::start(AccessMode::Login).await;
     let secret = fs::read_to_string(matrix.secured.running.dir.path().join("data/cluster.key")).unwrap();

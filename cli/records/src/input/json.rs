@@ -324,7 +324,7 @@ mod tests {
         };
         let keys = ["id", "user.name", "a.b", "none"].map(|path| key(line, path).unwrap());
         assert_eq!(keys, [some("12345678901234567890"), some("Zoë"), some("x"), None]);
-        for (line, expected) in [(line, "no field \"id.x\""), ("{", "add --whole-files"), ("{,}", "not valid JSON")] {
+        for (line, expected) in [(line, "no field \"id.x\""), ("{", "with --whole-files"), ("{,}", "not valid JSON")] {
             assert!(key(line, "id.x").unwrap_err().contains(expected), "{line}");
         }
     }

@@ -71,6 +71,7 @@ fn every_command_of_the_security_manual_works() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn every_example_about_security_works() {
     let (home, mut found) = (TempDir::new().unwrap(), Vec::new());
     let mut user = admin(&home);
@@ -137,6 +138,7 @@ fn numbers(text: &str) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn an_open_cluster_is_secured_under_load_and_a_lost_password_is_replaced() {
     const ALL: &str = "10.0.0.1:7420,10.0.0.2:7420,10.0.0.3:7420";
     const HEALTHY: &str = "tidelog cluster health --exit-when-healthy --timeout 60";

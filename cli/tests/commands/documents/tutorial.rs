@@ -38,9 +38,14 @@ fn the_tutorial_prints_what_it_shows() {
     // The tutorial's `dev up` starts these brokers again, on their free ports.
     let cluster = DevCluster::up(3);
     cluster.done("dev down");
-    let (user, text) = (User::new(cluster.home.path(), Vec::new()), document("docs/TUTORIAL.md"));
+    follow(&User::new(cluster.home.path(), Vec::new()), "docs/TUTORIAL.md");
+}
+
+/// Runs the console blocks of a document, and compares their output.
+pub(super) fn follow(user: &User<'_>, path: &str) {
+    let text = document(path);
     let steps = steps(&text);
-    assert!(steps.len() > 20, "{steps:?}");
+    assert!(steps.len() > 5, "{steps:?}");
     for (command, shown) in steps {
         let line = format!("exec 2>&1; {}", command.replacen("tidelog ", "timeout 120 tidelog ", 1));
         let patience = if REPEATED.iter().any(|part| command.contains(part)) { PATIENCE } else { Duration::ZERO };
@@ -52,6 +57,6 @@ fn the_tutorial_prints_what_it_shows() {
                 && shown.iter().zip(printed.lines()).all(|(shown, printed)| matches(shown, printed));
             (run.code == 0 && is_same).then_some(())
         });
-        assert!(as_shown.is_some(), "$ {command}\n{printed}\nThe tutorial shows:\n{}", shown.join("\n"));
+        assert!(as_shown.is_some(), "$ {command}\n{printed}\n{path} shows:\n{}", shown.join("\n"));
     }
 }

@@ -88,7 +88,7 @@ fn a_restored_queue_has_its_configs_schedules_unsettled_records_and_dead_letters
     let broker = Broker::with_queue("", "--order key --backoff 1h");
     broker.produce("orders", "deleted\n");
     broker.take("emails", 1);
-    broker.done("topic delete-records orders -p 0 --before 1");
+    broker.done("topic delete-records orders/0 --before 1");
     broker.add_dead_letters("x:dropped\ny:dead\n");
     broker.done("queue dlq emails drop --filter key==\"x\" --yes");
     broker.produce("orders -f %k:%v", "a:failed\na:blocked\nb:done\n");

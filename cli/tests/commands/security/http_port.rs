@@ -95,6 +95,7 @@ const FORMS: [(&str, &str); 19] = [
 ];
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn each_form_changes_nothing_without_its_permission() {
     let (broker, admin) = secured("");
     admin.done("topic create orders -p 1");

@@ -20,6 +20,9 @@ impl MetadataState {
         cluster.require(ClusterVersion::SECOND)?;
         check_configs_bytes(&command.configs)?;
         self.check_owner(cluster, command.owner.as_ref())?;
+        if QueueConfigs::default().altered(&command.configs).is_ok_and(|set| set.need_third_version()) {
+            cluster.require(ClusterVersion::THIRD)?;
+        }
         let name = &command.name;
         let queue = match self.queues.get(name) {
             Some(queue) if queue.topic_id != command.topic_id => {
@@ -57,9 +60,6 @@ impl MetadataState {
                 }
             }
         };
-        if queue.needs_third_version() {
-            cluster.require(ClusterVersion::THIRD)?;
-        }
         if self.queues.get(name).is_some_and(|before| **before == queue) {
             return Ok(MetadataOutcome::Unchanged);
         }
