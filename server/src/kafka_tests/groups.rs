@@ -8,7 +8,10 @@ use tidelog_kafka::codec::{
     delete_groups, describe_groups, find_coordinator, heartbeat, join_group, leave_group, list_groups, offset_commit,
     offset_fetch, sync_group,
 };
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::groups_client::GroupsClient;
 use tokio::io::AsyncWriteExt as _;
+use tonic::transport::Endpoint;
 
 use super::client::{Client, PATIENCE, batch, create, encoded, errors, framed, produce, start};
 use crate::TestCluster;
@@ -240,5 +243,9 @@ async fn groups_are_not_listed_as_complete_while_a_coordinator_is_missing() {
         assert!(Instant::now() < deadline, "the list still looks complete");
         tokio::task::yield_now().await;
     }
+    // Regression test: gRPC returned the list as if it were complete.
+    let endpoint = Endpoint::from_shared(format!("http://{}", cluster.broker(1).unwrap().address())).unwrap();
+    let listed = GroupsClient::new(endpoint.connect().await.unwrap()).list_groups(v1::ListGroupsRequest {}).await;
+    assert!(listed.unwrap_err().message().contains("would be missing"));
     cluster.kill(1).unwrap();
 }

@@ -8,6 +8,7 @@ use futures_util::future::{Either, select};
 use futures_util::stream::poll_fn;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::{PartitionId, TopicName};
 use tidelog_proto::sorted_map::{SortedMap, filled};
@@ -76,12 +77,13 @@ pub async fn list_groups(
     _: v1::ListGroupsRequest,
 ) -> Result<v1::ListGroupsResponse, CallError> {
     node.joined().await;
-    let mut listed = Vec::new();
+    let (mut listed, mut active) = (Vec::new(), 0);
     access.authenticated()?;
     for groups in node.all_groups() {
         if groups.coordinator.confirm().await.is_err() {
             continue;
         }
+        active += 1;
         groups.coordinator.look(|state| {
             listed.extend(state.groups().map(|(group_id, group)| {
                 let lag = node.lags().of(group_id);
@@ -93,6 +95,10 @@ pub async fn list_groups(
                 }
             }));
         });
+    }
+    if !node.knows_all_coordinators(active) {
+        let message = "a group coordinator has no leader now, so its groups would be missing from the list";
+        return Err(v1::Error::new(ErrorCode::CoordinatorLoadInProgress, message).into());
     }
     listed.retain(|group| access.sees_group(&group.group_id));
     listed.sort_by(|a, b| a.group_id.cmp(&b.group_id));

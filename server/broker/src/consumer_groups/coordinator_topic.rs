@@ -16,6 +16,7 @@ use crate::access::Access;
 use crate::access::permission::{DescribeGroup, Permission};
 use crate::access::permit::Permit;
 use crate::cluster::create_topics::{TopicPlan, create_planned};
+use crate::cluster::describe;
 use crate::consumer_groups::{Coordination, Groups};
 use crate::replicas::Node;
 use crate::reply_error;
@@ -134,6 +135,16 @@ impl Node {
         let open = self.partitions();
         let led = open.values().filter(|open| open.group.leadership().borrow().is_serving);
         led.filter_map(|open| Some(Arc::clone(&open.attached::<Coordination>()?.groups))).collect()
+    }
+
+    /// Checks that every coordinator is on another broker that is online, or one of the `active` ones of this broker.
+    /// Otherwise the lists of all brokers together would lack groups.
+    pub fn knows_all_coordinators(&self, active: usize) -> bool {
+        let state = self.metadata.state().borrow().clone();
+        let partitions = topic(&state).into_iter().flat_map(|topic| topic.partitions());
+        let leaders = partitions.map(|(identity, held)| describe::partition(self, identity, held).leader_id);
+        let is_elsewhere = |leader: BrokerId| leader != self.config.node_id && self.is_up(leader);
+        leaders.filter(|leader| !leader.map(BrokerId::new).is_some_and(is_elsewhere)).count() <= active
     }
 
     /// Converts a coordinator's error to an API error, which names the leader if it is known.

@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_broker::access::permission::{DeleteGroup, DescribeGroup};
-use tidelog_broker::cluster::describe::partition;
 use tidelog_broker::consumer_groups::Groups;
 use tidelog_broker::consumer_groups::classic::Phase;
-use tidelog_kafka::call::{Call, selector, signed};
+use tidelog_kafka::call::{Call, signed};
 use tidelog_kafka::codec::consumer_protocol::{Assignment, Subscription, TopicPartition};
 use tidelog_kafka::codec::describe_groups::{self, DescribedGroup, DescribedGroupMember};
 use tidelog_kafka::codec::{delete_groups, embedded, list_groups};
@@ -15,8 +14,8 @@ use tidelog_kafka::groups::coordinator;
 use tidelog_kafka::offsets::failure;
 use tidelog_kafka::operations::authorized;
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId, MemberId};
-use tidelog_proto::ids::{BrokerId, TopicName};
+use tidelog_proto::group::{GroupId, MemberId};
+use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::Resource;
 use tidelog_raft::coordinator::{ClassicMember, ConsumerGroup, Generation, GroupChange, Member};
 
@@ -114,17 +113,6 @@ fn as_classic(call: &Call, group: &ConsumerGroup, member_id: &MemberId, member: 
     }
 }
 
-/// Checks that every coordinator is on another broker that is online, or one of the `active` ones of this broker.
-/// Otherwise the lists of all brokers together would lack groups.
-fn is_complete(call: &Call, active: usize) -> bool {
-    let (node, state) = (&call.node, call.node.metadata.state().borrow().clone());
-    let topic = selector(COORDINATOR_TOPIC).ok().and_then(|selector| state.select(&selector));
-    let partitions = topic.into_iter().flat_map(|topic| topic.partitions());
-    let leaders = partitions.map(|(identity, held)| partition(node, identity, held).leader_id.map(BrokerId::new));
-    let is_elsewhere = |leader: BrokerId| leader != node.config.node_id && node.is_up(leader);
-    leaders.filter(|leader| !leader.is_some_and(is_elsewhere)).count() <= active
-}
-
 pub(super) async fn list(call: &Call, request: list_groups::Request) -> list_groups::Response {
     let (mut listed, mut active) = (Vec::new(), 0);
     for groups in call.node.all_groups() {
@@ -148,7 +136,8 @@ pub(super) async fn list(call: &Call, request: list_groups::Request) -> list_gro
     }
     let wanted: BTreeSet<String> = request.states_filter.iter().map(|state| state.to_lowercase()).collect();
     listed.retain(|group| wanted.is_empty() || wanted.contains(&group.group_state.to_lowercase()));
-    let error_code = if is_complete(call, active) { 0 } else { code(ErrorCode::CoordinatorLoadInProgress) };
+    let error_code =
+        if call.node.knows_all_coordinators(active) { 0 } else { code(ErrorCode::CoordinatorLoadInProgress) };
     list_groups::Response { groups: listed, error_code, throttle_time_ms: 0 }
 }
 
