@@ -3,6 +3,7 @@
 
 mod administration;
 mod certificates;
+mod consumers;
 mod http_port;
 mod joining;
 mod queues;

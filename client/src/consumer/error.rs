@@ -165,7 +165,8 @@ pub enum ConsumeError {
     /// The group refused the consumer, or another consumer has taken over its instance id. The stream ends.
     #[error("the consumer is not in the group: {0}")]
     Group(CallError),
-    /// Another cluster has replaced the one that the consumer was reading. The stream ends.
+    /// Another cluster has replaced the one that the consumer was reading, or the brokers have refused its credentials
+    /// for three seconds. The stream ends.
     #[error("{0}")]
     Cluster(CallError),
 }

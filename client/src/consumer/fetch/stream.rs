@@ -1,22 +1,32 @@
 //! `Fetch` streams: one to each broker that the consumer reads from, opened on demand and removed after a failure.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_proto::api::v1;
 use tidelog_proto::batch::RecordBatch;
+use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, PartitionId, TopicName};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::step::{CloseReason, FetchEvent, FetchStreams, Stale};
-use crate::CallError;
 use crate::cluster::Cluster;
 use crate::connection::broker_streams::{BrokerStreams, StreamId, ended_by_broker, requests};
 use crate::consumer::shared::{ConsumerShared, wake_reader};
 use crate::metadata::{Metadata, Route};
 use crate::spawn::spawn;
+use crate::{CallError, ConsumeError};
 
 /// How many requests a stream can queue. While the queue is full, the fetcher holds back further requests.
 const REQUESTS_MAX: usize = 16;
+
+/// How long brokers may refuse the credentials before the consumer fails. A renewed file is read within this time.
+const REFUSED_MAX: Duration = Duration::from_secs(3);
+
+/// When a broker first refused the credentials; `None` if one has accepted a stream since. Shared by the streams.
+type RefusedSince = Mutex<Option<Instant>>;
 
 /// The open fetch streams, and the metadata that says which broker to fetch from.
 pub(crate) struct OpenFetchStreams {
@@ -28,6 +38,7 @@ pub(crate) struct OpenFetchStreams {
     pub(crate) metadata: Arc<Metadata>,
     /// The consumer's rack, if set. Replicas in the same rack are preferred for reading.
     rack: Option<Arc<str>>,
+    refused_since: Arc<RefusedSince>,
 }
 
 impl OpenFetchStreams {
@@ -37,14 +48,21 @@ impl OpenFetchStreams {
         lost: mpsc::Sender<(StreamId, CallError)>,
         rack: Option<Arc<str>>,
     ) -> Self {
-        Self { cluster, fetching, lost, open: BrokerStreams::new(REQUESTS_MAX), metadata: Arc::default(), rack }
+        let (open, metadata, refused_since) = (BrokerStreams::new(REQUESTS_MAX), Arc::default(), Arc::default());
+        Self { cluster, fetching, lost, open, metadata, rack, refused_since }
     }
 
     fn start(&mut self, route: &Route) -> StreamId {
         let (cluster, fetching, lost) = (Arc::clone(&self.cluster), Arc::clone(&self.fetching), self.lost.clone());
-        let address = Arc::clone(&route.address);
+        let (address, refused_since) = (Arc::clone(&route.address), Arc::clone(&self.refused_since));
         let (id, old) = self.open.start(route, |id, queue| async move {
-            let ended = run(&cluster, &fetching, id, &address, queue).await;
+            let ended = run(&cluster, &fetching, id, &address, queue, &refused_since).await;
+            if let Err(error @ CallError::Refused { error: refusal, .. }) = &ended
+                && refusal.code == Some(ErrorCode::AuthenticationFailed)
+                && refused_since.lock().get_or_insert_with(Instant::now).elapsed() >= REFUSED_MAX
+            {
+                fetching.fail(ConsumeError::Cluster(error.clone()));
+            }
             // Report the end of the stream to the fetch task. Sending fails only if that task has ended.
             let _ = lost.send((id, ended.err().unwrap_or_else(|| ended_by_broker(&address)))).await;
         });
@@ -94,11 +112,13 @@ async fn run(
     id: StreamId,
     address: &str,
     queue: mpsc::Receiver<v1::FetchRequest>,
+    refused_since: &RefusedSince,
 ) -> Result<(), CallError> {
     let taken = Arc::clone(fetching);
     // Wake the fetcher even if the queue had room: it starts the timeout of a request in the step after sending it.
     let outgoing = requests(queue, move |_| taken.wake.notify_one());
     let mut responses = cluster.connections.fetch(address, outgoing).await?;
+    *refused_since.lock() = None;
     let failed = |status| cluster.connections.error(address, &status);
     while let Some(response) = cluster.connections.awaited(address, responses.message()).await.map_err(failed)? {
         for item in response.items {
