@@ -78,7 +78,7 @@ mod stored;
 mod topic;
 mod topic_configs;
 
-pub use address::{Address, AddressError, Rack, RackError};
+pub use address::{Address, AddressError, ListenerAddresses, ListenerName, Rack, RackError};
 pub use broker::{Broker, FIRST_INCARNATION, RemovedBroker};
 pub use command::{Assignment, ConfigChange, CreateTopic, MetadataCommand, PutQueue, RegisterBroker};
 pub use error::{AssignmentError, MetadataError};

@@ -75,18 +75,7 @@ pub(crate) async fn log_out(node: &Node, access: Access) -> Result<(), CallError
     let command = if node.metadata.state().borrow().cluster_version() >= Some(ClusterVersion::THIRD) {
         SecurityCommand::EndSession { name, expires_ms, now_ms: now_ms() }
     } else {
-        let (verifiers, enabled, add_roles, remove_roles, add_certificate_names, remove_certificate_names) =
-            Default::default();
-        SecurityCommand::AlterUser(UserChange {
-            name,
-            verifiers,
-            enabled,
-            add_roles,
-            remove_roles,
-            add_certificate_names,
-            remove_certificate_names,
-            end_sessions: true,
-        })
+        SecurityCommand::AlterUser(UserChange { end_sessions: true, ..UserChange::new(name) })
     };
     change::apply(node, &permit, command).await.map(drop)
 }

@@ -213,7 +213,7 @@ pub struct User {
     /// a session is valid while it has this number
     #[prost(uint64, tag = "5")]
     pub generation: u64,
-    /// dns:NAME, uri:URI, and since cluster version 3 jwt:SUBJECT
+    /// dns:NAME, uri:URI, and since cluster version 3 jwt:SUBJECT, subject:DN
     #[prost(string, repeated, tag = "6")]
     pub certificate_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "7")]
@@ -301,7 +301,7 @@ pub struct Quota {
 pub struct Command {
     #[prost(
         oneof = "command::Verb",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 22"
     )]
     pub verb: ::core::option::Option<command::Verb>,
 }
@@ -348,6 +348,9 @@ pub mod command {
         /// since cluster version 2
         #[prost(message, tag = "19")]
         Security(super::SecurityCommand),
+        /// since cluster version 3
+        #[prost(message, tag = "22")]
+        SetListeners(super::SetListeners),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -378,6 +381,23 @@ pub struct RegisterBroker {
     pub boot_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "7")]
     pub cluster_version_max: u32,
+}
+/// Has no effect unless boot_id is that of the broker's last registration.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetListeners {
+    #[prost(uint32, tag = "1")]
+    pub broker_id: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub boot_id: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "3")]
+    pub listeners: ::prost::alloc::vec::Vec<Listener>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Listener {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateTopic {
@@ -593,7 +613,7 @@ pub struct Cluster {
     #[prost(uint32, tag = "2")]
     pub cluster_version: u32,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Broker {
     #[prost(uint32, tag = "1")]
     pub broker_id: u32,
@@ -613,6 +633,9 @@ pub struct Broker {
     pub next_incarnation: u32,
     #[prost(bool, tag = "9")]
     pub is_replaced: bool,
+    /// since cluster version 3
+    #[prost(message, repeated, tag = "10")]
+    pub listeners: ::prost::alloc::vec::Vec<Listener>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedBroker {

@@ -1,5 +1,6 @@
-//! Address and rack of a broker.
+//! Addresses and rack of a broker.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -40,6 +41,12 @@ impl Address {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+
+    /// Returns the host name or IP address, without brackets.
+    #[must_use]
+    pub fn host(&self) -> &str {
+        self.0.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']'])
+    }
 }
 
 impl fmt::Display for Address {
@@ -74,6 +81,31 @@ pub enum AddressError {
     /// The host is empty, or neither a name nor an IP address.
     #[error("host is neither a name nor an IP address; write IPv6 addresses in brackets")]
     Host,
+}
+
+/// The addresses that a broker advertises for its extra listeners.
+pub type ListenerAddresses = BTreeMap<ListenerName, Address>;
+
+/// The name of an extra listener: 1 to 32 characters from `a-z 0-9 _ -`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ListenerName(String);
+
+impl ListenerName {
+    /// Maximum length of a name.
+    pub const BYTES_MAX: usize = 32;
+
+    /// Validates a name; `None` if it is invalid.
+    #[must_use]
+    pub fn new(name: String) -> Option<Self> {
+        let is_name = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-'));
+        (is_name && (1..=Self::BYTES_MAX).contains(&name.len())).then_some(Self(name))
+    }
+}
+
+impl fmt::Display for ListenerName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
 }
 
 /// The rack or availability zone of a broker: 1 to 64 characters from `A-Z a-z 0-9 . _ -`.

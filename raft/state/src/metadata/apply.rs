@@ -84,6 +84,9 @@ impl MetadataState {
                 self.set_cluster_version(cluster, *cluster_version)
             }
             MetadataCommand::RegisterBroker(command) => self.register_broker(cluster, command),
+            MetadataCommand::SetListeners { broker_id, boot_id, listeners } => {
+                self.set_listeners(cluster, (*broker_id, *boot_id), listeners)
+            }
             MetadataCommand::CreateTopic(command) => self.create_topic(cluster, command),
             MetadataCommand::DeleteTopic { topic_id } => self.delete_topic(*topic_id),
             MetadataCommand::AlterTopicConfigs { topic_id, changes } => {

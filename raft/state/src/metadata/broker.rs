@@ -1,6 +1,6 @@
 //! Registered and removed brokers.
 
-use crate::metadata::{Address, BootId, ClusterVersion, DirectoryId, Rack};
+use crate::metadata::{Address, BootId, ClusterVersion, DirectoryId, ListenerAddresses, Rack};
 
 /// The first incarnation number that the metadata group assigns to a broker's replicas. Incarnation 0 is reserved for
 /// the broker's replica of the metadata group, which exists before any command.
@@ -20,6 +20,8 @@ pub struct RemovedBroker {
 pub struct Broker {
     /// Advertised address.
     pub address: Address,
+    /// The addresses of the extra listeners. Empty below cluster version 3.
+    pub listeners: ListenerAddresses,
     /// Rack; `None` if not configured.
     pub rack: Option<Rack>,
     /// ID of the registered data directory. A broker that starts with a different directory has lost its votes.

@@ -4,7 +4,7 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 
 use super::security::SecurityCommand;
-use super::{Address, BootId, ClusterId, ClusterVersion, DirectoryId, Rack};
+use super::{Address, BootId, ClusterId, ClusterVersion, DirectoryId, ListenerAddresses, Rack};
 use crate::replica_id::ReplicaId;
 
 /// A change to the metadata. Any random or time-dependent value is chosen by the proposer and stored in the command, so
@@ -25,6 +25,15 @@ pub enum MetadataCommand {
     },
     /// Registers a broker or updates its registration. Proposed on every start of a broker.
     RegisterBroker(RegisterBroker),
+    /// Replaces the addresses of a broker's extra listeners. Requires [`ClusterVersion::THIRD`].
+    SetListeners {
+        /// Broker ID.
+        broker_id: BrokerId,
+        /// The process that has these listeners. The command has no effect if another one has registered since.
+        boot_id: BootId,
+        /// The advertised address of each listener.
+        listeners: ListenerAddresses,
+    },
     /// Creates a topic.
     CreateTopic(CreateTopic),
     /// Deletes a topic. Its ID is kept until every registered broker has confirmed the deletion of the topic's files.

@@ -19,6 +19,8 @@ pub enum MetadataLimit {
     ReplicasPerPartition,
     /// Registered brokers.
     Brokers,
+    /// Extra listeners of one broker.
+    ListenersPerBroker,
     /// Deleted topics whose files may still exist on some brokers.
     DeletedTopics,
     /// Producer IDs allocated at once.
@@ -33,12 +35,13 @@ pub enum MetadataLimit {
 
 impl MetadataLimit {
     /// All limits.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Topics,
         Self::PartitionsPerTopic,
         Self::Partitions,
         Self::ReplicasPerPartition,
         Self::Brokers,
+        Self::ListenersPerBroker,
         Self::DeletedTopics,
         Self::ProducerIdsPerBlock,
         Self::ConfigsBytes,
@@ -69,6 +72,7 @@ impl MetadataLimit {
             // More replicas would slow down writes for little gain in safety.
             Self::ReplicasPerPartition => ("replicas_per_partition_max", 7),
             Self::Brokers => ("brokers_max", 128),
+            Self::ListenersPerBroker => ("listeners_per_broker_max", 8),
             // This limit keeps unconfirmed deletions from piling up while a broker is offline for a long time.
             Self::DeletedTopics => ("deleted_topics_max", 10_000),
             Self::ProducerIdsPerBlock => ("producer_ids_per_block_max", 1_000_000),
@@ -112,6 +116,7 @@ impl LimitPassed {
             MetadataLimit::DeletedTopics => ErrorCode::ThrottlingQuotaExceeded,
             MetadataLimit::Topics
             | MetadataLimit::Brokers
+            | MetadataLimit::ListenersPerBroker
             | MetadataLimit::ProducerIdsPerBlock
             | MetadataLimit::ConfigsBytes
             | MetadataLimit::Queues

@@ -23,6 +23,9 @@ use tidelog_proto::sorted_map::{SortedMap, filled};
 pub use self::built_in::{admin, built_in_roles, monitor};
 pub use self::command::{SecurityCommand, SecurityError, UserChange};
 
+/// Marks the subject of a client certificate among the names that identify a user.
+pub const SUBJECT_PREFIX: &str = "subject:";
+
 /// The users and access settings of a cluster. The default is an open cluster without users.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Security {
@@ -64,8 +67,8 @@ pub struct User {
     /// A session is valid only while it carries this number. It is taken from [`Security::version`], so a user that is
     /// deleted and created again never accepts an old session.
     pub generation: u64,
-    /// The names of the client certificates that identify the user, `dns:NAME` or `uri:URI`, and the subjects of
-    /// JWTs that do, `jwt:SUBJECT`.
+    /// The names of the client certificates that identify the user, `dns:NAME`, `uri:URI` or `subject:DN`, and the
+    /// subjects of JWTs that do, `jwt:SUBJECT`.
     pub certificate_names: BTreeSet<String>,
     /// The user's own rules.
     pub rules: BTreeSet<Rule>,

@@ -12,8 +12,8 @@ mod snapshot_tests;
 use bytes::Bytes;
 use prost::Message;
 
-use super::{Address, BootId, ClusterId, ClusterVersion, DirectoryId, Rack};
-use crate::stored::{Stored, StoredError, stored_field};
+use super::{Address, BootId, ClusterId, ClusterVersion, DirectoryId, ListenerName, Rack};
+use crate::stored::{Stored, StoredEntry, StoredError, stored_field};
 
 /// Messages of `raft/state/proto/metadata.proto`.
 #[allow(unreachable_pub, reason = "generated code")]
@@ -25,6 +25,17 @@ stored_field!(ClusterVersion = u32: |version| version.get(), |version| Some(Self
 stored_field!(BootId, ClusterId, DirectoryId = Bytes: |id| Bytes::copy_from_slice(&id.get()),
     |stored| stored.as_ref().try_into().ok().map(Self::new));
 stored_field!(Address, Rack = String: |text| text.to_string(), |stored| Self::new(stored).ok());
+stored_field!(ListenerName = String: |name| name.to_string(), |stored| Self::new(stored));
+
+impl StoredEntry<ListenerName, messages::Listener> for Address {
+    fn stored_entry(&self, name: &ListenerName) -> messages::Listener {
+        messages::Listener { name: name.stored(), address: self.stored() }
+    }
+
+    fn restored_entry(stored: messages::Listener) -> Result<(ListenerName, Self), StoredError> {
+        Ok((Stored::restored(stored.name, "name")?, Stored::restored(stored.address, "address")?))
+    }
+}
 
 /// Decodes a message of at most `bytes_max` bytes.
 fn decode<M: Message + Default>(bytes: Bytes, bytes_max: usize) -> Result<M, StoredError> {

@@ -130,14 +130,5 @@ fn command(security: &Security, name: Name, changes: &[Change<'_>]) -> Result<Se
         }
         return Ok(SecurityCommand::DeleteUser { name });
     }
-    Ok(SecurityCommand::AlterUser(UserChange {
-        name,
-        verifiers,
-        enabled: None,
-        add_roles: BTreeSet::new(),
-        remove_roles: BTreeSet::new(),
-        add_certificate_names: BTreeSet::new(),
-        remove_certificate_names: BTreeSet::new(),
-        end_sessions: false,
-    }))
+    Ok(SecurityCommand::AlterUser(UserChange { verifiers, ..UserChange::new(name) }))
 }

@@ -7,7 +7,9 @@ use tidelog_proto::ids::BrokerId;
 use super::{Applied, MetadataError, MetadataLimit, MetadataOutcome, MetadataState};
 use crate::metadata::command::RegisterBroker;
 use crate::metadata::state::Cluster;
-use crate::metadata::{BootId, Broker, ClusterVersion, DirectoryId, FIRST_INCARNATION, RemovedBroker};
+use crate::metadata::{
+    BootId, Broker, ClusterVersion, DirectoryId, FIRST_INCARNATION, ListenerAddresses, RemovedBroker,
+};
 
 impl MetadataState {
     /// Registers a broker. A known broker must present the same data directory as before, with a higher boot counter.
@@ -48,6 +50,8 @@ impl MetadataState {
         let is_same_start = |known: &Broker| !has_new_directory && known.boot_counter == command.boot_counter;
         let broker = Broker {
             address: command.address.clone(),
+            // The listeners stay until the broker replaces them, so that a restart does not hide it from their clients.
+            listeners: known.map(|known| known.listeners.clone()).unwrap_or_default(),
             rack: command.rack.clone(),
             directory_id: command.directory_id,
             boot_counter: command.boot_counter,
@@ -70,6 +74,24 @@ impl MetadataState {
         if self.removed.contains_key(&broker_id) {
             Arc::make_mut(&mut self.removed).remove(&broker_id);
         }
+        Ok(MetadataOutcome::BrokerRegistered(broker_id))
+    }
+
+    /// Replaces the extra listeners of a broker, unless the command is from an earlier run of that broker.
+    pub(super) fn set_listeners(
+        &mut self,
+        cluster: Cluster,
+        (broker_id, boot_id): (BrokerId, BootId),
+        listeners: &ListenerAddresses,
+    ) -> Applied {
+        cluster.require(ClusterVersion::THIRD)?;
+        MetadataLimit::ListenersPerBroker.check(listeners.len())?;
+        let known = self.broker(broker_id).ok_or(MetadataError::UnknownBroker { broker_id })?;
+        if known.boot_id != boot_id || known.listeners == *listeners {
+            return Ok(MetadataOutcome::Unchanged);
+        }
+        let broker = Broker { listeners: listeners.clone(), ..known.clone() };
+        Arc::make_mut(&mut self.brokers).insert(broker_id, broker);
         Ok(MetadataOutcome::BrokerRegistered(broker_id))
     }
 }
@@ -107,5 +129,35 @@ impl Broker {
             return Ok(());
         }
         Err(MetadataError::RolledBack { broker_id, registered: self.boot_counter, found: boot_counter })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::apply::test_commands::{Cluster, broker_id, start};
+    use crate::metadata::{Address, ListenerName, MetadataCommand};
+
+    #[test]
+    fn listeners_need_version_3_and_are_set_only_by_the_latest_run_of_their_broker() {
+        let set = |boot, count| {
+            let listener =
+                |number| (ListenerName::new(format!("l{number}")).unwrap(), Address::new("host:9092").unwrap());
+            let (boot_id, listeners) = (start(1, boot).boot_id, (0..count).map(listener).collect());
+            let command = MetadataCommand::SetListeners { broker_id: broker_id(1), boot_id, listeners };
+            MetadataCommand::decode(&command.encode().unwrap()).unwrap()
+        };
+        let count = |cluster: &Cluster| {
+            MetadataState::decode(cluster.state.encode()).unwrap().broker(broker_id(1)).unwrap().listeners.len()
+        };
+        let mut cluster = Cluster::of(1);
+        assert!(matches!(cluster.apply(&set(1, 2)), Err(MetadataError::NeedsClusterVersion { .. })));
+        cluster.apply(&MetadataCommand::SetClusterVersion { cluster_version: ClusterVersion::THIRD }).unwrap();
+        cluster.apply(&set(1, 2)).unwrap();
+        cluster.apply(&set(1, 9)).unwrap_err();
+        cluster.apply(&MetadataCommand::RegisterBroker(start(1, 2))).unwrap();
+        assert_eq!((cluster.apply(&set(1, 1)), count(&cluster)), (Ok(MetadataOutcome::Unchanged), 2));
+        cluster.apply(&set(2, 0)).unwrap();
+        assert_eq!(count(&cluster), 0);
     }
 }

@@ -11,7 +11,8 @@ use tidelog_proto::security::{
 use tidelog_proto::sorted_map::{SortedMap, filled};
 
 use super::{
-    JoinToken, Role, Security, SecurityCommand, SecurityError, Token, User, UserChange, admin, built_in_roles,
+    JoinToken, Role, SUBJECT_PREFIX, Security, SecurityCommand, SecurityError, Token, User, UserChange, admin,
+    built_in_roles,
 };
 use crate::metadata::Broker;
 
@@ -137,6 +138,11 @@ impl Security {
             let is_text = name.bytes().all(|byte| byte.is_ascii_graphic());
             if let Some(subject) = name.strip_prefix(JWT_PREFIX) {
                 is_jwt_subject(subject).then_some(()).ok_or(SecurityError::JwtSubject)?;
+            } else if let Some(subject) = name.strip_prefix(SUBJECT_PREFIX) {
+                let is_valid = (1..=CERTIFICATE_NAME_BYTES_MAX).contains(&subject.len());
+                (is_valid && !subject.contains(char::is_control))
+                    .then_some(())
+                    .ok_or(SecurityError::CertificateName)?;
             } else if !(is_dns || name.starts_with("uri:"))
                 || !is_text
                 || !(5..=CERTIFICATE_NAME_BYTES_MAX).contains(&name.len())

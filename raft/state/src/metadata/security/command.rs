@@ -7,7 +7,7 @@ use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::scram::Verifier;
 use tidelog_proto::security::{AccessMode, Grantee, Name, Quota, Rule};
 
-use super::Token;
+use super::{SUBJECT_PREFIX, Token};
 
 /// A change of [`super::Security`]. Times are those of the proposer, in milliseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ pub enum SecurityError {
         role: Name,
     },
     /// The name of a certificate is malformed.
-    #[error("the name of a certificate must be dns:NAME in lower case, or uri:URI, with at most 256 characters")]
+    #[error("the name of a certificate must be dns:NAME in lower case, uri:URI or subject:DN, with at most 256 bytes")]
     CertificateName,
     /// The subject of a JWT is malformed.
     #[error("the subject of a JWT must have 1 to 255 bytes, and no control characters")]
@@ -126,13 +126,33 @@ pub enum SecurityError {
     },
 }
 
+impl UserChange {
+    /// Returns a change that leaves the user as it is.
+    #[must_use]
+    pub const fn new(name: Name) -> Self {
+        Self {
+            name,
+            verifiers: Vec::new(),
+            enabled: None,
+            add_roles: BTreeSet::new(),
+            remove_roles: BTreeSet::new(),
+            add_certificate_names: BTreeSet::new(),
+            remove_certificate_names: BTreeSet::new(),
+            end_sessions: false,
+        }
+    }
+}
+
 impl SecurityCommand {
     /// Checks whether the command needs cluster version 3.
     pub(in crate::metadata) fn needs_third_version(&self) -> bool {
         match self {
             Self::ChangeRules { grantee, .. } => grantee.is_all_users(),
             Self::EndSession { .. } => true,
-            _ => self.links_jwt(),
+            Self::AlterUser(change) => {
+                self.links_jwt() || change.add_certificate_names.iter().any(|name| name.starts_with(SUBJECT_PREFIX))
+            }
+            _ => false,
         }
     }
 }

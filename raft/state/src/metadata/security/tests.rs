@@ -55,16 +55,7 @@ fn create(user: &str, roles: &[&str]) -> SecurityCommand {
 }
 
 fn unchanged(user: &str) -> UserChange {
-    UserChange {
-        name: name(user),
-        verifiers: Vec::new(),
-        enabled: None,
-        add_roles: BTreeSet::new(),
-        remove_roles: BTreeSet::new(),
-        add_certificate_names: BTreeSet::new(),
-        remove_certificate_names: BTreeSet::new(),
-        end_sessions: false,
-    }
+    UserChange::new(name(user))
 }
 
 #[test]
@@ -214,6 +205,23 @@ fn only_users_from_before_version_3_without_other_credentials_are_namesakes_of_j
     let unlink = UserChange { remove_certificate_names: subjects, ..unchanged("ana") };
     apply(&mut state, SecurityCommand::AlterUser(unlink)).unwrap();
     assert!(accepted(&state).is_empty());
+}
+
+#[test]
+fn the_subject_of_a_certificate_needs_version_3() {
+    let mut state = formatted(ClusterVersion::SECOND);
+    apply(&mut state, create("ana", &[])).unwrap();
+    let link = |subject: &str| {
+        let add_certificate_names = [format!("subject:{subject}")].into();
+        SecurityCommand::AlterUser(UserChange { add_certificate_names, ..unchanged("ana") })
+    };
+    assert!(matches!(apply(&mut state, link("CN=Ana B")), Err(MetadataError::NeedsClusterVersion { .. })));
+    apply_any(&mut state, &MetadataCommand::SetClusterVersion { cluster_version: ClusterVersion::THIRD }).unwrap();
+    apply(&mut state, link("CN=Ana B")).unwrap();
+    assert_eq!(state.security().user_of_certificate("subject:CN=Ana B"), Some(&name("ana")));
+    for subject in ["", "CN=a\nb", &"a".repeat(257)] {
+        apply(&mut state, link(subject)).unwrap_err();
+    }
 }
 
 #[test]

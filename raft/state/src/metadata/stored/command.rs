@@ -43,6 +43,7 @@ stored_variants! {
     MetadataCommand = Verb {
         FormatCluster { cluster_id, cluster_version }
         SetClusterVersion { cluster_version }
+        SetListeners { broker_id, boot_id, listeners }
         DeleteTopic { topic_id }
         AlterTopicConfigs { topic_id, changes }
         CreatePartitions { topic_id, first_partition, assignments }

@@ -28,7 +28,7 @@ pub enum Contradiction {
         /// One of the brokers.
         broker_id: BrokerId,
     },
-    /// A broker does not support the cluster version, or its incarnation counter is invalid.
+    /// A broker or its listeners do not fit the cluster version, or its incarnation counter is invalid.
     #[error("broker {broker_id} does not support the cluster version, or has an invalid incarnation")]
     Broker {
         /// Broker ID.
@@ -155,7 +155,9 @@ impl MetadataState {
                 return Err(Contradiction::DirectoryTwice { broker_id });
             }
             let knows_version = Some(broker.cluster_version_max) >= self.cluster_version();
-            if !knows_version || broker.next_incarnation < FIRST_INCARNATION {
+            MetadataLimit::ListenersPerBroker.check(broker.listeners.len())?;
+            let is_supported = broker.listeners.is_empty() || self.cluster_version() >= Some(ClusterVersion::THIRD);
+            if !knows_version || !is_supported || broker.next_incarnation < FIRST_INCARNATION {
                 return Err(Contradiction::Broker { broker_id });
             }
         }

@@ -128,7 +128,8 @@ stored_structs! {
 
 stored_entries! {
     broker_id: BrokerId => Broker = Broker {
-        address, rack, directory_id, boot_counter, boot_id, cluster_version_max, next_incarnation, is_replaced
+        address, rack, directory_id, boot_counter, boot_id, cluster_version_max, next_incarnation, is_replaced,
+        listeners
     }
     broker_id: BrokerId => RemovedBroker = RemovedBroker { directory_id, next_incarnation }
     topic_id: TopicId => DeletedTopic = DeletedTopic { pending }

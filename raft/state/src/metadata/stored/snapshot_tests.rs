@@ -15,9 +15,9 @@ use crate::metadata::apply::test_commands::{
     Cluster, allocate, broker_id, confirm, create, delete, name, set, start, topic, topic_id,
 };
 use crate::metadata::{
-    Broker, ClusterVersion, Contradiction, DeletedTopic, LimitPassed, METADATA_TOPIC_ID, MetadataCommand,
-    MetadataLimit, MetadataState, Queue, QueueConfigs, RegisterBroker, SNAPSHOT_BYTES_MAX, SnapshotError, StoredError,
-    Topic, TopicConfigKey,
+    Address, Broker, ClusterVersion, Contradiction, DeletedTopic, LimitPassed, ListenerName, METADATA_TOPIC_ID,
+    MetadataCommand, MetadataLimit, MetadataState, Queue, QueueConfigs, RegisterBroker, SNAPSHOT_BYTES_MAX,
+    SnapshotError, StoredError, Topic, TopicConfigKey,
 };
 use crate::queues::QueueNumber;
 use crate::replica_id::ReplicaId;
@@ -242,6 +242,13 @@ fn duplicate_or_unordered_lists_are_rejected() {
 fn snapshot_of_a_cluster_at_its_limits_fits() {
     let mut cluster = Cluster::of(u32::try_from(MetadataLimit::Brokers.allowed()).unwrap());
     cluster.apply_unchecked(&MetadataCommand::SetClusterVersion { cluster_version: ClusterVersion::NEWEST });
+    for number in 1..=u32::try_from(MetadataLimit::Brokers.allowed()).unwrap() {
+        let address = Address::new(format!("{:a>255}:65535", "")).unwrap();
+        let listener = |name: u64| (ListenerName::new(format!("{name:a>32}")).unwrap(), address.clone());
+        let listeners = (0..MetadataLimit::ListenersPerBroker.allowed()).map(listener).collect();
+        let (broker_id, boot_id) = (broker_id(number), start(number, 1).boot_id);
+        cluster.apply_unchecked(&MetadataCommand::SetListeners { broker_id, boot_id, listeners });
+    }
     let widest = |key: TopicConfigKey| {
         let texts = [key.default_value().to_string(), "9223372036854775807".to_owned(), "0.123456".to_owned()];
         let allowed = texts.into_iter().chain(["compact,delete".to_owned(), "log_append_time".to_owned()]);
