@@ -5,9 +5,11 @@
 //! - `table.rs`: the table of keys with types, units, defaults, bounds and descriptions
 //! - `names.rs`: aliases of keys; `environment.rs`: environment variables
 //! - `parse.rs`: parses each type of values, with `value.rs` and `home_dir.rs`
+//! - `listeners.rs`, `jwt_issuers.rs`: the configs that name extra listeners, and issuers of JWTs
 //! - [`print_default`]: the configuration file with every default
 //!
 //! ```
+//! # use tidelog_broker as tidelog_server;
 //! use tidelog_server::config::{BrokerConfig, Settings};
 //!
 //! let mut settings = Settings::default();
@@ -27,7 +29,9 @@ mod broker_config;
 mod environment;
 mod error;
 mod home_dir;
+mod jwt_issuers;
 mod kind;
+mod listeners;
 mod names;
 mod parse;
 mod print;
@@ -40,6 +44,7 @@ mod webhook_url;
 pub use environment::{IgnoredFor, IgnoredVariable};
 pub use error::ConfigError;
 pub use home_dir::expanded_path;
+pub use jwt_issuers::JwtIssuer;
 pub use kind::Kind;
 pub use print::print_default;
 pub use settings::{Settings, Source};

@@ -35,6 +35,7 @@ impl ConfigCommand {
             Self::Check(check) => {
                 let settings = check.file.settings()?;
                 let config = BrokerConfig::new(&settings)?;
+                BrokerConfig::check_strictly(&settings)?;
                 LogSettings::from_environment()?;
                 running::run(async {
                     check_files(&config)

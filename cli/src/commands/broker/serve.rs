@@ -132,7 +132,7 @@ async fn serve(
     let node_id = config.node_id.get();
     // A service manager sends SIGHUP whatever the settings are, so the signal must never end the broker.
     let mut hangups = signal(SignalKind::hangup()).map_err(RunError::Runtime)?;
-    let reloads = config.tls != TlsMode::Off || config.jwt_keys.is_some();
+    let reloads = config.tls != TlsMode::Off || config.accepts_jwts();
     let start = Broker::start(&settings);
     let broker = tokio::select! {
         // Startup can safely be cancelled at any point, because all acknowledged data is already on disk.

@@ -84,6 +84,13 @@ pub enum ConfigError {
         /// The config that is missing.
         needs: BrokerConfigKey,
     },
+    /// A config of an issuer in `jwt_issuers` is invalid.
+    JwtIssuer {
+        /// The full key, such as `jwt_issuers.ci.audience`.
+        key: String,
+        /// What is wrong, as the rest of a sentence that starts with the key.
+        problem: &'static str,
+    },
 }
 
 impl fmt::Display for ConfigError {
@@ -108,8 +115,8 @@ impl fmt::Display for ConfigError {
             }
             Self::UnknownSection { source, key } => write!(
                 f,
-                "{source}: there is no config {key}; there is only one section, [topic], and all other configs stand \
-                 above it"
+                "{source}: there is no config {key}; the only sections are [topic] and [jwt_issuers.NAME], and all \
+                 other configs stand above them"
             ),
             Self::ValueType { source, key } => {
                 write!(f, "{source}: {key} takes one value: a text, a number, true or false")
@@ -120,6 +127,7 @@ impl fmt::Display for ConfigError {
             ),
             Self::Missing { key } => write!(f, "{key} is not set: {}", key.description()),
             Self::Incomplete { key, needs } => write!(f, "{key} has no effect unless {needs} is set too"),
+            Self::JwtIssuer { key, problem } => write!(f, "{key} {problem}"),
             Self::Contradiction { low, high } => write!(f, "{low} is below {high}; raise it to at least that value"),
         }
     }

@@ -36,6 +36,10 @@ pub enum Kind {
     Text,
     /// `off`, `optional` or `required`.
     TlsMode,
+    /// Addresses of listeners, `name=host:port,...`.
+    NamedAddresses,
+    /// A TOML table of issuers of JWTs, by name.
+    JwtIssuers,
 }
 
 impl fmt::Display for Kind {
@@ -56,6 +60,8 @@ impl fmt::Display for Kind {
             Self::File => f.write_str("the path of a file"),
             Self::Text => f.write_str("a text"),
             Self::TlsMode => f.write_str("off, optional or required"),
+            Self::NamedAddresses => f.write_str("up to 8 names with addresses, such as outside=10.0.0.1:9092"),
+            Self::JwtIssuers => f.write_str("a table with a table for each issuer"),
         }
     }
 }

@@ -1,14 +1,17 @@
 //! Parses the text of a config to the type of its field.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use tidelog_proto::ids::BrokerId;
-use tidelog_raft::metadata::{Address, Rack, parse_quantity};
+use tidelog_raft::metadata::{Address, ListenerAddresses, ListenerName, Rack, parse_quantity};
 
 use super::home_dir::expanded_path;
+use super::jwt_issuers::{self, JwtIssuer};
 use super::kind::{Kind, Row};
+use super::listeners;
 use super::tls_mode::TlsMode;
 use super::value::{self, ValueProblem};
 use crate::config::WebhookUrl;
@@ -73,6 +76,10 @@ parsed! {
     WebhookUrl = |text, _| Self::parse(text).map_err(ValueProblem::Webhook);
     Vec<Address> = |text, _| value::addresses(text, GRPC_PORT), Vec::new();
     Vec<String> = |text, _| value::host_names(text), Vec::new();
+    BTreeMap<ListenerName, SocketAddr> = |text, _| listeners::bound(text), BTreeMap::new();
+    ListenerAddresses = |text, _| listeners::advertised(text), BTreeMap::new();
+    // `BrokerConfig::new` replaces the error with one that names the issuer and its key.
+    Vec<JwtIssuer> = |text, _| jwt_issuers::parse(text).map_err(|_| ValueProblem::Kind), Vec::new();
 }
 
 fn number(text: &str, row: &Row) -> Result<u64, ValueProblem> {

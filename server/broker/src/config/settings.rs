@@ -82,6 +82,10 @@ impl Settings {
         for (key, value) in table {
             let key = format!("{section}{key}");
             match value {
+                // The issuers are one config, whose text is an inline table, as in its environment variable.
+                Value::Table(_) if names::find(&key) == Some(Named::Broker(BrokerConfigKey::JwtIssuers)) => {
+                    self.set(&key, value.to_string(), source.clone())?;
+                }
                 Value::Table(inner) => self.read_table(source, &format!("{key}."), inner)?,
                 // An empty list is the same as an unset config.
                 Value::Array(items) if items.is_empty() && is_list(&key) => {}

@@ -1,13 +1,15 @@
 //! The table of broker configs: keys, types, units, bounds, defaults and descriptions.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use tidelog_proto::ids::BrokerId;
-use tidelog_raft::metadata::{Address, Rack, TopicConfigs};
+use tidelog_raft::metadata::{Address, ListenerAddresses, ListenerName, MetadataLimit, Rack, TopicConfigs};
 
+use super::jwt_issuers::JwtIssuer;
 use super::kind::{Kind, Row};
 use super::parse::Parsed;
 use super::tls_mode::TlsMode;
@@ -23,6 +25,8 @@ const CENTURY_MS: u64 = 100 * 365 * 24 * 60 * MINUTE_MS;
 
 /// The largest flow control window of HTTP/2.
 const WINDOW_BYTES_MAX: u64 = i32::MAX as u64;
+
+const PARTITIONS_MAX: u64 = MetadataLimit::PartitionsPerTopic.allowed();
 
 const fn number(min: u64, max: u64, unit: &'static str) -> (Kind, Option<&'static str>) {
     (Kind::Number { min, max }, Some(unit))
@@ -89,6 +93,12 @@ broker_configs! {
     Advertise advertise: Option<String> = "advertise", (Kind::HostPort, None), None,
         "Address that clients and other brokers connect to. Defaults to the address in listen, or to an address of \
          this machine if listen binds all interfaces.";
+    ExtraListen extra_listen: BTreeMap<ListenerName, SocketAddr> = "extra_listen", (Kind::NamedAddresses, None), None,
+        "Further ports for clients in other networks, each with a name. A client of such a port gets the addresses \
+         that the brokers advertise under that name. Use the same names on all brokers.";
+    ExtraAdvertise extra_advertise: ListenerAddresses = "extra_advertise", (Kind::NamedAddresses, None), None,
+        "Addresses that the clients of the ports in extra_listen connect to, by name. Each defaults to the address in \
+         extra_listen, unless that binds all interfaces.";
     Join join: Vec<Address> = "join", (Kind::HostPorts, None), None,
         "Addresses of some brokers of the cluster to join, which this broker contacts at every start. The first \
          broker of a new cluster starts without this config and creates the cluster.";
@@ -131,6 +141,9 @@ broker_configs! {
          users cannot choose. Dots separate the keys of nested claims.";
     JwtRolesClaim jwt_roles_claim: Option<String> = "jwt_roles_claim", (Kind::Text, None), None,
         "Claim of a JWT that lists further roles, such as realm_access.roles. A user with such roles need not exist.";
+    JwtIssuers jwt_issuers: Vec<JwtIssuer> = "jwt_issuers", (Kind::JwtIssuers, None), None,
+        "Further issuers of JWTs, each in a section [jwt_issuers.NAME] with issuer, audience and keys, and optionally \
+         user_claim, roles_claim, subject_prefix and roles.";
     MetricsOpen metrics_open: bool = "metrics_open", (Kind::Flag, None), Some("false"),
         "Serve /metrics without a login. Its labels name topics, groups and users.";
     AuditReads audit_reads: bool = "audit_reads", (Kind::Flag, None), Some("false"),
@@ -142,7 +155,7 @@ broker_configs! {
         "How long shutdown waits for open streams before it closes them.";
     AutoCreateTopics auto_create_topics: bool = "auto_create_topics", (Kind::Flag, None), Some("false"),
         "Create a missing topic when a client asks for it and allows its creation.";
-    NumPartitions num_partitions: u32 = "num_partitions", number(1, 10_000, "partitions"), Some("1"),
+    NumPartitions num_partitions: u32 = "num_partitions", number(1, PARTITIONS_MAX, "partitions"), Some("1"),
         "Number of partitions of a new topic, unless the request sets it.";
     DefaultReplicationFactor default_replication_factor: u32 =
         "default_replication_factor", number(1, 5, "replicas"), Some("3"),
@@ -325,7 +338,7 @@ impl BrokerConfigKey {
     /// Returns whether the value is a list: comma-separated text, or an array in a file.
     #[must_use]
     pub const fn is_list(self) -> bool {
-        matches!(self.kind(), Kind::HostPorts | Kind::HostNames)
+        matches!(self.kind(), Kind::HostPorts | Kind::HostNames | Kind::NamedAddresses)
     }
 
     /// Returns whether the value may hold a secret, which is neither logged nor sent to clients.

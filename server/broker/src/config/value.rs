@@ -36,6 +36,15 @@ pub enum ValueProblem {
     /// The rack's name is malformed.
     #[error("a rack is 1 to {max} characters out of A-Z a-z 0-9 . _ -, such as eu-west-1", max = Rack::BYTES_MAX)]
     Rack,
+    /// The name of a listener is malformed, or occurs twice.
+    #[error("each listener needs a name of its own, with 1 to 32 characters out of a-z 0-9 _ -")]
+    ListenerName,
+    /// An advertised listener does not exist.
+    #[error("it has a name that extra_listen lacks")]
+    UnknownListener,
+    /// A listener binds all interfaces, and has no advertised address.
+    #[error("a listener on all interfaces needs an address under the same name in extra_advertise")]
+    Unadvertised,
     /// The webhook's URL is invalid.
     #[error("{0}")]
     Webhook(WebhookError),
