@@ -35,7 +35,7 @@ pub(crate) async fn apply(
 ) -> Result<v1::SecurityChanged, CallError> {
     permit.describe(super::audited::parts(&command));
     let state = node.metadata.state().borrow().clone();
-    let checked = if node.config.jwt_issuer.is_some() { closed_to_jwts(&state, command) } else { Ok(command) };
+    let checked = if node.config.accepts_unprefixed_jwts() { closed_to_jwts(&state, command) } else { Ok(command) };
     let checked = checked.and_then(|command| keeps_an_admin(node, permit.changer(), &command).map(|()| command));
     let command = checked.inspect_err(|error| {
         permit.conclude(Some(&v1::Error::new(ErrorCode::InvalidRequest, error.to_string())));
@@ -108,11 +108,11 @@ fn has_keyholder(config: &BrokerConfig, security: &Security) -> bool {
         decision.is_some_and(|decision| decision.rule.effect == Effect::Allow)
     };
     let is_accepted = |name: &String| match name.starts_with(JWT_PREFIX) {
-        true => config.jwt_issuer.is_some(),
+        true => config.accepts_jwts(),
         false => config.tls_client_ca_file.is_some(),
     };
     let by_user = security.users.iter().any(|(name, user)| {
-        let is_namesake = config.jwt_issuer.is_some() && security.jwt_namesakes().contains(name);
+        let is_namesake = config.accepts_unprefixed_jwts() && security.jwt_namesakes().contains(name);
         let logs_in = !user.verifiers.is_empty() || is_namesake || user.certificate_names.iter().any(is_accepted);
         user.enabled && logs_in && may_alter(name, &Roles::Own)
     });

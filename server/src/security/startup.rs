@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use tidelog_broker::access::gate::Requirement;
-use tidelog_broker::access::jwt::JwtKeys;
+use tidelog_broker::access::jwt::JwtIssuers;
 use tidelog_broker::access::tokens::JoinToken;
 use tidelog_broker::access::{ClusterSecret, read_secret_file};
 use tidelog_broker::config::{BrokerConfig, TlsMode};
@@ -94,15 +94,13 @@ pub(crate) async fn prepare(
     let mut dialer = Dialer::PLAIN;
     if let Some(secret) = secret {
         if config.tls != TlsMode::Off {
-            let address = advertised.to_string();
-            let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
-            let acceptor = Acceptor::new(config, &secret, host)?;
+            let acceptor = Acceptor::new(config, &secret, advertised.host())?;
             plane.extensions.get_or_init(|| acceptor);
             dialer = Dialer::new(config.tls, authorities(&secret)?)?;
         }
         drop(gate.secret.set(secret));
     }
-    read_jwt_keys(config, &gate.jwt).await?;
+    read_jwt_keys(&gate.jwt).await?;
     let connector = dial::authenticating(gate, dial::over(&dialer, connector));
     if gate.secret.get().is_some() && joining::stray(config, &files).is_some() {
         let others: Vec<Address> = config.join.iter().filter(|address| *address != advertised).cloned().collect();
@@ -136,16 +134,18 @@ pub async fn check_files(config: &BrokerConfig) -> Result<(), SecurityStartError
     if config.tls != TlsMode::Off {
         Acceptor::new(&Arc::new(config.clone()), &ClusterSecret::generate(), "localhost")?;
     }
-    read_jwt_keys(config, &JwtKeys::default()).await
+    read_jwt_keys(&JwtIssuers::new(config)).await
 }
 
-async fn read_jwt_keys(config: &BrokerConfig, keys: &JwtKeys) -> Result<(), SecurityStartError> {
-    let Some(source) = &config.jwt_keys else { return Ok(()) };
-    provider()?;
-    // An issuer that is offline must not keep the broker from starting, but a wrong file must.
-    if upkeep::is_url(source) {
-        return Ok(());
+async fn read_jwt_keys(issuers: &JwtIssuers) -> Result<(), SecurityStartError> {
+    for (issuer, keys) in issuers.all() {
+        provider()?;
+        // An issuer that is offline must not keep the broker from starting, but a wrong file must.
+        if !upkeep::is_url(&issuer.keys) {
+            let began_at = Instant::now();
+            let unread = |error| SecurityStartError::JwtKeys(format!("{}: {error}", issuer.config_key("keys")));
+            keys.replace(upkeep::fetch_jwt_keys(&issuer.keys).await, began_at).map_err(unread)?;
+        }
     }
-    let began_at = Instant::now();
-    keys.replace(upkeep::fetch_jwt_keys(source).await, began_at).map_err(SecurityStartError::JwtKeys)
+    Ok(())
 }

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use http::Request;
 use http_body_util::Full;
 use parking_lot::Mutex;
 use tidelog_broker::access::gate::Requirement;
+use tidelog_broker::access::jwt::JwtKeys;
 use tidelog_broker::clock::now_ms;
-use tidelog_broker::config::expanded_path;
+use tidelog_broker::config::{JwtIssuer, expanded_path};
 use tidelog_broker::connections::Attempts;
 use tidelog_broker::replicas::Node;
 use tidelog_grpc::tls::acceptor::Acceptor;
@@ -50,7 +52,8 @@ pub(crate) async fn follow(node: Arc<Node>) {
 
 /// Reloads certificates and keys until the node stops. A broker needs them even while it has no cluster.
 pub(crate) async fn reload(node: Arc<Node>) {
-    tokio::join!(reload_certificates(&node), reload_jwt_keys(&node));
+    let issuers = node.plane.gate.jwt.all().iter().map(|(issuer, keys)| reload_jwt_keys(&node, issuer, keys));
+    tokio::join!(reload_certificates(&node), join_all(issuers));
 }
 
 async fn follow_requirement(node: &Node) {
@@ -107,9 +110,9 @@ async fn reload_certificates(node: &Node) {
     }
 }
 
-async fn reload_jwt_keys(node: &Node) {
-    let (Some(source), mut reloads) = (&node.config.jwt_keys, reloads(node).subscribe()) else { return };
-    let (keys, failures) = (&node.plane.gate.jwt, Attempts::default());
+async fn reload_jwt_keys(node: &Node, issuer: &JwtIssuer, keys: &JwtKeys) {
+    let (source, mut reloads) = (&issuer.keys, reloads(node).subscribe());
+    let (config, failures) = (issuer.config_key("keys"), Attempts::default());
     loop {
         let began_at = Instant::now();
         let interval = match keys.replace(fetch_jwt_keys(source).await, began_at) {
@@ -117,7 +120,7 @@ async fn reload_jwt_keys(node: &Node) {
             Ok(()) => RELOAD_INTERVAL,
             Err(error) => {
                 if let Some(attempts) = failures.count() {
-                    tracing::error!(%error, attempts, "failed to read jwt_keys; the previous keys stay in use");
+                    tracing::error!(%error, attempts, "failed to read {config}; the previous keys stay in use");
                 }
                 RELOAD_INTERVAL
             }
@@ -134,7 +137,7 @@ pub(super) fn is_url(source: &str) -> bool {
     source.starts_with("https://")
 }
 
-/// Reads the config `jwt_keys`: a file or an HTTPS address.
+/// Reads the keys of an issuer from a file or an HTTPS address.
 pub(super) async fn fetch_jwt_keys(source: &str) -> Result<Vec<u8>, String> {
     if !is_url(source) {
         let path = expanded_path(source).ok().filter(|_| !source.contains("://"));

@@ -6,12 +6,15 @@ use serde_json::Value;
 use tidelog_proto::security::crypto::sha256;
 use tidelog_proto::security::{Name, is_jwt_subject};
 
+use crate::config::JwtIssuer;
+
 /// How many characters of a subject a derived name keeps. With the 17 of the hash, the name has at most 64.
 const READABLE_MAX: usize = 47;
 
 /// What the issuer of a JWT vouches for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Claims {
+    /// The subject, after the prefix of its issuer.
     pub(crate) subject: String,
     /// The caller's name, unless the subject is linked to a stored user.
     pub(crate) name: Name,
@@ -19,16 +22,22 @@ pub(crate) struct Claims {
 }
 
 impl Claims {
-    /// Reads the claims at the configured paths. Returns `None` if there is no valid subject.
-    pub(super) fn read(claims: &Value, user_path: &str, roles_path: Option<&str>) -> Option<Self> {
-        let subject = match find(claims, user_path)? {
-            Value::String(text) if is_jwt_subject(text) => text.clone(),
-            Value::Number(number) => number.to_string(),
+    /// Reads the claims at the issuer's paths, and maps them to the cluster's subjects and roles. Returns `None` if
+    /// there is no valid subject.
+    pub(super) fn read(claims: &Value, issuer: &JwtIssuer) -> Option<Self> {
+        let subject = match find(claims, &issuer.user_claim)? {
+            Value::String(text) if !text.is_empty() => format!("{}{text}", issuer.subject_prefix),
+            Value::Number(number) => format!("{}{number}", issuer.subject_prefix),
             _ => return None,
         };
-        let listed = roles_path.map(|path| role_texts(claims, path)).unwrap_or_default();
+        let subject = Some(subject).filter(|subject| is_jwt_subject(subject))?;
+        let listed = issuer.roles_claim.iter().flat_map(|path| role_texts(claims, path));
         let role = |text: &str| Name::new(text.strip_prefix('/').unwrap_or(text).replace(['/', ':'], ".")).ok();
-        Some(Self { name: name_of(&subject)?, subject, roles: listed.into_iter().filter_map(role).collect() })
+        let roles = match &issuer.roles {
+            Some(table) => listed.filter_map(|text| table.get(text)).flatten().cloned().collect(),
+            None => listed.filter_map(role).collect(),
+        };
+        Some(Self { name: name_of(&subject)?, subject, roles })
     }
 }
 
@@ -56,13 +65,16 @@ fn name_of(subject: &str) -> Option<Name> {
     // A subject that looks derived is derived again, so that it cannot take the name of another subject.
     let is_hash = |text: &str| text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let looks_derived = subject.rsplit_once('+').is_some_and(|(_, end)| is_hash(end));
-    Name::new(subject).ok().filter(|_| !looks_derived).or_else(|| {
-        let words = subject.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-        let readable = words.collect::<Vec<_>>().join("-");
-        let readable = if readable.is_empty() { "jwt" } else { &readable };
-        let hash = u64::from_be_bytes(*sha256(subject.as_bytes()).first_chunk()?);
-        Name::new(format!("{readable:.READABLE_MAX$}+{hash:016x}")).ok()
-    })
+    Name::new(subject).ok().filter(|_| !looks_derived).or_else(|| derived_name(subject, "jwt", subject))
+}
+
+/// Returns a name of the letters and digits of `shown`, or else of `fallback`, and the hash of `unique`.
+pub(super) fn derived_name(shown: &str, fallback: &str, unique: &str) -> Option<Name> {
+    let words = shown.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let readable = words.collect::<Vec<_>>().join("-");
+    let readable = if readable.is_empty() { fallback } else { &readable };
+    let hash = u64::from_be_bytes(*sha256(unique.as_bytes()).first_chunk()?);
+    Name::new(format!("{readable:.READABLE_MAX$}+{hash:016x}")).ok()
 }
 
 #[cfg(test)]
@@ -70,6 +82,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn issuer(user_claim: &str, roles_claim: Option<&str>) -> JwtIssuer {
+        let (name, issuer, audience, keys, subject_prefix, roles) = Default::default();
+        let (user_claim, roles_claim) = (user_claim.to_owned(), roles_claim.map(str::to_owned));
+        JwtIssuer { name, issuer, audience, keys, user_claim, roles_claim, subject_prefix, roles }
+    }
+
+    #[test]
+    fn with_a_table_of_roles_only_its_keys_count() {
+        let [reader, writer] = ["reader", "writer"].map(|role| Name::new(role).unwrap());
+        let roles = Some([("/shop dev".to_owned(), vec![reader.clone(), writer.clone()])].into());
+        let claims = json!({ "sub": "ana", "groups": ["admin", "/shop dev"] });
+        let read = Claims::read(&claims, &JwtIssuer { roles, ..issuer("sub", Some("groups")) }).unwrap();
+        assert_eq!(read.roles, [reader, writer].into());
+    }
 
     #[test]
     fn every_subject_has_a_name_of_its_own() {
@@ -88,7 +115,7 @@ mod tests {
     #[test]
     fn a_path_finds_keys_that_contain_dots() {
         let claims = json!({ "kubernetes.io": { "account": { "name": "billing" } }, "id": 7, "bad": "a\nb", "no": "" });
-        let subject = |path| Claims::read(&claims, path, None).map(|claims| claims.subject);
+        let subject = |path| Claims::read(&claims, &issuer(path, None)).map(|claims| claims.subject);
         assert_eq!(subject("kubernetes.io.account.name").as_deref(), Some("billing"));
         assert_eq!(subject("\"kubernetes.io\".account.name").as_deref(), Some("billing"));
         assert_eq!(subject("id").as_deref(), Some("7"));
@@ -98,7 +125,7 @@ mod tests {
     #[test]
     fn roles_are_lists_strings_paths_or_scopes_but_never_parts_of_a_name() {
         let roles = |path: &str, value: Value| {
-            let read = Claims::read(&json!({ "sub": "ana", path: value }), "sub", Some(path)).unwrap();
+            let read = Claims::read(&json!({ "sub": "ana", path: value }), &issuer("sub", Some(path))).unwrap();
             read.roles.iter().map(Name::to_string).collect::<Vec<_>>()
         };
         assert_eq!(

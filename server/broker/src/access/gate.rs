@@ -18,7 +18,7 @@ use super::audit::{AuditLog, Event, Kind};
 use super::cluster_secret::{ClusterSecret, Purpose};
 use super::failed_logins::{FailedLogins, PAUSE};
 use super::identity::{Credential, Identity};
-use super::jwt::{JwtError, JwtKeys};
+use super::jwt::{JwtError, JwtIssuers, Signer};
 use super::quota::Buckets;
 use super::tokens::{self, Holder, Session};
 use super::unauthorized::Unauthorized;
@@ -52,7 +52,7 @@ pub struct Gate {
     is_current: AtomicBool,
     /// What the broker requires at least, until its metadata is current.
     remembered: Mutex<Requirement>,
-    pub jwt: JwtKeys,
+    pub jwt: JwtIssuers,
     failed_logins: FailedLogins,
     pub audit: AuditLog,
     pub unauthorized: Unauthorized,
@@ -76,8 +76,8 @@ pub struct Authenticated {
     pub identity: Identity,
     /// `None` if there are no credentials that expire.
     pub expires_ms: Option<i64>,
-    /// The fingerprint of the key that has signed the caller's JWT.
-    pub(super) jwt_key: Option<u64>,
+    /// The key that has signed the caller's JWT.
+    pub(super) jwt_key: Option<Signer>,
 }
 
 /// Why a caller is not authenticated.
@@ -117,13 +117,13 @@ impl Gate {
     pub(crate) fn new(config: Arc<BrokerConfig>, metrics: AccessMetrics) -> Self {
         Self {
             audit: AuditLog::new(config.node_id.get(), metrics.audit_dropped.clone()),
+            jwt: JwtIssuers::new(&config),
             config,
             security: OnceLock::new(),
             open: watch::channel(Arc::default()).1,
             secret: OnceLock::new(),
             is_current: AtomicBool::new(false),
             remembered: Mutex::new(Requirement::Nothing),
-            jwt: JwtKeys::default(),
             failed_logins: FailedLogins::default(),
             unauthorized: Unauthorized::default(),
             buckets: Buckets::default(),
@@ -168,7 +168,8 @@ impl Gate {
 
     /// Returns the warning for a broker that other hosts can use without a login.
     pub fn exposure(&self) -> Option<String> {
-        let mut addresses = [self.config.listen, self.config.http_listen].into_iter();
+        let extra = self.config.extra_listen.values().copied();
+        let mut addresses = [self.config.listen, self.config.http_listen].into_iter().chain(extra);
         let address = addresses.find(|address| !address.ip().to_canonical().is_loopback())?;
         (!self.config.allow_anonymous && self.requirement() != Requirement::Login).then(|| {
             format!(
@@ -308,11 +309,10 @@ impl Gate {
             let identity = Identity::User { name: stored.user.clone(), roles, credential: Credential::Token { id } };
             return Ok(until(identity, stored.expires_ms));
         }
-        let (claims, expires_ms, key) =
-            self.jwt.verify(token, &self.config, now_ms()).map_err(|error| match error {
-                JwtError::Invalid(reason) => Rejection::unknown(reason),
-                JwtError::Fetching => Rejection::NotReady("it is fetching the keys of the JWT issuer"),
-            })?;
+        let (claims, expires_ms, key) = self.jwt.verify(token, now_ms()).map_err(|error| match error {
+            JwtError::Invalid(reason) => Rejection::unknown(reason),
+            JwtError::Fetching => Rejection::NotReady("it is fetching the keys of the JWT issuer"),
+        })?;
         Ok(Authenticated { jwt_key: Some(key), ..until(Identity::of_jwt(claims, security), expires_ms) })
     }
 
@@ -424,6 +424,7 @@ mod tests {
     #[test]
     fn an_open_broker_warns_if_other_hosts_can_reach_it() {
         assert_eq!(gate(&[]).exposure(), None);
+        assert!(gate(&[("extra_listen", "out=0.0.0.0:1"), ("extra_advertise", "out=host:1")]).exposure().is_some());
         for key in ["listen", "http_listen"] {
             let exposed = gate(&[(key, "0.0.0.0:7000")]);
             assert!(exposed.exposure().unwrap().contains("tidelog cluster require-login"));

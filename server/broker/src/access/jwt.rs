@@ -2,14 +2,16 @@
 //!
 //! The key decides about the algorithm, never the token. Issuer, audience and expiry are mandatory.
 
+mod issuers;
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+mod signature;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use graviola::hashing::Sha256;
-use graviola::signing::{ecdsa, eddsa, rsa};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tidelog_proto::security::crypto::sha256;
@@ -17,8 +19,12 @@ use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+pub use self::issuers::JwtIssuers;
+pub(crate) use self::issuers::Signer;
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+use self::signature::verifier;
 use super::claims::Claims;
-use crate::config::BrokerConfig;
+use crate::config::JwtIssuer;
 
 /// The tolerated difference between the clocks of issuer and broker, in milliseconds.
 const SKEW_MS: i64 = 60_000;
@@ -29,7 +35,7 @@ const UNKNOWN_FOR: Duration = Duration::from_secs(60);
 /// The maximum number of missed keys that are remembered.
 const MISSED_MAX: usize = 1000;
 
-/// The public keys of the issuer.
+/// The public keys of one issuer.
 #[derive(Debug, Default)]
 pub struct JwtKeys {
     /// Replaced by each successful fetch.
@@ -95,19 +101,19 @@ impl JwtKeys {
     }
 
     /// Describes the failure of the last fetch, if it has failed.
-    pub fn problem(&self) -> Option<String> {
+    fn problem(&self, issuer: &JwtIssuer) -> Option<String> {
         let (error, has_keys) = (self.fetches.lock().error.clone()?, !self.keys.load().is_empty());
         let effect = if has_keys { "the broker misses new and withdrawn keys" } else { "no JWT can be checked" };
-        Some(format!("jwt_keys cannot be read, so {effect}: {error}"))
+        Some(format!("{} cannot be read, so {effect}: {error}", issuer.config_key("keys")))
     }
 
     /// Checks whether the issuer still publishes the key with this fingerprint.
-    pub(super) fn has(&self, fingerprint: u64) -> bool {
+    fn has(&self, fingerprint: u64) -> bool {
         self.keys.load().iter().any(|key| key.fingerprint == fingerprint)
     }
 
     /// Waits until the issuer no longer publishes a key.
-    pub(super) async fn withdrawn(&self, fingerprint: u64) {
+    async fn withdrawn(&self, fingerprint: u64) {
         loop {
             let replaced = self.replaced.notified();
             if !self.has(fingerprint) {
@@ -118,19 +124,12 @@ impl JwtKeys {
     }
 
     /// Returns the claims of a token, when the token expires, and the fingerprint of its key.
-    pub(crate) fn verify(
-        &self,
-        token: &str,
-        config: &BrokerConfig,
-        now_ms: i64,
-    ) -> Result<(Claims, i64, u64), JwtError> {
-        let (issuer, audience) =
-            config.jwt_issuer.as_ref().zip(config.jwt_audience.as_ref()).ok_or(invalid("the token is unknown"))?;
+    fn verify(&self, token: &str, issuer: &JwtIssuer, now_ms: i64) -> Result<(Claims, i64, u64), JwtError> {
         let (claims, key) = self.signed_claims(token)?;
-        let is_meant = |value: &Value| value.as_str() == Some(audience);
+        let is_meant = |value: &Value| value.as_str() == Some(&issuer.audience);
         let has_audience =
             claims["aud"].as_array().map_or_else(|| is_meant(&claims["aud"]), |all| all.iter().any(is_meant));
-        if claims["iss"].as_str() != Some(issuer) || !has_audience {
+        if claims["iss"].as_str() != Some(&issuer.issuer) || !has_audience {
             return Err(invalid("the JWT has another issuer or audience"));
         }
         let time_ms = |claim: &str| {
@@ -141,14 +140,13 @@ impl JwtKeys {
         if !claims["nbf"].is_null() && time_ms("nbf").is_none_or(|from_ms| from_ms > now_ms.saturating_add(SKEW_MS)) {
             return Err(invalid("the JWT is not valid yet"));
         }
-        let claims = Claims::read(&claims, &config.jwt_user_claim, config.jwt_roles_claim.as_deref());
-        Ok((claims.ok_or(invalid("the JWT has no valid claim for jwt_user_claim"))?, expires_ms, key))
+        let claims = Claims::read(&claims, issuer).ok_or(invalid("the user claim of the JWT has no valid subject"))?;
+        Ok((claims, expires_ms, key))
     }
 
     /// Checks the signature, and returns the claims and the fingerprint of the key.
     fn signed_claims(&self, token: &str) -> Result<(Value, u64), JwtError> {
         let malformed = invalid("the token is not a JWT");
-        let json = |part: &str| serde_json::from_slice::<Value>(&BASE64.decode(part).ok()?).ok();
         let (signed, signature) = token.rsplit_once('.').ok_or(malformed)?;
         let (header, claims) = signed.split_once('.').ok_or(malformed)?;
         let (header, signature) = json(header).zip(BASE64.decode(signature).ok()).ok_or(malformed)?;
@@ -177,6 +175,11 @@ impl JwtKeys {
     }
 }
 
+/// Decodes the header or the claims of a token.
+fn json(part: &str) -> Option<Value> {
+    serde_json::from_slice(&BASE64.decode(part).ok()?).ok()
+}
+
 fn fingerprint(text: &str) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = sha256(text.as_bytes());
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
@@ -189,24 +192,7 @@ const fn invalid(reason: &'static str) -> JwtError {
 impl PublicKey {
     /// Reads a JSON Web Key; `None` if it is not for signatures by a supported algorithm.
     fn read(key: &Value) -> Option<Self> {
-        let bytes = |name: &str| BASE64.decode(key[name].as_str()?.trim_end_matches('=')).ok();
-        let (algorithm, verify): (_, Verify) = match (key["kty"].as_str()?, key["crv"].as_str()) {
-            ("RSA", _) => {
-                let numbers = [integer(&bytes("n")?)?, integer(&bytes("e")?)?].concat();
-                let key = rsa::VerifyingKey::from_pkcs1_der(&der(0x30, &numbers)?).ok()?;
-                ("RS256", Box::new(move |message, signature| key.verify_pkcs1_sha256(signature, message).is_ok()))
-            }
-            ("EC", Some("P-256")) => {
-                let point = [vec![4], bytes("x")?, bytes("y")?].concat();
-                let key = ecdsa::VerifyingKey::<ecdsa::P256>::from_x962_uncompressed(&point).ok()?;
-                ("ES256", Box::new(move |message, signature| key.verify::<Sha256>(&[message], signature).is_ok()))
-            }
-            ("OKP", Some("Ed25519")) => {
-                let key = eddsa::Ed25519VerifyingKey::from_bytes(&bytes("x")?).ok()?;
-                ("EdDSA", Box::new(move |message, signature| key.verify(signature, message).is_ok()))
-            }
-            _ => return None,
-        };
+        let (algorithm, verify) = verifier(key)?;
         let is_usable = key["alg"].as_str().is_none_or(|named| named == algorithm) && key["use"] != "enc";
         let fingerprint =
             fingerprint(&["n", "e", "x", "y"].map(|name| key[name].as_str().unwrap_or_default()).join("."));
@@ -220,37 +206,34 @@ impl std::fmt::Debug for PublicKey {
     }
 }
 
-/// Encodes an unsigned big-endian number in DER.
-fn integer(number: &[u8]) -> Option<Vec<u8>> {
-    let number = &number[number.iter().position(|byte| *byte != 0)?..];
-    der(0x02, &[&[0][..usize::from(number[0] >> 7)], number].concat())
-}
-
-/// Encodes a value of less than 64 KiB in DER.
-fn der(tag: u8, value: &[u8]) -> Option<Vec<u8>> {
-    let head = match u16::try_from(value.len()).ok()?.to_be_bytes() {
-        [0, low @ ..0x80] => vec![tag, low],
-        [0, low] => vec![tag, 0x81, low],
-        [high, low] => vec![tag, 0x82, high, low],
-    };
-    Some([&head, value].concat())
+/// Supports no key, because the cryptography does not exist for this target.
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+fn verifier(_: &Value) -> Option<(&'static str, Verify)> {
+    None
 }
 
 #[cfg(test)]
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 mod tests {
+    use graviola::signing::eddsa;
     use serde_json::json;
     use tidelog_proto::security::Name;
 
     use super::*;
+    use crate::config::{BrokerConfig, Settings};
 
     const NOW_MS: i64 = 1_000_000;
 
-    fn config() -> BrokerConfig {
-        let (jwt_issuer, jwt_audience) = (Some("https://issuer".to_owned()), Some("tidelog".to_owned()));
-        let jwt_roles_claim = Some("realm.roles".to_owned());
-        let mut settings = crate::config::Settings::default();
-        settings.set_flag("data_dir", "data").unwrap();
-        BrokerConfig { jwt_issuer, jwt_audience, jwt_roles_claim, ..BrokerConfig::new(&settings).unwrap() }
+    /// Returns the configs with the issuer `https://issuer`, and with `more`.
+    fn config(more: &str) -> BrokerConfig {
+        let file = "data_dir = 'd'\njwt_issuer = 'https://issuer'\njwt_audience = 'tidelog'\njwt_keys = 'k'";
+        let mut settings = Settings::default();
+        settings.read_file("f", &format!("{file}\njwt_roles_claim = 'realm.roles'\n{more}")).unwrap();
+        BrokerConfig::new(&settings).unwrap()
+    }
+
+    fn issuer() -> JwtIssuer {
+        config("").all_jwt_issuers().remove(0)
     }
 
     fn token(key: &eddsa::Ed25519SigningKey, header: &Value, claims: &Value) -> String {
@@ -274,9 +257,12 @@ mod tests {
             keys.replace(fetched, Instant::now()).is_ok()
         };
         assert_eq!(check("old", &old), Err(JwtError::Fetching));
-        assert!(!fetch(Err("503".to_owned())).await && keys.problem().unwrap().contains("no JWT can be checked: 503"));
+        assert!(
+            !fetch(Err("503".to_owned())).await
+                && keys.problem(&issuer()).unwrap().contains("no JWT can be checked: 503")
+        );
         assert_eq!(check("old", &old), Err(JwtError::Fetching));
-        assert!(fetch(published(&[("old", &old)])).await && keys.problem().is_none());
+        assert!(fetch(published(&[("old", &old)])).await && keys.problem(&issuer()).is_none());
         let fingerprint = check("old", &old).unwrap();
         assert_eq!([check("new", &new), check("other", &new)], [Err(JwtError::Fetching); 2]);
         tokio::join!(biased; keys.withdrawn(fingerprint), fetch(published(&[("new", &new)])));
@@ -285,7 +271,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_token_with_all_claims_and_the_algorithm_of_its_key_is_accepted() {
-        let (key, keys, config) = (eddsa::Ed25519SigningKey::generate().unwrap(), JwtKeys::default(), config());
+        let (key, keys, config) = (eddsa::Ed25519SigningKey::generate().unwrap(), JwtKeys::default(), issuer());
         keys.replace(published(&[("1", &key)]), Instant::now()).unwrap();
         keys.replace(Ok(b"{}".to_vec()), Instant::now()).unwrap_err();
         let header = json!({"alg": "EdDSA", "kid": "1"});
@@ -318,5 +304,37 @@ mod tests {
         }
         let foreign = token(&eddsa::Ed25519SigningKey::generate().unwrap(), &header, &claims);
         assert!(keys.verify(&foreign, &config, NOW_MS).is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_issuer_has_its_own_keys_audience_and_subjects() {
+        let issuers = JwtIssuers::new(&config("[jwt_issuers.ci]\nissuer = 'ci'\naudience = 'jobs'\nkeys = 'k'"));
+        let [first, ci] = [(); 2].map(|()| eddsa::Ed25519SigningKey::generate().unwrap());
+        // Both issuers use the same key ID.
+        for ((_, keys), key) in issuers.all().iter().zip([&first, &ci]) {
+            keys.replace(published(&[("1", key)]), Instant::now()).unwrap();
+        }
+        let verify = |key, iss: &str, aud: &str, sub: &str| {
+            let claims = json!({"iss": iss, "aud": aud, "exp": 2000, "sub": sub});
+            issuers.verify(&token(key, &json!({"alg": "EdDSA", "kid": "1"}), &claims), NOW_MS)
+        };
+        let (unprefixed, _, first_signer) = verify(&first, "https://issuer", "tidelog", "ana").unwrap();
+        let (prefixed, _, ci_signer) = verify(&ci, "ci", "jobs", "ana").unwrap();
+        assert_eq!((unprefixed.subject.as_str(), prefixed.subject.as_str()), ("ana", "ci:ana"));
+        assert_ne!(unprefixed.name, prefixed.name);
+        for (key, iss, aud, sub) in [
+            (&first, "ci", "jobs", "ana"),
+            (&ci, "https://issuer", "tidelog", "ana"),
+            (&ci, "ci", "tidelog", "ana"),
+            (&ci, "third", "jobs", "ana"),
+            (&first, "https://issuer", "tidelog", "ci:ana"),
+        ] {
+            assert!(matches!(verify(key, iss, aud, sub), Err(JwtError::Invalid(_))), "{iss} {aud} {sub}");
+        }
+
+        // A key counts as withdrawn even if another issuer publishes it.
+        issuers.all()[1].1.replace(published(&[("1", &first)]), Instant::now()).unwrap();
+        issuers.all()[0].1.replace(published(&[("1", &ci)]), Instant::now()).unwrap();
+        assert!(!issuers.has(first_signer) && !issuers.has(ci_signer));
     }
 }

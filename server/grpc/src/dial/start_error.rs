@@ -50,8 +50,8 @@ pub enum SecurityStartError {
          broker's own cluster, start without --join"
     )]
     OtherSecret(String),
-    /// The keys for JWTs cannot be read.
-    #[error("jwt_keys: {0}")]
+    /// The keys for JWTs cannot be read. Holds the config and the reason.
+    #[error("{0}")]
     JwtKeys(String),
     /// A file in the data directory cannot be read or written.
     #[error("{}: {error}", path.display())]
