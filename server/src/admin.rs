@@ -81,9 +81,9 @@ admin_calls! {
     describe_cluster(DescribeClusterRequest) -> DescribeClusterResponse =
         joined, each, brokers::describe::describe_cluster;
     describe_broker(DescribeBrokerRequest) -> DescribeBrokerResponse =
-        joined, whole, brokers::describe::describe_broker;
+        joined, each, brokers::describe::describe_broker;
     transfer_leadership(TransferLeadershipRequest) -> TransferLeadershipResponse =
-        joined, whole, replicas::transfer_leadership::transfer_leadership;
+        joined, each, replicas::transfer_leadership::serve;
     assign_replicas(AssignReplicasRequest) -> AssignReplicasResponse = joined, whole, replicas::assign::assign_replicas;
     replace_broker(ReplaceBrokerRequest) -> ReplaceBrokerResponse = joined, whole, brokers::replace::replace_broker;
     remove_broker(RemoveBrokerRequest) -> RemoveBrokerResponse = joined, whole, brokers::remove::remove_broker;

@@ -2,6 +2,7 @@
 
 pub(crate) mod advertised_address;
 pub mod disk_space;
+mod extra_ports;
 pub(crate) mod local_link;
 pub mod process;
 
@@ -12,6 +13,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tidelog_broker::cluster::extra_listeners;
 use tidelog_broker::config::{BrokerConfig, ConfigError, Settings};
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_broker::lifecycle::start_error::StartError;
@@ -25,7 +27,7 @@ use tidelog_grpc::tls::dialer::Dialer;
 use tidelog_kafka::KafkaServer;
 use tidelog_log::environment::{Environment, RealEnvironment};
 use tidelog_proto::ids::BrokerId;
-use tidelog_raft::metadata::{Address, AddressError, RackError};
+use tidelog_raft::metadata::{Address, AddressError, ListenerAddresses, RackError};
 use tidelog_raft::{DirectoryIdentity, Host, HostConfig, HostError, blocking};
 
 use crate::admin::kafka::FOR_KAFKA;
@@ -77,7 +79,11 @@ impl Broker {
             for ignored in settings.ignored_variables() {
                 tracing::warn!("{ignored}");
             }
-            let ports = Ports::bind(&config, &machine).map_err(BrokerError::Bind)?;
+            if let Err(error) = BrokerConfig::check_strictly(settings) {
+                tracing::warn!("{error}; until then, a new topic is rejected unless it sets its number of partitions");
+            }
+            let mut ports = Ports::bind(&config, &machine).map_err(BrokerError::Bind)?;
+            let extra = extra_addresses(&config, &ports)?;
             let address = ports.grpc.address().map_err(BrokerError::Io)?;
             let http_address = ports.http.address().map_err(BrokerError::Io)?;
             let Platform { environment, connector, .. } = machine;
@@ -107,6 +113,7 @@ impl Broker {
             visitors::attach(&node);
             // Start serving before joining: other brokers must be able to reach this one for it to join the cluster.
             let kafka = KafkaServer::start(&node, &FOR_KAFKA);
+            ports.grpc = extra_ports::joined(&node, ports.grpc, std::mem::take(&mut ports.extra), &extra);
             let process = Process::start(ports, (routes, health), plane, environment);
             let broker = Self { process, kafka, node, address, http_address, exporter, dialer };
             if let Err(error) = broker.node.join_or_found(first_admin).await {
@@ -114,6 +121,7 @@ impl Broker {
                 drop(broker.stop().await);
                 return Err(BrokerError::Start(error));
             }
+            extra_listeners::publish(&broker.node, extra).await;
             if let Some((exporter, id)) =
                 broker.exporter.as_ref().zip(broker.node.metadata().state().borrow().cluster_id())
             {
@@ -248,6 +256,16 @@ fn advertised_address(config: &BrokerConfig, listen: SocketAddr) -> Result<Addre
     let chosen = || advertised(listen).map(|address| address.to_string());
     let advertised = config.advertise.clone().or_else(chosen).ok_or(BrokerError::NoAddress { listen })?;
     Address::new(advertised).map_err(BrokerError::Address)
+}
+
+/// Returns the addresses that the clients of the extra listeners use to reach this broker.
+fn extra_addresses(config: &BrokerConfig, ports: &Ports) -> Result<ListenerAddresses, BrokerError> {
+    let mut addresses = config.extra_advertise.clone();
+    for (name, port) in ports.extra.iter().filter(|(name, _)| !config.extra_advertise.contains_key(name)) {
+        let bound = port.address().map_err(BrokerError::Io)?;
+        addresses.insert(name.clone(), Address::new(bound.to_string()).map_err(BrokerError::Address)?);
+    }
+    Ok(addresses)
 }
 
 /// The broker failed to start or to shut down cleanly.

@@ -4,3 +4,4 @@ pub mod change;
 pub mod checks;
 pub mod create_topics;
 pub mod describe;
+pub mod extra_listeners;

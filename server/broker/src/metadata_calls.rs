@@ -74,7 +74,7 @@ pub fn metadata<'a>(
         };
         Ok(v1::MetadataResponse {
             cluster_id: describe::cluster_id(&state),
-            brokers: describe::brokers(&state),
+            brokers: describe::reachable_brokers(&state, access),
             controller_id: describe::controller(node),
             metadata_version: state.metadata_version().get(),
             topics,

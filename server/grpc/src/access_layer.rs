@@ -1,5 +1,6 @@
 //! Authenticates every gRPC call by its headers, before its body is read. A refused caller therefore costs no memory.
-//! The layer also applies quotas, and ends a stream when its credentials end.
+//! The layer also applies quotas, ends a stream when its credentials end, and converts the leader hint of a status for
+//! the caller's listener.
 
 mod throttled;
 
@@ -12,6 +13,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body::Frame;
+use http_body_util::BodyExt as _;
 use tidelog_broker::access::audit::Kind;
 use tidelog_broker::access::changes::Outcome;
 use tidelog_broker::access::gate::{Gate, Requirement, throttled};
@@ -20,6 +22,7 @@ use tidelog_broker::access::permit::{Access, Denied};
 use tidelog_broker::access::quota::{Rate, take};
 use tidelog_broker::config::TlsMode;
 use tidelog_broker::connections::Caller;
+use tidelog_broker::connections::extra_listener::ExtraListener;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
@@ -31,6 +34,7 @@ use tower::{Layer, Service};
 
 use self::throttled::Throttled;
 use crate::calls::{self, Call, Callers, Usage};
+use crate::leader_hints::readdress_status;
 use crate::status::status;
 
 /// Stands for a path without a row. The router answers it with UNIMPLEMENTED.
@@ -92,7 +96,11 @@ where
         }
         let respond = move |response: Response<Body>| {
             conclude(&access, response.headers());
-            let (head, mut body) = response.into_parts();
+            let (mut head, mut body) = response.into_parts();
+            if let Some(listener) = access.listener() {
+                readdress_status(listener, &mut head.headers);
+                body = readdress_trailers(Arc::clone(listener), body);
+            }
             if let Some(user) = access.identity().user().filter(|_| call.usage == Usage::Fetch) {
                 body = throttle(&gate, user, Rate::FetchBytes, body);
             }
@@ -166,7 +174,7 @@ fn admit_user(
     {
         return Err(throttled(format!("{name} has exceeded its quota of requests per second"), wait.duration));
     }
-    Ok(Access::new(gate, authenticated, Some(address), call.method))
+    Ok(Access::new(gate, authenticated, Some(address), call.method).through(origin))
 }
 
 /// Records the outcome of a call's changes in the audit log. The headers of a failed call hold its status.
@@ -186,7 +194,7 @@ pub fn bearer_token<'a>(gate: &Gate, headers: &'a HeaderMap) -> Option<&'a str> 
     let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     let (token, has_users) = (token.trim(), !gate.security().borrow().users.is_empty());
     let is_meant = has_users && token.starts_with(tidelog_broker::access::tokens::PREFIX)
-        || gate.config.jwt_issuer.is_some()
+        || gate.config.accepts_jwts()
         || gate.requirement() == Requirement::Login;
     (scheme.eq_ignore_ascii_case("bearer") && is_meant).then_some(token)
 }
@@ -194,6 +202,15 @@ pub fn bearer_token<'a>(gate: &Gate, headers: &'a HeaderMap) -> Option<&'a str> 
 fn throttle(gate: &Arc<Gate>, user: &Name, rate: Rate, body: Body) -> Body {
     let (gate, user) = (Arc::clone(gate), user.clone());
     Body::new(Throttled::new(body, move |bytes| take(&gate, &user, rate, bytes)))
+}
+
+fn readdress_trailers(listener: Arc<ExtraListener>, body: Body) -> Body {
+    Body::new(body.map_frame(move |mut frame| {
+        if let Some(trailers) = frame.trailers_mut() {
+            readdress_status(&listener, trailers);
+        }
+        frame
+    }))
 }
 
 /// Ends a stream once the layer would no longer admit it.

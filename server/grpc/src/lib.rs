@@ -16,6 +16,7 @@ pub mod access_layer;
 mod call_deadline;
 pub mod calls;
 pub mod dial;
+pub mod leader_hints;
 pub mod listener;
 pub mod other_brokers;
 pub mod platform;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
 use tidelog_broker::access::gate::Requirement;
+use tidelog_broker::connections::extra_listener::ExtraListener;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::connections::places::{Limit, Places};
 use tidelog_broker::connections::receive_budget::ReceiveBudget;
@@ -40,8 +41,9 @@ const OPEN_FILES: &str = "open_files";
 /// A connection of a client. Its first bytes are read again.
 pub(crate) type Connection = Rewound<Caller>;
 
-/// An accepted connection, which counts towards the limits until its stream is dropped, and its address.
-type Accepted = ((Box<dyn ByteStream>, Arc<Socket>), SocketAddr);
+/// An accepted connection, which counts towards the limits until its stream is dropped, its address and its extra
+/// listener.
+type Accepted = ((Box<dyn ByteStream>, Arc<Socket>), SocketAddr, Option<Arc<ExtraListener>>);
 
 /// The connections that have given way to new ones.
 #[derive(Debug, Default)]
@@ -69,7 +71,7 @@ pub(crate) fn connections(
 
 /// Reads the preface of a connection, after the TLS handshake if there is one. Returns the connection if its protocol
 /// is HTTP/2, and otherwise hands it to its listener.
-async fn recognise(((mut stream, socket), client): Accepted, plane: Arc<DataPlane>) -> Option<Connection> {
+async fn recognise(((mut stream, socket), client, extra): Accepted, plane: Arc<DataPlane>) -> Option<Connection> {
     let tls_failure = || plane.extensions.get_or_init(TlsFailures::default).0.count();
     let greeting = async {
         let (mut head, mut origin) = (Head::default(), Origin::of(&socket));
@@ -103,7 +105,8 @@ async fn recognise(((mut stream, socket), client): Accepted, plane: Arc<DataPlan
         Some((listener, head, stream, origin))
     };
     // The connection closes if the client disconnects or stays silent.
-    let (listener, head, stream, origin) = timeout(plane.config.handshake_timeout, greeting).await.ok()??;
+    let (listener, head, stream, mut origin) = timeout(plane.config.handshake_timeout, greeting).await.ok()??;
+    origin.listener = extra;
     let caller =
         Caller { origin: Arc::new(origin), budget: plane.in_flight_budget(), receive_budget: ReceiveBudget::default() };
     let connection = Rewound { head: head.into(), stream, attached: caller.clone() };
@@ -123,9 +126,9 @@ fn accepted(port: Box<dyn Port>, plane: Arc<DataPlane>) -> impl Stream<Item = Ac
 
 async fn accept(port: &dyn Port, plane: &Arc<DataPlane>, places: &Arc<Places>) -> Accepted {
     loop {
-        match port.accept().await {
-            Ok((stream, peer)) => match make_room(plane, places, peer.ip()) {
-                Ok(()) => return (places.take(stream, peer.ip()), peer),
+        match port.accept_any().await {
+            Ok((stream, peer, extra)) => match make_room(plane, places, peer.ip()) {
+                Ok(()) => return (places.take(stream, peer.ip()), peer, extra),
                 Err(limit) => {
                     plane.metrics.connection_refused(limit);
                     match limit {

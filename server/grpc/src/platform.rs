@@ -7,6 +7,7 @@ use std::{fmt, io};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tidelog_broker::connections::ByteStream;
+use tidelog_broker::connections::extra_listener::ExtraListener;
 use tidelog_log::environment::{Environment, RealEnvironment};
 use tidelog_raft::peers::Connector;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -32,10 +33,18 @@ impl Default for Platform {
     }
 }
 
+/// A connection with the peer's address, and the extra listener that has accepted it, if any.
+pub type Arrival = (Box<dyn ByteStream>, SocketAddr, Option<Arc<ExtraListener>>);
+
 /// A listening port.
 pub trait Port: fmt::Debug + Send + Sync + 'static {
     /// Waits for the next connection, and returns it with the peer's address.
     fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn ByteStream>, SocketAddr)>>;
+
+    /// Like [`Port::accept`], but also waits at the extra listeners that belong to this port.
+    fn accept_any(&self) -> BoxFuture<'_, io::Result<Arrival>> {
+        async { self.accept().await.map(|(stream, peer)| (stream, peer, None)) }.boxed()
+    }
 
     /// Returns the bound address.
     ///

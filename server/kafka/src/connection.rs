@@ -264,7 +264,7 @@ impl Client {
         if caller.identity == Identity::Anonymous {
             gate.note_anonymous(origin);
         }
-        let access = Access::new(gate, caller, Some(origin.address), call);
+        let access = Access::new(gate, caller, Some(origin.address), call).through(origin);
         access.authenticated().map(|()| access).map_err(|_| refused("its credentials have expired or are revoked"))
     }
 

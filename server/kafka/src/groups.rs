@@ -52,7 +52,7 @@ pub(crate) async fn find_coordinator(call: &Call, request: find_coordinator::Req
         None
     };
     let partitions = found.and_then(|mut found| found.topics.pop()).map(|topic| topic.partitions).unwrap_or_default();
-    let online = brokers(&call.node);
+    let online = brokers(call);
     let find = |key: &str| {
         if request.key_type != 0 {
             // Clients give up at once after these errors. For the first, Java's client would not show the message.

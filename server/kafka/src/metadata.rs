@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use tidelog_broker::cluster::describe;
 use tidelog_broker::metadata_calls;
-use tidelog_broker::replicas::Node;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::COORDINATOR_TOPIC;
@@ -38,7 +37,7 @@ pub(crate) async fn metadata(call: &Call, request: metadata::Request) -> metadat
             (Ok(found), _) => {
                 let (is_asked, resource) = (request.include_topic_authorized_operations, Resource::Topic(&found.name));
                 let topic_authorized_operations = authorized(is_asked, &call.access, resource);
-                Some(metadata::MetadataResponseTopic { topic_authorized_operations, ..topic(&call.node, found) })
+                Some(metadata::MetadataResponseTopic { topic_authorized_operations, ..topic(call, found) })
             }
             (Err(failure), asked) => {
                 let (name, topic_id) = asked?;
@@ -53,10 +52,10 @@ pub(crate) async fn metadata(call: &Call, request: metadata::Request) -> metadat
     });
     metadata::Response {
         topics: topics.collect(),
-        brokers: brokers(&call.node),
+        brokers: brokers(call),
         cluster_authorized_operations: on_cluster(call, request.include_cluster_authorized_operations),
         cluster_id: Some(describe::cluster_id(&call.node.metadata.state().borrow())),
-        controller_id: controller(&call.node),
+        controller_id: controller(call),
         ..Default::default()
     }
 }
@@ -88,18 +87,18 @@ pub(crate) async fn describe_cluster(call: &Call, request: describe_cluster::Req
         describe_cluster::DescribeClusterBroker { broker_id: node_id, host, port, rack }
     };
     describe_cluster::Response {
-        brokers: brokers(&call.node).into_iter().map(broker).collect(),
+        brokers: brokers(call).into_iter().map(broker).collect(),
         cluster_authorized_operations: on_cluster(call, request.include_cluster_authorized_operations),
         cluster_id: describe::cluster_id(&call.node.metadata.state().borrow()),
-        controller_id: controller(&call.node),
+        controller_id: controller(call),
         ..Default::default()
     }
 }
 
-/// Lists the brokers that are online, as Kafka does.
-pub(crate) fn brokers(node: &Node) -> Vec<metadata::MetadataResponseBroker> {
-    let all = describe::brokers(&node.metadata.state().borrow());
-    let online = all.into_iter().filter(|broker| is_up(node, broker.broker_id)).filter_map(|broker| {
+/// Lists the brokers that are online and have the caller's listener, as Kafka does.
+pub(crate) fn brokers(call: &Call) -> Vec<metadata::MetadataResponseBroker> {
+    let all = describe::reachable_brokers(&call.node.metadata.state().borrow().clone(), &call.access);
+    let online = all.into_iter().filter(|broker| is_up(call, broker.broker_id)).filter_map(|broker| {
         let (host, port) = broker.address.rsplit_once(':')?;
         let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?);
         Some(metadata::MetadataResponseBroker { node_id: signed(broker.broker_id), host, port, rack: broker.rack })
@@ -107,21 +106,27 @@ pub(crate) fn brokers(node: &Node) -> Vec<metadata::MetadataResponseBroker> {
     online.collect()
 }
 
-fn is_up(node: &Node, broker_id: u32) -> bool {
-    node.is_up(BrokerId::new(broker_id))
+fn is_up(call: &Call, broker_id: u32) -> bool {
+    call.node.is_up(BrokerId::new(broker_id))
+}
+
+/// Checks whether a broker is online and has the caller's listener.
+fn is_reachable(call: &Call, broker_id: u32) -> bool {
+    is_up(call, broker_id) && call.access.listener().is_none_or(|it| it.address_of(BrokerId::new(broker_id)).is_some())
 }
 
 /// Returns the broker to which clients send administrative requests. Any broker serves them.
-fn controller(node: &Node) -> i32 {
-    signed(describe::controller(node).filter(|id| is_up(node, *id)).unwrap_or(node.config.node_id.get()))
+fn controller(call: &Call) -> i32 {
+    let controller = describe::controller(&call.node).filter(|id| is_reachable(call, *id));
+    signed(controller.unwrap_or(call.node.config.node_id.get()))
 }
 
-fn topic(node: &Node, topic: v1::TopicMetadata) -> metadata::MetadataResponseTopic {
+fn topic(call: &Call, topic: v1::TopicMetadata) -> metadata::MetadataResponseTopic {
     let partition = |partition: v1::PartitionMetadata| {
-        let leader = partition.leader_id.filter(|leader| is_up(node, *leader));
+        let leader = partition.leader_id.filter(|leader| is_reachable(call, *leader));
         let replicas = |online: &[bool]| -> Vec<i32> {
             let ids = partition.replica_ids.iter().copied();
-            ids.filter(|id| online.contains(&is_up(node, *id))).map(signed).collect()
+            ids.filter(|id| online.contains(&is_up(call, *id))).map(signed).collect()
         };
         metadata::MetadataResponsePartition {
             error_code: leader.map_or(code(ErrorCode::LeaderNotAvailable), |_| 0),

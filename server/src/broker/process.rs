@@ -13,6 +13,7 @@ use tidelog_broker::config::BrokerConfig;
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_grpc::platform::{Platform, Port};
 use tidelog_log::environment::Environment;
+use tidelog_raft::metadata::ListenerName;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -28,6 +29,8 @@ use crate::transport::http::{self, Observed, Pages, SharedPages};
 pub struct Ports {
     pub(crate) grpc: Box<dyn Port>,
     pub(crate) http: Box<dyn Port>,
+    /// The ports of `extra_listen`, until the broker joins them with `grpc`.
+    pub(crate) extra: Vec<(ListenerName, Box<dyn Port>)>,
 }
 
 /// The running gRPC and HTTP servers of a broker.
@@ -67,13 +70,15 @@ pub struct BindError {
 }
 
 impl Ports {
-    /// Binds both ports.
+    /// Binds all ports.
     ///
     /// # Errors
     /// An address is in use, or does not belong to this machine.
     pub fn bind(config: &BrokerConfig, machine: &Platform) -> Result<Self, BindError> {
         let bind = |address| (machine.listen)(address).map_err(|error| BindError { address, error });
-        Ok(Self { grpc: bind(config.listen)?, http: bind(config.http_listen)? })
+        let (grpc, http) = (bind(config.listen)?, bind(config.http_listen)?);
+        let extra = config.extra_listen.iter().map(|(name, address)| Ok((name.clone(), bind(*address)?)));
+        Ok(Self { grpc, http, extra: extra.collect::<Result<_, _>>()? })
     }
 }
 

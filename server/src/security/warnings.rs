@@ -2,6 +2,7 @@
 
 use tidelog_broker::access::Access;
 use tidelog_broker::clock::{after, now_ms};
+use tidelog_broker::cluster::extra_listeners;
 use tidelog_broker::queues::{holds, owner};
 use tidelog_broker::replicas::Node;
 use tidelog_proto::security::{AccessMode, Operation, Resource};
@@ -36,14 +37,14 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
             )
         }));
     }
-    if node.config.jwt_issuer.is_some() && !upgrade.is_empty() {
+    if node.config.accepts_unprefixed_jwts() && !upgrade.is_empty() {
         warnings.push(format!(
             "a JWT with the name of a user that has a password, token or certificate is refused; to link them, run: \
              {upgrade}tidelog user alter NAME --add-jwt SUBJECT"
         ));
     }
     let sees_users = access.may(Operation::Describe, Resource::Security);
-    let namesakes = security.jwt_namesakes().iter().filter(|_| node.config.jwt_issuer.is_some());
+    let namesakes = security.jwt_namesakes().iter().filter(|_| node.config.accepts_unprefixed_jwts());
     warnings.extend(listed(namesakes.map(|name| (name.as_str(), sees_users))).map(|names| {
         let remedy = format!("for each, run: {upgrade}tidelog user alter NAME --add-jwt SUBJECT");
         format!("JWTs stand for users by their name alone ({names}); {remedy}")
@@ -55,6 +56,7 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
         format!("tokens last longer than token_lifetime_max_ms ({ids}); replace each, and run: tidelog token revoke ID")
     }));
     warnings.extend(node.plane.gate.jwt.problem());
+    warnings.extend(extra_listeners::warnings(&state, &node.config));
     warnings
 }
 

@@ -3,7 +3,9 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
+use tidelog_broker::cluster::extra_listeners::warnings;
 use tidelog_broker::config::Settings;
 use tidelog_log::environment::RealEnvironment;
 use tidelog_proto::api::v1;
@@ -42,6 +44,7 @@ async fn start(dir: &Path) -> Broker {
     for (key, value) in [("data_dir", data_dir.as_str()), ("listen", "127.0.0.1:0"), ("http_listen", "127.0.0.1:0")] {
         settings.set_flag(key, value).unwrap();
     }
+    settings.set_flag("extra_listen", "out=127.0.0.1:0").unwrap();
     Broker::start(&settings).await.unwrap()
 }
 
@@ -68,6 +71,8 @@ async fn cluster_keeps_its_version_until_it_is_upgraded() {
     let metadata = broker.node().metadata();
     metadata.propose(&other(1, ClusterVersion::FIRST)).await.unwrap();
     assert_eq!(versions(&mut admin).await, (1, 1));
+    // The broker has started with its extra listener, but publishes it only after the upgrade.
+    assert!(warnings(&metadata.state().borrow(), &broker.node().config)[0].contains("tidelog cluster upgrade"));
     let refused = admin.upgrade_cluster(v1::UpgradeClusterRequest {}).await.unwrap().into_inner();
     let error = refused.error.unwrap();
     assert_eq!((refused.cluster_version, error.known_code()), (1, Some(ErrorCode::UnsupportedVersion)));
@@ -76,6 +81,9 @@ async fn cluster_keeps_its_version_until_it_is_upgraded() {
     metadata.propose(&other(2, ClusterVersion::NEWEST)).await.unwrap();
     let upgraded = admin.upgrade_cluster(v1::UpgradeClusterRequest {}).await.unwrap().into_inner();
     assert_eq!((upgraded.previous_cluster_version, upgraded.cluster_version, upgraded.error), (1, 3, None));
+    let mut state = metadata.state();
+    let published = state.wait_for(|state| state.brokers().any(|(_, broker)| !broker.listeners.is_empty()));
+    drop(tokio::time::timeout(Duration::from_secs(30), published).await.unwrap());
     let back = metadata.propose(&other(3, ClusterVersion::FIRST)).await;
     assert!(matches!(back, Err(ProposeError::Refused(MetadataError::BrokerTooOld { .. }))), "{back:?}");
     broker.stop().await.unwrap();

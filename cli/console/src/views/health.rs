@@ -146,6 +146,11 @@ pub async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Replicatio
                 findings.is_refused = true;
                 return None;
             }
+            Err(_) if broker.address.is_empty() => {
+                let remedy = "set extra_listen there, or connect to the main port of a broker";
+                findings
+                    .problem("broker", format!("broker {} lacks the listener of this connection: {remedy}", broker.id));
+            }
             Err(error) => {
                 let BrokerDescription { id, address, .. } = broker;
                 let remedy = "restart it, or see tidelog cluster replace --help if its disk is lost";

@@ -25,6 +25,7 @@ pub(super) async fn table(admin: &Admin, cluster: ClusterDescription) -> Table<7
         let role = brokers.role(id, ["leads", "votes", "follows"]);
         let (leads, replicas) = status.map(|status| (status.leader_count, status.replica_count)).unzip();
         let version = status.map(|status| &status.version);
+        let missing = if address.is_empty() { "lacks this listener" } else { missing };
         let shown = version.map_or(missing, String::as_str).to_owned();
         table.row(
             [

@@ -21,6 +21,8 @@ use super::gate::{Authenticated, Gate};
 use super::identity::{Credential, Identity};
 use super::permission::{AlterSecurity, DescribeSecurity, NamedTopic, Permission};
 use crate::clock::{after, now_ms};
+use crate::connections::extra_listener::ExtraListener;
+use crate::connections::origin::Origin;
 use crate::reply_error::CallError;
 
 /// The longest sleep until credentials expire. The wall clock may be set meanwhile.
@@ -33,6 +35,8 @@ pub struct Access {
     caller: Arc<Caller>,
     /// The request, for the audit log.
     detail: Option<Arc<str>>,
+    /// The listener of the caller's connection; `None` for the main port.
+    listener: Option<Arc<ExtraListener>>,
 }
 
 #[derive(Debug)]
@@ -90,7 +94,7 @@ impl<P: Permission> Permit<P> {
 impl Access {
     pub fn new(gate: &Arc<Gate>, authenticated: Authenticated, address: Option<IpAddr>, call: &'static str) -> Self {
         let caller = Arc::new(Caller { authenticated, address, call, changes: Mutex::default() });
-        Self { gate: Arc::clone(gate), caller, detail: None }
+        Self { gate: Arc::clone(gate), caller, detail: None, listener: None }
     }
 
     /// Returns the access of the broker itself, for its background tasks.
@@ -101,6 +105,16 @@ impl Access {
     /// Adds the beginning of a request to the events of the audit log. Messages with secrets print none of them.
     pub fn about(self, request: &dyn fmt::Debug) -> Self {
         Self { detail: Some(beginning(format_args!("{request:?}")).into()), ..self }
+    }
+
+    /// Adds the listener of the caller's connection.
+    pub fn through(self, origin: &Origin) -> Self {
+        Self { listener: origin.listener.clone(), ..self }
+    }
+
+    /// Returns the listener whose addresses the caller needs; `None` if it needs the main addresses.
+    pub const fn listener(&self) -> Option<&Arc<ExtraListener>> {
+        self.listener.as_ref()
     }
 
     /// Records the end of the call for those of its changes that have no outcome yet.

@@ -26,6 +26,22 @@ pub fn brokers(state: &MetadataState) -> Vec<v1::BrokerAddress> {
     state.brokers().map(address).collect()
 }
 
+/// Like [`brokers`], with the addresses of the caller's listener. That of a broker without the listener is empty.
+pub fn brokers_for(state: &MetadataState, access: &Access) -> Vec<v1::BrokerAddress> {
+    let mut brokers = brokers(state);
+    if let Some(listener) = access.listener() {
+        for broker in &mut brokers {
+            broker.address = listener.address_of(BrokerId::new(broker.broker_id)).unwrap_or_default();
+        }
+    }
+    brokers
+}
+
+/// Returns the brokers that have an address for the caller.
+pub fn reachable_brokers(state: &MetadataState, access: &Access) -> Vec<v1::BrokerAddress> {
+    brokers_for(state, access).into_iter().filter(|broker| !broker.address.is_empty()).collect()
+}
+
 /// Returns the leader of the metadata group, if it is known.
 pub fn controller(node: &Node) -> Option<u32> {
     node.metadata.leadership().borrow().leader.map(BrokerId::get)

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tidelog_proto::security::crypto::is_equal;
 
+use super::extra_listener::ExtraListener;
 use super::socket::Socket;
 
 /// The other end of a connection. All requests on the connection share it.
@@ -19,6 +20,8 @@ pub struct Origin {
     pub certificate_fault: Option<String>,
     /// `None` for a connection that no port has accepted.
     pub socket: Option<Arc<Socket>>,
+    /// The listener that has accepted the connection; `None` for the main port.
+    pub listener: Option<Arc<ExtraListener>>,
     /// The transcript of a broker's authentication, between its two calls.
     pub transcript: Mutex<Option<[u8; 32]>>,
     /// The `user-agent` of the broker that has authenticated. It is random for each connection. A proxy may send the
@@ -29,7 +32,7 @@ pub struct Origin {
 /// What identifies a client by its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientCertificate {
-    /// The subject alternative names: `dns:NAME` and `uri:URI`.
+    /// The subject alternative names, `uri:URI` and `dns:NAME`, then `subject:DN`. The first that a user has counts.
     pub names: Vec<String>,
     pub expires_ms: i64,
 }
@@ -37,8 +40,8 @@ pub struct ClientCertificate {
 impl Origin {
     pub fn new(address: IpAddr, is_encrypted: bool, certificate: Option<ClientCertificate>) -> Self {
         let address = address.to_canonical();
-        let (certificate_fault, socket, transcript, broker_agent) = Default::default();
-        Self { address, is_encrypted, certificate, certificate_fault, socket, transcript, broker_agent }
+        let (certificate_fault, socket, listener, transcript, broker_agent) = Default::default();
+        Self { address, is_encrypted, certificate, certificate_fault, socket, listener, transcript, broker_agent }
     }
 
     /// Returns the origin of a connection that a port has accepted, before any TLS handshake.

@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::access_layer::access_of;
 use crate::call_deadline::CallDeadline;
+use crate::leader_hints::readdressed;
 use crate::other_brokers::is_forwarded;
 use crate::raw_body;
 use crate::status::{requests, respond, status};
@@ -94,7 +95,8 @@ impl Broker for BrokerService {
         request: Request<v1::ListOffsetsRequest>,
     ) -> Result<Response<v1::ListOffsetsResponse>, Status> {
         let access = access_of(&self.plane.gate, &request);
-        respond(list_offsets(&self.plane, &access, request.into_inner()).await)
+        let listed = list_offsets(&self.plane, &access, request.into_inner()).await;
+        respond(listed.map(|response| readdressed(&access, response)))
     }
 
     async fn metadata(&self, request: Request<v1::MetadataRequest>) -> Result<Response<v1::MetadataResponse>, Status> {
@@ -121,7 +123,8 @@ impl Broker for BrokerService {
         request: Request<v1::FetchRecordsRequest>,
     ) -> Result<Response<Self::FetchRecordsStream>, Status> {
         let access = access_of(&self.plane.gate, &request);
-        let records = serve_records(Arc::clone(&self.plane), access, request.into_inner()).await.map_err(status)?;
+        let records = serve_records(Arc::clone(&self.plane), access.clone(), request.into_inner()).await;
+        let records = records.map_err(status)?.map_ok(move |response| readdressed(&access, response));
         Ok(Response::new(Box::pin(records.map_err(status))))
     }
 }
@@ -151,7 +154,8 @@ where
 {
     let encoder = if request.metadata().contains_key(CLIENT_HEADER) { Encoder::Own } else { Encoder::Other };
     let (access, budget) = (access_of(&plane.gate, &request), budget(&plane, &request));
-    ProduceSession::new(plane, access, budget, encoder, requests(request.into_inner())).responses().map_err(status)
+    let session = ProduceSession::new(plane, access.clone(), budget, encoder, requests(request.into_inner()));
+    session.responses().map_ok(move |response| readdressed(&access, response)).map_err(status)
 }
 
 /// Serves one `Fetch` stream until the returned stream is dropped.
@@ -163,7 +167,8 @@ where
     R: Stream<Item = Result<v1::FetchRequest, Status>> + Send + Unpin + 'static,
 {
     let access = access_of(&plane.gate, &request);
-    FetchSession::new(plane, access, requests(request.into_inner())).responses().map_err(status)
+    let session = FetchSession::new(plane, access.clone(), requests(request.into_inner()));
+    session.responses().map_ok(move |response| readdressed(&access, response)).map_err(status)
 }
 
 /// Serves one `ProduceRecords` call.
@@ -174,13 +179,15 @@ pub async fn produce_records(
     plane: Arc<DataPlane>,
     request: Request<v1::ProduceRecordsRequest>,
 ) -> Result<v1::ProduceRecordsResponse, Status> {
+    let access = access_of(&plane.gate, &request);
     let call = plain_records::Call {
-        access: access_of(&plane.gate, &request),
+        access: access.clone(),
         budget: budget(&plane, &request),
         given_up_at: request.extensions().get::<CallDeadline>().map(|CallDeadline(deadline)| *deadline),
         may_forward: !is_forwarded(request.metadata()),
     };
-    plain_records::produce_records(plane, call, request.into_inner()).await.map_err(status)
+    let produced = plain_records::produce_records(plane, call, request.into_inner()).await;
+    produced.map(|response| readdressed(&access, response)).map_err(status)
 }
 
 /// Serves one `FetchRecords` call of the broker itself, which needs no permission.

@@ -73,7 +73,7 @@ impl Acceptor {
     /// Loads the certificates. `host` is the advertised host name or IP address.
     pub fn new(config: &Arc<BrokerConfig>, secret: &ClusterSecret, host: &str) -> Result<Self, TlsError> {
         let usual = [host.trim_matches(['[', ']']), "localhost", "127.0.0.1", "::1"].map(str::to_owned);
-        let mut names: Vec<String> = usual.into_iter().chain(config.console_allowed_hosts.iter().cloned()).collect();
+        let mut names = [usual.to_vec(), config.extra_hosts(), config.console_allowed_hosts.clone()].concat();
         names.sort();
         names.dedup();
         let own = Arc::new(issue(secret, &names)?);

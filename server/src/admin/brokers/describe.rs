@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use futures_util::future::OptionFuture;
 use tidelog_broker::access::Access;
 use tidelog_broker::access::permission::DescribeCluster;
-use tidelog_broker::access::permit::Permit;
 use tidelog_broker::cluster::describe;
 use tidelog_broker::open_files;
 use tidelog_broker::replicas::health::{Trouble, troubles};
@@ -28,14 +27,14 @@ const TROUBLED_MAX: usize = 1000;
 
 pub(crate) async fn describe_cluster(
     node: &Node,
-    _: &Access,
+    access: &Access,
     _: v1::DescribeClusterRequest,
 ) -> Result<v1::DescribeClusterResponse, CallError> {
     let state = node.metadata.state().borrow().clone();
     Ok(v1::DescribeClusterResponse {
         cluster_id: describe::cluster_id(&state),
         controller_id: describe::controller(node),
-        brokers: describe::brokers(&state),
+        brokers: describe::brokers_for(&state, access),
         metadata_version: state.metadata_version().get(),
         voter_ids: node.metadata.voters().into_iter().map(BrokerId::get).collect(),
         cluster_version: state.cluster_version().map_or(0, ClusterVersion::get),
@@ -45,9 +44,10 @@ pub(crate) async fn describe_cluster(
 
 pub(crate) async fn describe_broker(
     node: &Node,
-    _: &Permit<DescribeCluster>,
+    access: &Access,
     request: v1::DescribeBrokerRequest,
 ) -> Result<v1::DescribeBrokerResponse, CallError> {
+    access.permit::<DescribeCluster>(())?;
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let (replicas, leads, log_bytes) = status::look(node, |statuses| {
         let leads = statuses.values().filter(|status| status.is_serving && status.health.is_led).count();
@@ -72,7 +72,7 @@ pub(crate) async fn describe_broker(
     Ok(v1::DescribeBrokerResponse {
         broker: Some(v1::BrokerAddress {
             broker_id: node.config.node_id.get(),
-            address: node.address.to_string(),
+            address: access.listener().map_or(&node.address, |listener| &listener.address).to_string(),
             rack: node.config.rack.as_ref().map(ToString::to_string),
         }),
         version: env!("CARGO_PKG_VERSION").to_owned(),

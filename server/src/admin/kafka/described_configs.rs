@@ -105,8 +105,16 @@ pub(super) fn of_broker(node: &Node) -> Vec<Described> {
     let (has_tls, has_logins) =
         (node.config.tls == TlsMode::Required, node.plane.gate.settings().0 == AccessMode::Login);
     let protocol = format!("{}{}", if has_logins { "SASL_" } else { "" }, if has_tls { "SSL" } else { "PLAINTEXT" });
-    all.push(fixed("advertised.listeners", format!("{protocol}://{}", node.address), STRING));
-    all.push(fixed("listeners", format!("{protocol}://{}", node.config.listen), STRING));
+    let (mut advertised, mut bound) =
+        (format!("{protocol}://{}", node.address), format!("{protocol}://{}", node.config.listen));
+    let state = node.metadata.state().borrow().clone();
+    for (name, address) in state.broker(node.config.node_id).into_iter().flat_map(|broker| &broker.listeners) {
+        advertised += &format!(",{}://{address}", name.to_string().to_ascii_uppercase());
+    }
+    for (name, address) in &node.config.extra_listen {
+        bound += &format!(",{}://{address}", name.to_string().to_ascii_uppercase());
+    }
+    all.extend([fixed("advertised.listeners", advertised, STRING), fixed("listeners", bound, STRING)]);
     all
 }
 

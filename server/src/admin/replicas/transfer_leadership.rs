@@ -7,11 +7,21 @@ use tidelog_broker::cluster::checks::{find_topic, for_placement};
 use tidelog_broker::fetch::locate::find;
 use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::{self, CallError};
+use tidelog_grpc::leader_hints::readdressed;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, PartitionId};
 use tidelog_raft::{ReplicatedLog as _, TransferError};
+
+/// Serves the call of a gRPC client, whose listener decides the address in a leader hint.
+pub(crate) async fn serve(
+    node: &Node,
+    access: &Access,
+    request: v1::TransferLeadershipRequest,
+) -> Result<v1::TransferLeadershipResponse, CallError> {
+    Ok(readdressed(access, transfer_leadership(node, &access.permit(())?, request).await?))
+}
 
 pub(crate) async fn transfer_leadership(
     node: &Node,

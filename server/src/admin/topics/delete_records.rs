@@ -6,6 +6,7 @@ use tidelog_broker::cluster::checks::{check_count, check_distinct, invalid, know
 use tidelog_broker::fetch::locate::{find, in_time, latest, log_error};
 use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::CallError;
+use tidelog_grpc::leader_hints::readdressed;
 use tidelog_proto::api::{TopicSelector, offset, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, PartitionId};
@@ -31,7 +32,7 @@ pub(crate) async fn delete_records(
         };
         results.push(v1::DeleteRecordsResult { result: Some(result) });
     }
-    Ok(v1::DeleteRecordsResponse { results })
+    Ok(readdressed(access, v1::DeleteRecordsResponse { results }))
 }
 
 async fn delete(

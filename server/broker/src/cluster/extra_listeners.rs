@@ -1,0 +1,67 @@
+//! Publishes the addresses of a broker's extra listeners in the metadata, and finds brokers that lack one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tidelog_raft::metadata::{ClusterVersion, ListenerAddresses, MetadataCommand, MetadataState};
+
+use crate::config::BrokerConfig;
+use crate::replicas::Node;
+
+/// The pause after a failed proposal.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Replaces the listeners that the metadata has for this broker, which must be registered. Tries once before it
+/// returns. After a failure, and until the cluster has version 3, it continues in the background.
+pub fn publish(node: &Arc<Node>, listeners: ListenerAddresses) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        let (broker_id, boot_id) = (node.config.node_id, node.host.me().boot_id);
+        let state = node.metadata.state().borrow().clone();
+        if state.broker(broker_id).is_some_and(|broker| broker.listeners == listeners) {
+            return;
+        }
+        let command = MetadataCommand::SetListeners { broker_id, boot_id, listeners };
+        if is_supported(&state) {
+            if node.propose_or_log(&command).await {
+                return;
+            }
+        } else if let Some(warning) = warnings(&state, &node.config).first() {
+            tracing::warn!("{warning}");
+        }
+        let held = Arc::clone(node);
+        node.spawn(Box::pin(async move {
+            // The wait cannot fail, because the task holds the node.
+            drop(held.metadata.state().wait_for(is_supported).await);
+            while !held.propose_or_log(&command).await {
+                tokio::time::sleep(RETRY).await;
+            }
+        }));
+    })
+}
+
+/// Describes the brokers that the clients of this broker's extra listeners cannot reach, with the remedy.
+pub fn warnings(state: &MetadataState, config: &BrokerConfig) -> Vec<String> {
+    let warning = |name| {
+        let others = state.brokers().filter(|(id, _)| *id != config.node_id);
+        let lacking = others.filter(|(_, broker)| !broker.listeners.contains_key(name));
+        let lacking: Vec<String> = lacking.map(|(id, _)| id.to_string()).collect();
+        if lacking.is_empty() {
+            None
+        } else if is_supported(state) {
+            let ids = lacking.join(", ");
+            Some(format!(
+                "clients of the listener {name} cannot reach the brokers that lack it ({ids}); set extra_listen there"
+            ))
+        } else {
+            Some(format!(
+                "clients of the listener {name} reach only one broker below cluster version 3; run: tidelog cluster upgrade"
+            ))
+        }
+    };
+    config.extra_listen.keys().filter_map(warning).collect()
+}
+
+fn is_supported(state: &MetadataState) -> bool {
+    state.cluster_version() >= Some(ClusterVersion::THIRD)
+}
