@@ -24,7 +24,8 @@ pub enum UserChange {
     AddRole(Name),
     /// Removes a role.
     RemoveRole(Name),
-    /// Lets client certificates with this subject alternative name identify the user: `dns:NAME` or `uri:URI`.
+    /// Lets client certificates with this name identify the user: `dns:NAME` or `uri:URI` for a subject alternative
+    /// name, or from cluster version 3 on `subject:DN`, such as `subject:CN=billing,O=Example`.
     AddCertificate(String),
     /// Removes the name of a certificate.
     RemoveCertificate(String),

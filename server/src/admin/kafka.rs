@@ -6,6 +6,7 @@ mod described_configs;
 mod elections;
 mod group_admin;
 mod items;
+mod principals;
 mod quotas;
 mod replicas;
 mod topic_configs;

@@ -8,13 +8,16 @@ use std::time::Duration;
 
 use tidelog_broker::access::Access;
 use tidelog_broker::access::permission::AlterSecurity;
+use tidelog_broker::access::subject::Subject;
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::{CallError, invalid_request};
 use tidelog_proto::api::v1;
 use tidelog_proto::security::scram::Verifier;
 use tidelog_proto::security::{Name, ResourcePattern, Rule};
-use tidelog_raft::metadata::security::{Role, Roles, SecurityCommand, SecurityError, User, UserChange, built_in_roles};
+use tidelog_raft::metadata::security::{
+    Role, Roles, SUBJECT_PREFIX, SecurityCommand, SecurityError, User, UserChange, built_in_roles,
+};
 
 use super::change;
 
@@ -45,11 +48,21 @@ pub(super) async fn alter_user(node: &Node, access: Access, request: v1::AlterUs
         enabled: request.enabled,
         add_roles: names("add_roles", &request.add_roles)?,
         remove_roles: names("remove_roles", &request.remove_roles)?,
-        add_certificate_names: request.add_certificate_names.into_iter().collect(),
-        remove_certificate_names: request.remove_certificate_names.into_iter().collect(),
+        add_certificate_names: certificate_names("add_certificate_names", request.add_certificate_names)?,
+        remove_certificate_names: certificate_names("remove_certificate_names", request.remove_certificate_names)?,
         end_sessions: request.end_sessions,
     });
     change::apply(node, &permit, command).await
+}
+
+/// Brings the subjects among some names into the spelling in which the broker reads them from certificates.
+fn certificate_names(field: &str, names: Vec<String>) -> Result<BTreeSet<String>, CallError> {
+    let converted = |name: String| match name.strip_prefix(SUBJECT_PREFIX).map(Subject::parse) {
+        Some(Ok(subject)) => Ok(subject.certificate_name()),
+        Some(Err(error)) => Err(invalid_request(error.to_string(), Some(field.to_owned()))),
+        None => Ok(name),
+    };
+    names.into_iter().map(converted).collect()
 }
 
 pub(super) async fn delete_user(node: &Node, access: Access, request: v1::DeleteUserRequest) -> Changed {

@@ -42,6 +42,7 @@ pub(crate) enum UserCommand {
         after_help = "Examples:
   tidelog user alter ana --add-role reader
   tidelog user alter billing --add-certificate dns:billing.example.org
+  tidelog user alter billing --add-certificate subject:CN=billing,OU=shop,O=Example
   tidelog user alter billing --add-jwt system:serviceaccount:shop:billing"
     )]
     Alter {
@@ -103,11 +104,11 @@ pub(crate) struct Changes {
     /// Role to take from the user.
     #[arg(long, value_name = "ROLE", value_delimiter = ',')]
     remove_role: Vec<Name>,
-    /// Let client certificates with this subject alternative name identify the user.
-    #[arg(long, value_name = "dns:NAME|uri:URI")]
+    /// Let client certificates with this alternative name or subject identify the user.
+    #[arg(long, value_name = "dns:NAME|uri:URI|subject:DN")]
     add_certificate: Vec<String>,
     /// Remove the name of a certificate.
-    #[arg(long, value_name = "dns:NAME|uri:URI")]
+    #[arg(long, value_name = "dns:NAME|uri:URI|subject:DN")]
     remove_certificate: Vec<String>,
     /// Let JWTs with this subject identify the user. The broker config `jwt_user_claim` names the claim.
     #[arg(long, value_name = "SUBJECT", allow_hyphen_values = true)]
@@ -207,10 +208,14 @@ impl Changes {
     }
 }
 
-/// Also accepts the spelling of OpenSSL, `DNS:Name` and `URI:...`.
+/// Also accepts the spelling of OpenSSL, `DNS:Name` and `URI:...`, and those of Kafka, `CN=name` and `User:CN=name`.
 fn certificate_name(text: &str) -> String {
     match text.split_once(':') {
         Some((kind, uri)) if kind.eq_ignore_ascii_case("uri") => format!("uri:{uri}"),
+        Some((kind, subject)) if ["subject", "user"].contains(&kind.to_ascii_lowercase().as_str()) => {
+            format!("subject:{subject}")
+        }
+        _ if text.split(':').next().is_some_and(|start| start.contains('=')) => format!("subject:{text}"),
         _ => text.to_ascii_lowercase(),
     }
 }

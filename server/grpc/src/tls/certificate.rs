@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
+use tidelog_broker::access::subject::Subject;
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::connections::origin::ClientCertificate;
 use webpki::{EndEntityCert, Error, KeyUsage};
@@ -36,7 +37,8 @@ pub(super) fn earliest_end_ms(certificates: &[CertificateDer<'_>]) -> Option<(i6
 pub(super) fn of_client(chain: &[CertificateDer<'_>]) -> Option<ClientCertificate> {
     let parsed = EndEntityCert::try_from(chain.first()?).ok()?;
     let hosts = parsed.valid_dns_names().map(|name| format!("dns:{}", name.to_ascii_lowercase()));
-    let names = parsed.valid_uri_names().map(|uri| format!("uri:{uri}")).chain(hosts).collect();
+    let subject = Subject::from_der(parsed.subject()).map(|subject| subject.certificate_name());
+    let names = parsed.valid_uri_names().map(|uri| format!("uri:{uri}")).chain(hosts).chain(subject).collect();
     // The verification has not needed a certificate that has expired already.
     let ends = chain.iter().filter_map(|it| Some(validity_ms(it)?.end)).filter(|end_ms| *end_ms > now_ms());
     Some(ClientCertificate { names, expires_ms: ends.min()?.min(validity_ms(&chain[0])?.end) })

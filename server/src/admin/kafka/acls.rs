@@ -10,8 +10,10 @@ use tidelog_kafka::codec::{create_acls, delete_acls, describe_acls};
 use tidelog_kafka::failure::Failure;
 use tidelog_kafka::operations::operation_code;
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::security::{Effect, Grantee, Name, Operation, Pattern, ResourcePattern, Rule};
-use tidelog_raft::metadata::security::SecurityCommand;
+use tidelog_proto::security::{Effect, Grantee, Operation, Pattern, ResourcePattern, Rule};
+use tidelog_raft::metadata::security::{Security, SecurityCommand};
+
+use super::principals::{self, Principal};
 
 /// In a filter, the value that every resource type, pattern type, operation or permission matches.
 const ANY: i8 = 1;
@@ -34,7 +36,7 @@ const WILDCARD: &str = "*";
 /// A rule and its holder.
 #[derive(Debug)]
 struct Acl {
-    grantee: Grantee,
+    principal: Principal,
     rule: Rule,
 }
 
@@ -44,12 +46,7 @@ impl Acl {
         if sent.host != WILDCARD {
             return Err(invalid("the host must be *: behind a proxy, the address of a client proves nothing"));
         }
-        let grantee = match sent.principal.split_once(':').map(|(kind, name)| (kind, Name::new(name))) {
-            Some(("User", Ok(name))) => Grantee::User(name),
-            _ if sent.principal == "User:*" => Grantee::all_users(),
-            Some(("Role", Ok(name))) => Grantee::Role(name),
-            _ => return Err(invalid("the principal must be User:NAME, User:* or Role:NAME")),
-        };
+        let principal = Principal::parse(&sent.principal)?;
         let name = sent.resource_name.as_str();
         let pattern = match sent.resource_pattern_type {
             LITERAL if name == WILDCARD || !name.ends_with('*') => name.to_owned(),
@@ -72,10 +69,10 @@ impl Acl {
             ALLOW => Effect::Allow,
             _ => return Err(invalid("the permission must be Allow or Deny")),
         };
-        Ok(Self { grantee, rule: Rule { effect, resource, operation } })
+        Ok(Self { principal, rule: Rule { effect, resource, operation } })
     }
 
-    /// Returns the ACL in Kafka's terms.
+    /// Returns the ACL in Kafka's terms, without its principal.
     fn described(&self) -> delete_acls::DeleteAclsMatchingAcl {
         let named = |kind, pattern: &Pattern| match pattern {
             Pattern::Exact(name) => (kind, LITERAL, name.clone()),
@@ -92,10 +89,6 @@ impl Acl {
             resource_type,
             resource_name,
             pattern_type,
-            principal: match &self.grantee {
-                Grantee::User(name) => format!("User:{name}"),
-                Grantee::Role(name) => format!("Role:{name}"),
-            },
             host: WILDCARD.to_owned(),
             operation: operation_code(self.rule.operation),
             permission_type: if self.rule.effect == Effect::Deny { DENY } else { ALLOW },
@@ -104,6 +97,38 @@ impl Acl {
     }
 }
 
+/// A filter, with the holder that its principal names.
+struct Filter<'a> {
+    sent: &'a delete_acls::DeleteAclsFilter,
+    holder: Option<Principal>,
+}
+
+impl<'a> Filter<'a> {
+    fn new(security: &Security, sent: &'a delete_acls::DeleteAclsFilter) -> Self {
+        let principal = sent.principal_filter.as_deref().and_then(|text| Principal::parse(text).ok());
+        Self { sent, holder: principal.and_then(|principal| principal.grantee(security)).map(Principal::Named) }
+    }
+
+    fn selects(&self, stored: &Stored) -> bool {
+        let is_holder = self.sent.principal_filter.is_none() || self.holder.as_ref() == Some(&stored.acl.principal);
+        is_holder && matches(self.sent, &stored.described)
+    }
+
+    /// Describes a selected ACL. A user can have several principals, and a client expects the one that it asked for.
+    fn described(&self, stored: &Stored) -> delete_acls::DeleteAclsMatchingAcl {
+        let asked = self.sent.principal_filter.as_ref();
+        let principal = asked.unwrap_or(&stored.described.principal).clone();
+        delete_acls::DeleteAclsMatchingAcl { principal, ..stored.described.clone() }
+    }
+}
+
+/// An existing ACL, and how it is listed.
+struct Stored {
+    acl: Acl,
+    described: delete_acls::DeleteAclsMatchingAcl,
+}
+
+/// Checks all parts of a filter but its principal.
 fn matches(filter: &delete_acls::DeleteAclsFilter, acl: &delete_acls::DeleteAclsMatchingAcl) -> bool {
     let is_name =
         filter.resource_name_filter.as_ref().is_none_or(|name| match (filter.pattern_type_filter, acl.pattern_type) {
@@ -116,32 +141,42 @@ fn matches(filter: &delete_acls::DeleteAclsFilter, acl: &delete_acls::DeleteAcls
         && [ANY, acl.resource_type].contains(&filter.resource_type_filter)
         && [ANY, acl.operation].contains(&filter.operation)
         && [ANY, acl.permission_type].contains(&filter.permission_type)
-        && filter.principal_filter.as_ref().is_none_or(|principal| *principal == acl.principal)
         && filter.host_filter.as_ref().is_none_or(|host| *host == acl.host)
 }
 
-fn all(call: &Call) -> Result<Vec<Acl>, Failure> {
-    let security = call.node.plane.gate.described(&call.access.permit(())?);
+fn all(security: &Security) -> Vec<Stored> {
     let users = security.users.iter().map(|(name, user)| (Grantee::User(name.clone()), &user.rules));
     let roles = security.roles.iter().map(|(name, role)| (Grantee::Role(name.clone()), &role.rules));
     let mut acls = Vec::new();
     for (grantee, rules) in users.chain(roles).chain([(Grantee::all_users(), &security.common_rules)]) {
-        acls.extend(rules.iter().map(|rule| Acl { grantee: grantee.clone(), rule: rule.clone() }));
+        let listed = principals::listed(security, &grantee);
+        acls.extend(rules.iter().map(|rule| {
+            let acl = Acl { principal: Principal::Named(grantee.clone()), rule: rule.clone() };
+            Stored {
+                described: delete_acls::DeleteAclsMatchingAcl { principal: listed.clone(), ..acl.described() },
+                acl,
+            }
+        }));
     }
-    Ok(acls)
+    acls
 }
 
 /// Adds or removes rules, in one change for each holder. Returns the result for each holder.
-async fn change(call: &Call, acls: Vec<&Acl>, adds: bool) -> Result<BTreeMap<Grantee, Failure>, Failure> {
+async fn change(call: &Call, acls: Vec<&Acl>, adds: bool) -> Result<BTreeMap<Principal, Failure>, Failure> {
     // One permit covers all changes, because one of them may remove the caller's own rule.
     let permit = call.access_for(&acls).await.permit::<AlterSecurity>(())?;
-    let mut rules = BTreeMap::<Grantee, BTreeSet<Rule>>::new();
-    acls.into_iter().for_each(|acl| rules.entry(acl.grantee.clone()).or_default().extend([acl.rule.clone()]));
+    let mut rules = BTreeMap::<Principal, BTreeSet<Rule>>::new();
+    acls.into_iter().for_each(|acl| rules.entry(acl.principal.clone()).or_default().extend([acl.rule.clone()]));
     let mut results = BTreeMap::new();
-    for (grantee, rules) in rules {
+    for (principal, rules) in rules {
         let (add, remove) = if adds { (rules, BTreeSet::new()) } else { (BTreeSet::new(), rules) };
-        let command = SecurityCommand::ChangeRules { grantee: grantee.clone(), add, remove };
-        results.insert(grantee, Failure::of(crate::security::change::apply(&call.node, &permit, command).await));
+        let changed = async {
+            let grantee = principal.grantee_or_new(&call.node, &permit).await?;
+            let command = SecurityCommand::ChangeRules { grantee, add, remove };
+            crate::security::change::apply(&call.node, &permit, command).await.map_err(Failure::from)
+        };
+        let failure = Failure::of(changed.await);
+        results.insert(principal, failure);
     }
     Ok(results)
 }
@@ -150,7 +185,7 @@ pub(super) async fn create(call: &Call, request: create_acls::Request) -> create
     let created = async {
         let acls = Vec::from_iter(request.creations.iter().map(Acl::parse));
         let changed = change(call, acls.iter().flatten().collect(), true).await?;
-        Ok(acls.into_iter().map(|acl| acl.map_or_else(Failure::from, |acl| changed[&acl.grantee].clone())).collect())
+        Ok(acls.into_iter().map(|acl| acl.map_or_else(Failure::from, |acl| changed[&acl.principal].clone())).collect())
     };
     let failures: Vec<Failure> =
         created.await.unwrap_or_else(|failure: Failure| vec![failure; request.creations.len()]);
@@ -160,9 +195,10 @@ pub(super) async fn create(call: &Call, request: create_acls::Request) -> create
 }
 
 pub(super) async fn describe(call: &Call, request: describe_acls::Request) -> describe_acls::Response {
-    let acls = match all(call) {
-        Ok(acls) => acls,
-        Err(Failure { code, message }) => {
+    let security = match call.access.permit(()) {
+        Ok(permit) => call.node.plane.gate.described(&permit),
+        Err(denied) => {
+            let Failure { code, message } = denied.into();
             return describe_acls::Response { error_code: code, error_message: message, ..Default::default() };
         }
     };
@@ -176,7 +212,8 @@ pub(super) async fn describe(call: &Call, request: describe_acls::Request) -> de
         permission_type: request.permission_type,
     };
     let mut resources = BTreeMap::<_, Vec<_>>::new();
-    for acl in acls.iter().map(Acl::described).filter(|acl| matches(&filter, acl)) {
+    let filter = Filter::new(&security, &filter);
+    for acl in all(&security).iter().filter(|stored| filter.selects(stored)).map(|stored| filter.described(stored)) {
         let delete_acls::DeleteAclsMatchingAcl { principal, host, operation, permission_type, .. } = acl;
         let acls = resources.entry((acl.resource_type, acl.resource_name, acl.pattern_type)).or_default();
         acls.push(describe_acls::AclDescription { principal, host, operation, permission_type });
@@ -201,18 +238,18 @@ async fn delete_matching(
     request: &delete_acls::Request,
 ) -> Result<Vec<delete_acls::DeleteAclsFilterResult>, Failure> {
     check_count("filters", request.filters.len())?;
+    let security = call.node.plane.gate.described(&call.access.permit(())?);
+    let filters = Vec::from_iter(request.filters.iter().map(|sent| Filter::new(&security, sent)));
     // An ACL is listed for the first filter that matches it, so the response is no larger than all ACLs.
-    let first_filter = |acl: Acl| {
-        let described = acl.described();
-        Some((request.filters.iter().position(|filter| matches(filter, &described))?, acl))
-    };
-    let matched: Vec<_> = all(call)?.into_iter().filter_map(first_filter).collect();
-    let changed = change(call, matched.iter().map(|(_, acl)| acl).collect(), false).await?;
+    let first_filter = |stored: Stored| Some((filters.iter().position(|filter| filter.selects(&stored))?, stored));
+    let matched: Vec<_> = all(&security).into_iter().filter_map(first_filter).collect();
+    let changed = change(call, matched.iter().map(|(_, stored)| &stored.acl).collect(), false).await?;
     let mut results = vec![delete_acls::DeleteAclsFilterResult::default(); request.filters.len()];
-    for (filter, acl) in matched {
-        let Failure { code: error_code, message: error_message } = changed[&acl.grantee].clone();
-        let deleted = delete_acls::DeleteAclsMatchingAcl { error_code, error_message, ..acl.described() };
-        results[filter].matching_acls.push(deleted);
+    for (place, stored) in matched {
+        let Failure { code: error_code, message: error_message } = changed[&stored.acl.principal].clone();
+        let deleted =
+            delete_acls::DeleteAclsMatchingAcl { error_code, error_message, ..filters[place].described(&stored) };
+        results[place].matching_acls.push(deleted);
     }
     Ok(results)
 }
