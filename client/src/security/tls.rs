@@ -6,6 +6,7 @@ use std::time::Duration;
 use std::{env, fs, io};
 
 use parking_lot::Mutex;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -78,9 +79,7 @@ impl Tls {
     /// A file is unreadable or invalid, other users can read the key, or the processor is too old for the built-in
     /// cryptography.
     pub fn from_files(ca_file: Option<&Path>, identity: Option<(&Path, &Path)>) -> Result<Self, TlsError> {
-        if !graviola::util::is_cpu_supported() {
-            return Err(failed("this processor lacks features that TLS needs (AES, AVX2, ADX, BMI2, PCLMULQDQ)"));
-        }
+        provider()?;
         let system = || SYSTEM_CA_FILES.into_iter().map(PathBuf::from).find(|path| path.exists());
         let ca_file =
             ca_file.map(Path::to_owned).or_else(|| env::var_os("SSL_CERT_FILE").map(PathBuf::from)).or_else(system);
@@ -136,11 +135,27 @@ impl Tls {
     }
 }
 
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+fn provider() -> Result<Arc<CryptoProvider>, TlsError> {
+    if !graviola::util::is_cpu_supported() {
+        return Err(failed("this processor lacks features that TLS needs (AES, AVX2, ADX, BMI2, PCLMULQDQ)"));
+    }
+    Ok(Arc::new(rustls_graviola::default_provider()))
+}
+
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+fn provider() -> Result<Arc<CryptoProvider>, TlsError> {
+    Err(failed(format!(
+        "TLS needs an x86_64 or aarch64 processor, and this program is built for {}",
+        env::consts::ARCH
+    )))
+}
+
 impl Files {
     fn read(&self) -> Result<ClientConfig, TlsError> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates(&self.ca)?);
-        let builder = ClientConfig::builder_with_provider(Arc::new(rustls_graviola::default_provider()));
+        let builder = ClientConfig::builder_with_provider(provider()?);
         let builder = builder.with_safe_default_protocol_versions().map_err(failed)?.with_root_certificates(roots);
         let Some((chain, key_file)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
         // The error of the parser is left out, because it may quote a line of the key.

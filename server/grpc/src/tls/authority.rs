@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use graviola::hashing::Sha256;
-use graviola::signing::ecdsa::{P256, SigningKey};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber, SignatureAlgorithm, date_time_ymd,
@@ -17,6 +15,7 @@ use tidelog_broker::access::cluster_secret::{ClusterSecret, Key, Purpose};
 use tidelog_proto::security::crypto::{random, sha256};
 use zeroize::Zeroizing;
 
+use super::key_pair::KeyPair;
 use super::provider::{TlsError, provider};
 
 /// The server name by which brokers ask each other for the certificate of the cluster's authority.
@@ -26,15 +25,6 @@ pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How long the certificate of a broker is valid.
 const LIFETIME: Duration = Duration::from_secs(90 * DAY.as_secs());
-
-/// The size of an uncompressed point of the curve P-256, with which its public key info ends.
-const POINT_BYTES: usize = 65;
-
-/// An ECDSA key. Of all kinds of keys, clients and browsers support P-256 most widely.
-struct KeyPair {
-    private: SigningKey<P256>,
-    public: Vec<u8>,
-}
 
 /// The authority of one line of the cluster secret.
 pub(crate) struct Authority {
@@ -72,8 +62,8 @@ impl Authority {
         // An `ECPrivateKey` (RFC 5915) without its optional fields. Clearing the first bit keeps the number below the
         // order of the curve.
         let encoded = Zeroizing::new([&[0x30, 0x25, 0x02, 0x01, 0x01, 0x04, 0x20, key[0] & 0x7f], &key[1..]].concat());
-        let key = KeyPair::new(SigningKey::from_sec1_der(&encoded).map_err(unissued)?)?;
-        let [a, b, c, d, ..] = sha256(&key.public);
+        let key = KeyPair::from_sec1_der(&encoded)?;
+        let [a, b, c, d, ..] = sha256(key.public());
         let mut params =
             params(&format!("Tidelog cluster {:08x}", u32::from_be_bytes([a, b, c, d])), Vec::new(), &key)?;
         (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2120, 1, 1));
@@ -84,7 +74,7 @@ impl Authority {
 
     /// Issues a certificate with a new key for a broker that is reached under these host names and IP addresses.
     pub(super) fn issue(&self, mut names: Vec<String>, now_ms: i64) -> Result<CertifiedKey, TlsError> {
-        let key = KeyPair::new(SigningKey::generate().map_err(unissued)?)?;
+        let key = KeyPair::generate()?;
         names.push(BROKER_NAME.to_owned());
         let mut params = params("Tidelog broker", names, &key)?;
         let now = date_time_ymd(1970, 1, 1) + Duration::from_millis(now_ms.max(0).unsigned_abs());
@@ -94,8 +84,7 @@ impl Authority {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
         let certificate = params.signed_by(&key, &Issuer::from_params(&self.params, &self.key)).map_err(unissued)?;
-        let mut buffer = Zeroizing::new([0; 256]);
-        let private = key.private.to_pkcs8_der(&mut *buffer).map_err(unissued)?.to_vec();
+        let private = key.to_pkcs8_der()?;
         Ok(CertifiedKey::from_der(vec![certificate.into()], PrivateKeyDer::Pkcs8(private.into()), &*provider()?)?)
     }
 }
@@ -105,7 +94,7 @@ fn params(common_name: &str, names: Vec<String>, key: &KeyPair) -> Result<Certif
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.serial_number = Some(SerialNumber::from_slice(&random::<16>()));
-    params.key_identifier_method = KeyIdMethod::PreSpecified(sha256(&key.public)[..20].to_vec());
+    params.key_identifier_method = KeyIdMethod::PreSpecified(sha256(key.public())[..20].to_vec());
     Ok(params)
 }
 
@@ -113,17 +102,9 @@ fn unissued(error: impl ToString) -> TlsError {
     TlsError::Issue(error.to_string())
 }
 
-impl KeyPair {
-    fn new(private: SigningKey<P256>) -> Result<Self, TlsError> {
-        let mut buffer = [0; 128];
-        let info = private.to_spki_der(&mut buffer).map_err(unissued)?;
-        Ok(Self { public: info[info.len() - POINT_BYTES..].to_vec(), private })
-    }
-}
-
 impl PublicKeyData for KeyPair {
     fn der_bytes(&self) -> &[u8] {
-        &self.public
+        self.public()
     }
 
     fn algorithm(&self) -> &'static SignatureAlgorithm {
@@ -133,8 +114,6 @@ impl PublicKeyData for KeyPair {
 
 impl rcgen::SigningKey for KeyPair {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
-        let mut buffer = [0; 128];
-        let signature = self.private.sign_asn1::<Sha256>(&[message], &mut buffer);
-        signature.map(<[u8]>::to_vec).map_err(|_| rcgen::Error::RemoteKeyError)
+        self.signature(message).ok_or(rcgen::Error::RemoteKeyError)
     }
 }

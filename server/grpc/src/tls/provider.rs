@@ -21,6 +21,13 @@ pub enum TlsError {
          select the processor model of the host"
     )]
     Processor,
+    /// The cryptography does not exist for this kind of processor.
+    #[error(
+        "TLS and JWT need an x86_64 or aarch64 processor, and this program is built for {}; set tls = off, remove \
+         the configs of JWT issuers, and use no https address",
+        std::env::consts::ARCH
+    )]
+    Architecture,
     /// The file of a private key cannot be read.
     #[error(transparent)]
     KeyFile(#[from] SecretFileError),
@@ -47,8 +54,15 @@ impl TlsError {
 }
 
 /// Returns the provider. Call it before any other function of `graviola`, which panics on an unsupported processor.
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 pub fn provider() -> Result<Arc<CryptoProvider>, TlsError> {
     graviola::util::is_cpu_supported().then(|| Arc::new(rustls_graviola::default_provider())).ok_or(TlsError::Processor)
+}
+
+/// Fails, because there is no provider for this target.
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+pub fn provider() -> Result<Arc<CryptoProvider>, TlsError> {
+    Err(TlsError::Architecture)
 }
 
 /// Returns the settings of a client that trusts `roots`, and offers the application protocol `protocol`.
