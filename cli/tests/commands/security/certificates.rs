@@ -82,12 +82,14 @@ fn a_client_certificate_identifies_the_user_with_its_name() {
         broker.run(&format!("whoami --ca-file {ca} --cert-file {file}.pem --key-file {file}.key"))
     };
     admin.done("user create billing --no-password");
-    whoami("billing").is_refused("no user has a name of the client certificate (dns:billing.example.org)");
+    whoami("billing")
+        .is_refused("no user has a name of the client certificate (dns:billing.example.org, subject:CN=billing)");
     admin.done("user alter billing --add-certificate DNS:billing.example.org");
     assert!(whoami("billing").stdout.starts_with("logged in as billing (no roles) by certificate"));
     whoami("forged").is_refused("its authority is not in tls_client_ca_file");
     admin.done("user alter billing --remove-certificate dns:billing.example.org");
-    whoami("billing").is_refused("no user has a name of the client certificate (dns:billing.example.org)");
+    whoami("billing")
+        .is_refused("no user has a name of the client certificate (dns:billing.example.org, subject:CN=billing)");
 
     // A dry run refused such clients.
     admin.done("cluster require-login --off");
@@ -95,6 +97,44 @@ fn a_client_certificate_identifies_the_user_with_its_name() {
     for (name, lacks) in [("billing", "dns:billing.example.org"), ("forged", "tls_client_ca_file")] {
         assert!(whoami(name).stdout.starts_with("not logged in") && admin.done("cluster logins").contains(lacks));
     }
+}
+
+#[test]
+fn a_client_certificate_identifies_the_user_with_its_subject() {
+    let dir = TempDir::new().unwrap();
+    issue(dir.path(), ("clients", "app"), EC, "DNS:unused");
+    let request = "openssl req -new -key app.key -utf8 -subj '/O=Müller, Inc./OU=shop/CN=billing/emailAddress=a@b'";
+    let sign = "openssl x509 -req -days 9 -CA clients.pem -CAkey clients.key -extfile usage -out app.pem";
+    sh(dir.path(), &format!("echo extendedKeyUsage=clientAuth > usage; {request} | {sign}"));
+    let printed =
+        String::from_utf8(sh(dir.path(), "openssl x509 -in app.pem -noout -subject -nameopt RFC2253")).unwrap();
+    let broker = secured_in(dir, "tls=optional tls_client_ca_file=DIR/clients.pem");
+    let ca = broker.file("ca.pem", crate::shell::run(&format!("cluster ca --data-dir {}", broker.path("data"))).stdout);
+    let (admin, file) = (logged_in(broker.shell("")), broker.path("app"));
+    let whoami = || broker.run(&format!("whoami --ca-file {ca} --cert-file {file}.pem --key-file {file}.key"));
+    let as_in_kafka = r"1.2.840.113549.1.9.1=#1603614062,CN=billing,OU=shop,O=Müller\, Inc.";
+    admin.done("user create billing --no-password");
+    admin.done("user alter billing --add-certificate subject:CN=billing,OU=shop");
+    whoami().is_refused(&format!("(subject:{as_in_kafka})"));
+    admin.done(&format!("user alter billing --add-certificate '{}'", printed.trim().strip_prefix("subject=").unwrap()));
+    assert!(whoami().stdout.starts_with("logged in as billing (no roles) by certificate"));
+    admin.done(&format!("user alter billing --remove-certificate 'User:{as_in_kafka}'"));
+    whoami().is_refused("no user has a name");
+    admin.refuses("user alter billing --add-certificate subject:billing", "distinguished name");
+}
+
+#[test]
+fn the_broker_s_own_certificate_covers_its_extra_listeners() {
+    let [address] = free_addresses();
+    let outside = address.replace("127.0.0.1", "127.0.0.2");
+    let broker = secured_in(TempDir::new().unwrap(), &format!("tls=required extra_listen=outside={outside}"));
+    let ca = broker.file("ca.pem", crate::shell::run(&format!("cluster ca --data-dir {}", broker.path("data"))).stdout);
+    let admin = logged_in(Shell::with(&format!("bootstrap={outside} ca_file={ca}")).in_home(broker.dir.path()));
+    admin.done("topic create orders -p 1");
+    admin.done("produce orders --value hello");
+    assert_eq!(admin.done("consume orders --group billing -o start -n 1"), "hello\n");
+    let described = admin.done("cluster members");
+    assert!(described.contains(&outside) && !described.contains(&broker.address), "{described}");
 }
 
 /// Open connections outlived the removal of their authority, and clients never read their renewed files.
@@ -232,6 +272,44 @@ fn with_issuer() -> (Broker, Shell) {
 fn bearer(broker: &Broker, subject: &str, roles: &Value) -> Shell {
     let claims = json!({ "iss": "me", "aud": "tidelog", "exp": 9_999_999_999_u64, "sub": subject, "roles": roles });
     broker.shell(&format!("token={}", jwt(broker.dir.path(), "ec", &claims)))
+}
+
+#[test]
+fn each_issuer_has_its_own_keys_subjects_and_roles() {
+    let dir = TempDir::new().unwrap();
+    for name in ["first", "ci"] {
+        let path = &dir.path().join(name);
+        std::fs::create_dir(path).unwrap();
+        issue(path, ("ca", "ec"), EC, "IP:127.0.0.1");
+        let public = sh(path, "openssl pkey -in ec.key -pubout -outform DER");
+        let [x, y] = [&public[27..59], &public[59..]].map(|number| BASE64.encode(number));
+        let key = json!({ "kty": "EC", "kid": "ec", "crv": "P-256", "x": x, "y": y });
+        private(path, "keys", json!({ "keys": [key] }).to_string());
+    }
+    let ci = "{ci={issuer='ci',audience='tidelog',keys='DIR/ci/keys',roles_claim='roles',roles={deploy='writer'}}}";
+    let broker =
+        secured_in(dir, &format!("jwt_issuer=me jwt_audience=tidelog jwt_keys=DIR/first/keys jwt_issuers={ci}"));
+    let whoami = |signer: &str, issuer: &str, subject: &str, roles: &[&str]| {
+        let claims =
+            json!({ "iss": issuer, "aud": "tidelog", "exp": 9_999_999_999_u64, "sub": subject, "roles": roles });
+        broker.shell(&format!("token={}", jwt(&broker.dir.path().join(signer), "ec", &claims))).run("whoami")
+    };
+    let admin = logged_in(broker.shell(""));
+    for (user, subject) in [("ana", "42"), ("build", "ci:42")] {
+        admin.done(&format!("user create {user} --no-password"));
+        admin.done(&format!("user alter {user} --add-jwt {subject}"));
+    }
+    assert!(whoami("first", "me", "42", &[]).stdout.starts_with("logged in as ana (no roles)"));
+    assert!(whoami("ci", "ci", "42", &["deploy", "admin"]).stdout.starts_with("logged in as build (roles: writer)"));
+    whoami("ci", "ci", "7", &["admin"]).is_refused("gives no access");
+    for (signer, issuer, subject) in [("ci", "me", "42"), ("first", "ci", "42"), ("first", "me", "ci:42")] {
+        whoami(signer, issuer, subject, &[]).is_refused("invalid");
+    }
+
+    private(broker.dir.path(), "ci/keys", "broken");
+    broker.signal(Signal::HUP);
+    let is_shown = || admin.run("cluster health").stdout.contains("jwt_issuers.ci.keys cannot");
+    poll("the failure names its issuer", || is_shown().then_some(()));
 }
 
 /// The issuer's user `admin` was the cluster's admin.
