@@ -426,7 +426,8 @@ pub struct BrokerAddress {
     /// Broker id.
     #[prost(uint32, tag = "1")]
     pub broker_id: u32,
-    /// Advertised address: `host:port`, with an IPv6 address in brackets.
+    /// Advertised address: `host:port`, with an IPv6 address in brackets. On a connection to an extra listener, it is the
+    /// broker's address for that listener, and empty if the broker lacks the listener.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
     /// Rack, availability zone or room. Absent: not configured.
@@ -500,7 +501,8 @@ pub struct MetadataResponse {
     /// Cluster id, which never changes. A client that receives a different one is connected to the wrong cluster.
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// All registered brokers, including offline ones, ordered by id.
+    /// All registered brokers, including offline ones, ordered by id. On a connection to an extra listener, only those
+    /// that have this listener.
     #[prost(message, repeated, tag = "2")]
     pub brokers: ::prost::alloc::vec::Vec<BrokerAddress>,
     /// Leader of the metadata group. Absent: no leader at the moment.
@@ -3639,7 +3641,8 @@ pub mod groups_client {
         ) -> tonic::Result<tonic::Response<super::DescribeGroupResponse>> {
             client::unary(&mut self.inner, DESCRIBE_GROUP, request.into_request()).await
         }
-        /// Lists the groups that this broker coordinates.
+        /// Lists the groups that this broker coordinates. Fails with COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no
+        /// leader, because the lists of all brokers together would lack its groups.
         pub async fn list_groups(
             &mut self,
             request: impl tonic::IntoRequest<super::ListGroupsRequest>,
@@ -3705,7 +3708,8 @@ pub mod groups_server {
             &self,
             request: tonic::Request<super::DescribeGroupRequest>,
         ) -> tonic::Result<tonic::Response<super::DescribeGroupResponse>>;
-        /// Lists the groups that this broker coordinates.
+        /// Lists the groups that this broker coordinates. Fails with COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no
+        /// leader, because the lists of all brokers together would lack its groups.
         async fn list_groups(
             &self,
             request: tonic::Request<super::ListGroupsRequest>,
@@ -4971,7 +4975,8 @@ pub struct AlterUserRequest {
     #[prost(string, repeated, tag = "5")]
     pub remove_roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Names in credentials of other issuers that identify the user: `dns:NAME` or `uri:URI` for a subject alternative
-    /// name of a client certificate, and from cluster version 3 on `jwt:SUBJECT` for the subject of a JWT.
+    /// name of a client certificate, and from cluster version 3 on `subject:DN` for its subject by RFC 2253, and
+    /// `jwt:SUBJECT` for the subject of a JWT.
     #[prost(string, repeated, tag = "6")]
     pub add_certificate_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Such names that no longer identify the user.
