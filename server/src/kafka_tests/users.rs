@@ -138,3 +138,20 @@ async fn quotas_of_kafka_are_the_rates_of_users() {
     assert_eq!(metadata.security().borrow().default_quota, None);
     broker.stop().await.unwrap();
 }
+
+/// Regression test: one of two concurrent changes was lost, so an old password stayed valid.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_changes_of_a_user_both_apply() {
+    let (broker, _dir) = secured().await;
+    let (mut first, mut second) = (Client::of(&broker).await, Client::of(&broker).await);
+    log_in(&mut first, "admin", PASSWORD).await;
+    log_in(&mut second, "admin", PASSWORD).await;
+    for iterations in 4096..4100 {
+        tokio::join!(first.call(upsert(1, iterations)), second.call(upsert(2, iterations)));
+        assert_eq!(credentials(&mut first).await, [(1, iterations), (2, iterations)]);
+    }
+    // Another broker may have derived its change from older settings.
+    let command = SecurityCommand::DeleteUser { name: Name::new("ana").unwrap() };
+    let stale = broker.node().metadata().propose(&MetadataCommand::SecurityIf { version: 1, command }).await;
+    assert!(stale.unwrap_err().to_string().contains("at the same time"));
+}

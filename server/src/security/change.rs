@@ -1,6 +1,7 @@
 //! Changes the security settings of the cluster.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -26,6 +27,12 @@ use tokio::time::timeout;
 use super::files::Files;
 use super::upkeep::remember_requirement;
 
+/// How often a change is derived before concurrent changes make it fail.
+const DERIVED_TRIES_MAX: u32 = 20;
+
+/// The operations on `security` that an admin needs. Removing a rule starts with listing the rules.
+const ADMINISTER: [Operation; 2] = [Operation::Alter, Operation::Describe];
+
 /// Applies a change, and waits until all online brokers have applied it too. A new token or rule therefore works at
 /// once on every broker, and a revoked one on none.
 pub(crate) async fn apply(
@@ -33,15 +40,52 @@ pub(crate) async fn apply(
     permit: &Permit<impl Permission>,
     command: SecurityCommand,
 ) -> Result<v1::SecurityChanged, CallError> {
+    apply_at(node, permit, command, None).await
+}
+
+/// Applies the change, if any, that `derive` makes of the current settings. Starts again if they change meanwhile, so
+/// that concurrent changes do not overwrite each other. Below cluster version 3, only those on this broker take turns.
+pub(crate) async fn apply_derived<E: From<CallError>>(
+    node: &Node,
+    permit: &Permit<impl Permission>,
+    derive: impl Fn(&Security) -> Result<Option<SecurityCommand>, E>,
+) -> Result<(), E> {
+    #[derive(Default)]
+    struct Turn(tokio::sync::Mutex<()>);
+    let _turn = node.plane.extensions.get_or_init(Turn::default).0.lock().await;
+    let (mut security, mut tries_left) = (node.metadata.security(), DERIVED_TRIES_MAX);
+    loop {
+        let seen = Arc::clone(&security.borrow_and_update());
+        let Some(command) = derive(&seen)? else { return Ok(()) };
+        tries_left -= 1;
+        match apply_at(node, permit, command, Some(seen.version)).await {
+            Err(CallError::Refused(error)) if error.known_code() == Some(ErrorCode::Overloaded) && tries_left > 0 => {
+                drop(timeout(Duration::from_secs(1), security.changed()).await);
+            }
+            applied => return Ok(applied.map(drop)?),
+        }
+    }
+}
+
+async fn apply_at(
+    node: &Node,
+    permit: &Permit<impl Permission>,
+    command: SecurityCommand,
+    version: Option<u64>,
+) -> Result<v1::SecurityChanged, CallError> {
     permit.describe(super::audited::parts(&command));
     let state = node.metadata.state().borrow().clone();
-    let checked = if node.config.jwt_issuer.is_some() { closed_to_jwts(&state, command) } else { Ok(command) };
+    let checked = if node.config.accepts_unprefixed_jwts() { closed_to_jwts(&state, command) } else { Ok(command) };
     let checked = checked.and_then(|command| keeps_an_admin(node, permit.changer(), &command).map(|()| command));
     let command = checked.inspect_err(|error| {
         permit.conclude(Some(&v1::Error::new(ErrorCode::InvalidRequest, error.to_string())));
     })?;
     // `apply` checks the cluster version first. A broker of the first release would stop at this command.
-    change::apply(node, permit, &MetadataCommand::Security(command), false).await?;
+    let command = match version.filter(|_| state.cluster_version() >= Some(ClusterVersion::THIRD)) {
+        Some(version) => MetadataCommand::SecurityIf { version, command },
+        None => MetadataCommand::Security(command),
+    };
+    change::apply(node, permit, &command, false).await?;
     // A broker that fails to confirm applies the change as soon as it can.
     tokio::join!(confirmations(node), remember_requirement(node));
     Ok(v1::SecurityChanged {})
@@ -86,7 +130,7 @@ fn keeps_an_admin(node: &Node, caller: Option<&Identity>, command: &SecurityComm
     // The caller may have its roles from a JWT, which the settings do not show.
     let is_kept = |security: &Security, caller: &Identity| {
         !caller.is_revoked(security)
-            && caller.effect(security, Operation::Alter, Resource::Security) == Some(Effect::Allow)
+            && ADMINISTER.iter().all(|it| caller.effect(security, *it, Resource::Security) == Some(Effect::Allow))
     };
     let is_locked = |security: &Security| {
         (security.mode == AccessMode::Login || security.has_admin())
@@ -96,6 +140,10 @@ fn keeps_an_admin(node: &Node, caller: Option<&Identity>, command: &SecurityComm
     if applied(state, command).is_none_or(|after| !is_locked(&after)) || is_locked(state.security()) {
         return Ok(());
     }
+    if matches!(command, SecurityCommand::ChangeRules { grantee, .. } if grantee.is_all_users()) {
+        let message = "the rules of * apply to admins too, so no user could alter security afterwards";
+        return Err(invalid_request(message, None));
+    }
     let message = "no user that can log in could alter security afterwards; first create another admin: tidelog user \
                    create NAME --role admin";
     Err(invalid_request(message, None))
@@ -104,15 +152,15 @@ fn keeps_an_admin(node: &Node, caller: Option<&Identity>, command: &SecurityComm
 /// Checks whether some credentials that this broker accepts allow altering `security`.
 fn has_keyholder(config: &BrokerConfig, security: &Security) -> bool {
     let may_alter = |name: &Name, roles: &Roles| {
-        let decision = security.decide(name, roles, Operation::Alter, Resource::Security);
-        decision.is_some_and(|decision| decision.rule.effect == Effect::Allow)
+        let decisions = ADMINISTER.map(|operation| security.decide(name, roles, operation, Resource::Security));
+        decisions.into_iter().all(|decision| decision.is_some_and(|decision| decision.rule.effect == Effect::Allow))
     };
     let is_accepted = |name: &String| match name.starts_with(JWT_PREFIX) {
-        true => config.jwt_issuer.is_some(),
+        true => config.accepts_jwts(),
         false => config.tls_client_ca_file.is_some(),
     };
     let by_user = security.users.iter().any(|(name, user)| {
-        let is_namesake = config.jwt_issuer.is_some() && security.jwt_namesakes().contains(name);
+        let is_namesake = config.accepts_unprefixed_jwts() && security.jwt_namesakes().contains(name);
         let logs_in = !user.verifiers.is_empty() || is_namesake || user.certificate_names.iter().any(is_accepted);
         user.enabled && logs_in && may_alter(name, &Roles::Own)
     });

@@ -146,6 +146,11 @@ pub async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Replicatio
                 findings.is_refused = true;
                 return None;
             }
+            Err(_) if broker.address.is_empty() => {
+                let remedy = "set extra_listen there, or connect to the main port of a broker";
+                findings
+                    .problem("broker", format!("broker {} lacks the listener of this connection: {remedy}", broker.id));
+            }
             Err(error) => {
                 let BrokerDescription { id, address, .. } = broker;
                 let remedy = "restart it, or see tidelog cluster replace --help if its disk is lost";
@@ -157,8 +162,13 @@ pub async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Replicatio
     for (broker, access) in held.keys().zip(join_all(held.keys().map(|broker| admin.describe_access(*broker))).await) {
         access.into_iter().for_each(|access| findings.access(*broker, access));
     }
-    if let Some(broker) = held.keys().next() {
-        findings.warnings.extend(admin.security_warnings(*broker).await.unwrap_or_default());
+    // Some warnings depend on the configs of a broker.
+    for warning in
+        join_all(held.keys().map(|broker| admin.security_warnings(*broker))).await.into_iter().flatten().flatten()
+    {
+        if !findings.warnings.contains(&warning) {
+            findings.warnings.push(warning);
+        }
     }
     if let Some(text) = missing_majority(&cluster, &held.keys().copied().collect()) {
         findings.problem("cluster", text);

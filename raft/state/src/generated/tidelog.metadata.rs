@@ -213,7 +213,7 @@ pub struct User {
     /// a session is valid while it has this number
     #[prost(uint64, tag = "5")]
     pub generation: u64,
-    /// dns:NAME, uri:URI, and since cluster version 3 jwt:SUBJECT
+    /// dns:NAME, uri:URI, and since cluster version 3 jwt:SUBJECT, subject:DN
     #[prost(string, repeated, tag = "6")]
     pub certificate_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "7")]
@@ -301,7 +301,7 @@ pub struct Quota {
 pub struct Command {
     #[prost(
         oneof = "command::Verb",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
     )]
     pub verb: ::core::option::Option<command::Verb>,
 }
@@ -353,6 +353,12 @@ pub mod command {
         ChangeSchedule(super::ChangeSchedule),
         #[prost(message, tag = "21")]
         AdvanceSchedule(super::AdvanceSchedule),
+        /// since cluster version 3
+        #[prost(message, tag = "22")]
+        SetListeners(super::SetListeners),
+        /// since cluster version 3
+        #[prost(message, tag = "23")]
+        SecurityIf(super::SecurityIf),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -383,6 +389,23 @@ pub struct RegisterBroker {
     pub boot_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "7")]
     pub cluster_version_max: u32,
+}
+/// Has no effect unless boot_id is that of the broker's last registration.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetListeners {
+    #[prost(uint32, tag = "1")]
+    pub broker_id: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub boot_id: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "3")]
+    pub listeners: ::prost::alloc::vec::Vec<Listener>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Listener {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateTopic {
@@ -543,6 +566,13 @@ pub struct DeleteQueue {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SecurityIf {
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    #[prost(message, optional, tag = "2")]
+    pub command: ::core::option::Option<SecurityCommand>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeSchedule {
     #[prost(string, tag = "1")]
@@ -592,7 +622,7 @@ pub struct ScheduleCursor {
     #[prost(sint64, optional, tag = "5")]
     pub last_ms: ::core::option::Option<i64>,
 }
-/// At most 32 MiB. All fields are always present, so truncation is detected.
+/// At most 64 MiB; 0.2.0 reads 32 MiB. All fields are always present, so truncation is detected.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Snapshot {
     /// always 1
@@ -648,7 +678,7 @@ pub struct Cluster {
     #[prost(uint32, tag = "2")]
     pub cluster_version: u32,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Broker {
     #[prost(uint32, tag = "1")]
     pub broker_id: u32,
@@ -668,6 +698,9 @@ pub struct Broker {
     pub next_incarnation: u32,
     #[prost(bool, tag = "9")]
     pub is_replaced: bool,
+    /// since cluster version 3
+    #[prost(message, repeated, tag = "10")]
+    pub listeners: ::prost::alloc::vec::Vec<Listener>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedBroker {

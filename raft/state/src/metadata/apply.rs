@@ -85,6 +85,9 @@ impl MetadataState {
                 self.set_cluster_version(cluster, *cluster_version)
             }
             MetadataCommand::RegisterBroker(command) => self.register_broker(cluster, command),
+            MetadataCommand::SetListeners { broker_id, boot_id, listeners } => {
+                self.set_listeners(cluster, (*broker_id, *boot_id), listeners)
+            }
             MetadataCommand::CreateTopic(command) => self.create_topic(cluster, command),
             MetadataCommand::DeleteTopic { topic_id } => self.delete_topic(*topic_id),
             MetadataCommand::AlterTopicConfigs { topic_id, changes } => {
@@ -120,6 +123,11 @@ impl MetadataState {
                 Ok(self.advance_schedule(queue, name, *from, *to))
             }
             MetadataCommand::Security(command) => self.change_security(cluster, command),
+            MetadataCommand::SecurityIf { version, command } => {
+                cluster.require(ClusterVersion::THIRD)?;
+                let is_current = *version == self.security.version;
+                if is_current { self.change_security(cluster, command) } else { Err(MetadataError::SecurityChanged) }
+            }
             MetadataCommand::ReplicaDataDeleted { broker_id, topic_id } => self.confirm_deletion(*broker_id, *topic_id),
         }
     }

@@ -231,6 +231,9 @@ pub enum MetadataError {
     /// All numeric queue IDs are used.
     #[error("all queue numbers are used")]
     QueuesUsedUp,
+    /// A change was derived from settings that have changed since.
+    #[error("users or rules were changed at the same time; try again")]
+    SecurityChanged,
     /// A change of users, roles, tokens or access settings is rejected.
     #[error(transparent)]
     Security(#[from] SecurityError),
@@ -313,6 +316,7 @@ impl MetadataError {
             Self::Config(error) => error.code(),
             Self::QueueConfig(error) => error.code(),
             Self::Security(error) => error.code(),
+            Self::SecurityChanged => ErrorCode::Overloaded,
             Self::UnknownSchedule { .. } => ErrorCode::ResourceNotFound,
             Self::UnknownQueue { .. } => ErrorCode::GroupIdNotFound,
             Self::Limit(passed) => passed.code(),

@@ -51,7 +51,8 @@ impl ClientAuthorities {
                 Fault::UnsupportedSignatureAlgorithmContext { .. }
                 | Fault::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
             ) => format!("its signature is not supported; the key of its authority must be {KEY_KINDS}"),
-            error => error.to_string(),
+            Error::InvalidCertificate(Fault::BadSignature) => "its signature is not that of its authority".to_owned(),
+            error => format!("its chain is invalid ({error})"),
         })?;
         certificate::of_client(chain).ok_or_else(|| "its validity cannot be read".to_owned())
     }

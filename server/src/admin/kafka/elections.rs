@@ -118,7 +118,9 @@ async fn ask(
         transfer_leadership(node, permit, transfer).await.map_err(|error| error.to_string())?
     } else {
         let call = async { AdminClient::new(node.peers().channel(leader).await?).transfer_leadership(transfer).await };
-        call.await.map_err(|status| status.message().to_owned())?.into_inner()
+        call.await
+            .map_err(|status| format!("the leader, broker {leader}, has not answered: {}", status.message()))?
+            .into_inner()
     };
     match response.result {
         Some(v1::transfer_leadership_response::Result::LeaderId(id)) if Some(id) == preferred => Ok(()),

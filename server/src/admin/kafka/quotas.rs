@@ -11,7 +11,7 @@ use tidelog_kafka::failure::Failure;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::{Name, Quota};
 use tidelog_raft::metadata::MetadataCommand;
-use tidelog_raft::metadata::security::SecurityCommand;
+use tidelog_raft::metadata::security::{Security, SecurityCommand};
 
 const USER: &str = "user";
 
@@ -43,6 +43,9 @@ fn described(call: &Call, request: &describe::Request) -> Result<Vec<describe::E
     let (match_type, wanted) = match &request.components[..] {
         [] if !request.strict => (ANY, None),
         [only] if only.entity_type == USER => (only.match_type, only.r#match.as_deref()),
+        all if all.iter().any(|it| ![USER, "client-id", "ip"].contains(&it.entity_type.as_str())) => {
+            return Err(invalid("the type of an entity is user, client-id or ip"));
+        }
         // Neither client IDs nor addresses have quotas.
         _ => return Ok(Vec::new()),
     };
@@ -88,7 +91,21 @@ async fn alter_one(
         _ => return Err(invalid("only users have quotas, not client IDs or addresses")),
     };
     let user = user.map_err(|error| invalid(error.to_string()))?;
+    let derive = |security: &Security| command(security, user.clone(), entry);
+    if !validate_only {
+        return crate::security::change::apply_derived(&call.node, permit, derive).await;
+    }
     let security = call.node.metadata.security().borrow().clone();
+    let Some(command) = derive(&security)? else { return Ok(()) };
+    Ok(change::apply(&call.node, permit, &MetadataCommand::Security(command), true).await?)
+}
+
+/// Returns the command that changes the rates of an entry, and keeps the others.
+fn command(
+    security: &Security,
+    user: Option<Name>,
+    entry: &alter::EntryData,
+) -> Result<Option<SecurityCommand>, Failure> {
     let before = user.as_ref().map_or(security.default_quota, |name| security.users.get(name)?.quota);
     let mut quota = before.unwrap_or_default();
     for alter::OpData { key, value, remove } in &entry.ops {
@@ -108,12 +125,6 @@ async fn alter_one(
         }
     }
     // Tools also remove the quotas of a user that they have already deleted.
-    if quota == before.unwrap_or_default() {
-        return Ok(());
-    }
-    let command = SecurityCommand::SetQuota { user, quota: (quota != Quota::default()).then_some(quota) };
-    if validate_only {
-        return Ok(change::apply(&call.node, permit, &MetadataCommand::Security(command), true).await?);
-    }
-    Ok(crate::security::change::apply(&call.node, permit, command).await.map(drop)?)
+    let is_changed = quota != before.unwrap_or_default();
+    Ok(is_changed.then_some(SecurityCommand::SetQuota { user, quota: (quota != Quota::default()).then_some(quota) }))
 }

@@ -90,14 +90,23 @@ async fn alter_one(
     permit: &Permit<AlterSecurity>,
     user: &str,
     changes: &[Change<'_>],
-) -> Result<v1::SecurityChanged, Failure> {
-    let security = call.node.metadata.security().borrow().clone();
-    let command = command(&security, Name::new(user).map_err(unacceptable)?, changes)?;
-    Ok(crate::security::change::apply(&call.node, permit, command).await?)
+) -> Result<(), Failure> {
+    let name = Name::new(user).map_err(unacceptable)?;
+    let state = call.node.metadata.state().borrow().clone();
+    let schedules = state.queues().flat_map(|queue| queue.schedules.values().map(|schedule| &schedule.owner));
+    let is_owner =
+        state.queues().map(|queue| &queue.owner).chain(schedules).flatten().any(|it| it.user == name && !it.is_deleted);
+    let derive = |security: &Security| command(security, name.clone(), changes, is_owner).map(Some);
+    crate::security::change::apply_derived(&call.node, permit, derive).await
 }
 
 /// Returns the command that makes all changes of a user. As in Kafka, the other mechanism keeps its credential.
-fn command(security: &Security, name: Name, changes: &[Change<'_>]) -> Result<SecurityCommand, Failure> {
+fn command(
+    security: &Security,
+    name: Name,
+    changes: &[Change<'_>],
+    is_owner: bool,
+) -> Result<SecurityCommand, Failure> {
     let user = security.users.get(&name);
     let mut verifiers = user.map(|user| user.verifiers.clone()).unwrap_or_default();
     for (place, (number, new)) in changes.iter().enumerate() {
@@ -120,24 +129,15 @@ fn command(security: &Security, name: Name, changes: &[Change<'_>]) -> Result<Se
     if verifiers.is_empty() {
         let has_rights = !user.roles.is_empty() || !user.rules.is_empty() || user.quota.is_some();
         let has_logins = !user.certificate_names.is_empty() || security.tokens.values().any(|token| token.user == name);
-        if has_rights || has_logins {
+        if has_rights || has_logins || is_owner || !user.enabled {
             let message = format!(
-                "the last credential is deleted only with its user, and {name} still has roles, rules, a quota or \
-                 other logins; remove those first, or run \"tidelog user delete {name}\" or \"tidelog user alter \
-                 {name} --disable\""
+                "the last credential is deleted only with its user, and {name} is disabled, or still has roles, rules, \
+                 a quota, queues or other logins; remove those first, or run \"tidelog user delete {name}\" or \
+                 \"tidelog user alter {name} --disable\""
             );
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
         return Ok(SecurityCommand::DeleteUser { name });
     }
-    Ok(SecurityCommand::AlterUser(UserChange {
-        name,
-        verifiers,
-        enabled: None,
-        add_roles: BTreeSet::new(),
-        remove_roles: BTreeSet::new(),
-        add_certificate_names: BTreeSet::new(),
-        remove_certificate_names: BTreeSet::new(),
-        end_sessions: false,
-    }))
+    Ok(SecurityCommand::AlterUser(UserChange { verifiers, ..UserChange::new(name) }))
 }

@@ -43,6 +43,7 @@ stored_variants! {
     MetadataCommand = Verb {
         FormatCluster { cluster_id, cluster_version }
         SetClusterVersion { cluster_version }
+        SetListeners { broker_id, boot_id, listeners }
         DeleteTopic { topic_id }
         AlterTopicConfigs { topic_id, changes }
         CreatePartitions { topic_id, first_partition, assignments }
@@ -56,6 +57,7 @@ stored_variants! {
         RecoverPartition { [broker_id = broker_ids] topic_id, partition }
         RemoveBroker { broker_id }
         DeleteQueue { name }
+        SecurityIf { version, command }
         ChangeSchedule { queue, name, schedule }
         AdvanceSchedule { queue, name, from, to }
     }

@@ -76,6 +76,16 @@ stored_entries! {
     id: u64 => JoinToken = JoinToken { broker_id, expires_ms }
 }
 
+impl Stored<Option<messages::SecurityCommand>> for SecurityCommand {
+    fn stored(&self) -> Option<messages::SecurityCommand> {
+        Some(self.stored())
+    }
+
+    fn restored(stored: Option<messages::SecurityCommand>, field: &'static str) -> Result<Self, StoredError> {
+        Self::restored(stored.ok_or(StoredError::Field { field })?, field)
+    }
+}
+
 /// A token is a required field.
 impl Stored<Option<messages::Token>> for Token {
     fn stored(&self) -> Option<messages::Token> {
