@@ -163,13 +163,8 @@ pub async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Replicatio
         access.into_iter().for_each(|access| findings.access(*broker, access));
     }
     // Some warnings depend on the configs of a broker.
-    for warning in
-        join_all(held.keys().map(|broker| admin.security_warnings(*broker))).await.into_iter().flatten().flatten()
-    {
-        if !findings.warnings.contains(&warning) {
-            findings.warnings.push(warning);
-        }
-    }
+    let warnings = join_all(held.keys().map(|broker| admin.security_warnings(*broker))).await;
+    findings.warnings.extend(warnings.into_iter().flatten().flatten());
     if let Some(text) = missing_majority(&cluster, &held.keys().copied().collect()) {
         findings.problem("cluster", text);
     }

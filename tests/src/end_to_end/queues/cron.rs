@@ -1,6 +1,6 @@
 //! Schedules, which submit a task for each tick.
 
-use tidelog_client::{Client, Queue, Record, RecordSelection, Schedule};
+use tidelog_client::{BrokerId, Client, Queue, Record, RecordSelection, Schedule};
 use tidelog_proto::queue::SCHEDULED_AT;
 use tidelog_raft::metadata::{MetadataCommand, ScheduleCursor};
 use tidelog_server::TestCluster;
@@ -11,12 +11,12 @@ use crate::running::create;
 /// Returns the ticks of the waiting tasks, in seconds.
 async fn ticks(queue: &Queue) -> Vec<i64> {
     let tasks = queue.records(RecordSelection::default()).collect(usize::MAX).await.unwrap_or_default();
-    let tick = |value: &[u8]| str::from_utf8(value).unwrap().parse::<i64>().unwrap() / 1000;
-    tasks.iter().map(|task| tick(task.record.headers.get(SCHEDULED_AT).unwrap())).collect()
+    let tick = |value: &[u8]| String::from_utf8_lossy(value).parse::<i64>().expect("a time") / 1000;
+    tasks.iter().map(|task| tick(task.record.headers.get(SCHEDULED_AT).expect("a tick"))).collect()
 }
 
 async fn two_more_ticks(queue: &Queue) {
-    let before = queue.schedules().await.unwrap()[0].next_ms.unwrap() / 1000;
+    let before = queue.schedules().await.expect("a broker answers")[0].next_ms.expect("a tick") / 1000;
     until("two more tasks arrive", async || ticks(queue).await.last() > Some(&before)).await;
 }
 
@@ -41,7 +41,7 @@ async fn each_tick_has_one_task_although_leaders_fail_and_repeat_a_tick() {
         from.sequence > 0 && metadata.propose(&back).await.is_ok_and(is_changed)
     })
     .await;
-    let leader = metadata.leadership().borrow().leader.map_or(1, |leader| leader.get());
+    let leader = metadata.leadership().borrow().leader.map_or(1, BrokerId::get);
     cluster.kill(leader).unwrap();
     two_more_ticks(&queue).await;
 
