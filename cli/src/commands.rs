@@ -61,8 +61,8 @@ pub(crate) enum Command {
     /// Back up a topic to a directory. Clients can keep using the topic.
     ///
     /// The backup ends at the current log end offsets. Each partition is written to a file in Kafka's log format; a
-    /// partition above 2 GiB is split into several files. The backup includes the committed offsets of consumer groups.
-    /// It does not include queues; the output names those of the topic.
+    /// partition above 2 GiB is split into several files. The backup includes the committed offsets of consumer groups,
+    /// and the queues of the topic with their state and dead letters.
     #[command(after_help = "Example:
   tidelog backup orders /backups/orders-2026-12-18")]
     Backup(backup::Backup),

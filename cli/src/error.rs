@@ -232,7 +232,7 @@ fn broker_message(error: &BrokerError) -> String {
     match error {
         BrokerError::Config(error) => config_message(error),
         BrokerError::Bind(bind) if bind.error.kind() == io::ErrorKind::AddrInUse => format!(
-            "{} is in use by another process; choose another port with --listen or --http (0 picks a free port)",
+            "{} is in use by another process; choose another port with --listen, --http or extra_listen (0 picks a free port)",
             bind.address
         ),
         error => error.to_string(),

@@ -6,7 +6,7 @@ x-broker: &broker
   restart: unless-stopped
   stop_grace_period: 60s
   secrets: [admin.password, ca.pem, cluster.key]
-  environment:
+  environment: &environment
     TIDELOG_TLS: required
     TIDELOG_CLUSTER_SECRET_FILE: /run/secrets/cluster.key
     # For commands that run in the containers.

@@ -36,7 +36,7 @@ def produce(address, topic, records):
 
 
 def consume(address, topic, partition):
-    """Yields the records that a partition has now. A broker without it names the leader."""
+    """Yields the records that a partition has now, or waits for its first. A broker without it names the leader."""
     request = fetch_pb2.FetchRecordsRequest(topic=topic, partition=partition, named=fetch_pb2.NAMED_OFFSET_EARLIEST)
     for response in broker(address).FetchRecords(request):
         if response.HasField("error"):

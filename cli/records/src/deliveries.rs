@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
 
-use futures_util::FutureExt;
 use tidelog_client::{Delivery, ProduceError};
 
 /// Maximum number of sent records whose results are still to be counted. The producer's own limit is not enough, as it
@@ -60,7 +61,7 @@ impl<P> Deliveries<P> {
     /// Counts the available results in send order, up to the first record still in flight. Does not wait.
     pub(crate) fn collect_ready(&mut self) {
         while let Some((_, delivery)) = self.waiting.front_mut() {
-            let Some(result) = delivery.now_or_never() else { return };
+            let Poll::Ready(result) = Pin::new(delivery).poll(&mut Context::from_waker(Waker::noop())) else { return };
             self.count(result.map(drop));
         }
     }

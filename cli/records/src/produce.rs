@@ -3,9 +3,9 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use tidelog_client::{Producer, Record, TraceContext};
 use tidelog_proto::text::Counted;
@@ -125,14 +125,18 @@ impl Production<'_> {
             sending.progress.aside(&|| eprintln!("note: {}: {note}", chunk.source.name()));
         }
         for (number, read) in (chunk.first..).zip(chunk.records) {
-            sending.warn_of_quotes(&read.record, || origin(number));
-            sending.warn_of_encoding(&read.record, || origin(number));
+            if sending.may_be_csv || read.record.has_spaced_quote {
+                sending.warn_of_quotes(&read.record, || origin(number));
+            }
+            if sending.may_be_utf16 {
+                sending.warn_of_encoding(&read.record, || origin(number));
+            }
             let sent = {
                 let mut send = pin!(sending.producer.send(self.record(read.record)));
                 // Most records are accepted at once, which needs no `select!`.
-                match send.as_mut().now_or_never() {
-                    Some(sent) => sent,
-                    None => tokio::select! {
+                match send.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                    Poll::Ready(sent) => sent,
+                    Poll::Pending => tokio::select! {
                         biased;
                         sent = send => sent,
                         () = interrupt.asked() => return Some(Stop { first: sending.next.take(), cause: None }),

@@ -129,16 +129,19 @@ fn check_records(batch: &RecordBatch, limits: &ProduceLimits) -> Result<i64, Pro
     let records = batch.decompressed_records(limits.decode)?;
     let mut walk = RecordWalk::new(header, records.len())?;
     let mut max_timestamp = i64::MIN;
-    let mut record = 0;
-    while let Some(layout) = walk.next(&records) {
-        let layout = layout?;
+    loop {
+        walk.skip_usual(&records, |layout| {
+            max_timestamp = max_timestamp.max(layout.timestamp);
+            check_record(0, layout, limits).is_ok()
+        });
+        let record = walk.index();
+        let Some(layout) = walk.next(&records).transpose()? else { return Ok(max_timestamp) };
         check_record(record, &layout, limits)?;
         max_timestamp = max_timestamp.max(layout.timestamp);
-        record += 1;
     }
-    Ok(max_timestamp)
 }
 
+#[inline]
 fn check_record(record: u32, layout: &RecordLayout, limits: &ProduceLimits) -> Result<(), ProduceError> {
     if layout.key.is_none() && limits.keys_required {
         return Err(ProduceError::NoKey { record });

@@ -199,6 +199,23 @@ impl RecordWalk {
         Some(Ok(layout))
     }
 
+    /// Passes records for as long as they are of the usual kind and `accepts` them. The state stays in registers here,
+    /// which makes this twice as fast as calling [`RecordWalk::next`].
+    #[inline(always)]
+    pub(super) fn skip_usual(&mut self, bytes: &[u8], mut accepts: impl FnMut(&RecordLayout) -> bool) {
+        let mut walk = self.clone();
+        while let Some(layout) = walk.usual(bytes).filter(&mut accepts) {
+            (walk.position, walk.previous_delta) = (layout.whole.end, Some(layout.offset_delta));
+            walk.index += 1;
+        }
+        *self = walk;
+    }
+
+    /// Returns the number of decoded records.
+    pub(super) const fn index(&self) -> u32 {
+        self.index
+    }
+
     /// Decodes the next record if it is valid and all its numbers are short, as in nearly all batches. This is several
     /// times faster than [`RecordWalk::read`], because it does not build errors.
     #[inline(always)]

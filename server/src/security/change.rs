@@ -53,6 +53,7 @@ pub(crate) async fn apply_derived<E: From<CallError>>(
     #[derive(Default)]
     struct Turn(tokio::sync::Mutex<()>);
     let _turn = node.plane.extensions.get_or_init(Turn::default).0.lock().await;
+    catch_up(node).await?;
     let (mut security, mut tries_left) = (node.metadata.security(), DERIVED_TRIES_MAX);
     loop {
         let seen = Arc::clone(&security.borrow_and_update());
@@ -65,6 +66,16 @@ pub(crate) async fn apply_derived<E: From<CallError>>(
             applied => return Ok(applied.map(drop)?),
         }
     }
+}
+
+/// Waits until this broker has all committed changes. Otherwise a lagging broker would take a change for needless.
+pub(crate) async fn catch_up(node: &Node) -> Result<(), CallError> {
+    let nothing = MetadataCommand::Security(SecurityCommand::SetAccess { mode: None, brokers_authenticate: None });
+    // A broker of the first release would stop at this command.
+    if node.metadata.state().borrow().validate(&nothing).is_ok() {
+        node.metadata.propose(&nothing).await.map_err(|error| change::propose_error(&error))?;
+    }
+    Ok(())
 }
 
 async fn apply_at(

@@ -132,6 +132,13 @@ pub async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Replicatio
     if cluster.controller.is_none() {
         findings.problem("cluster", "the metadata group has no leader".to_owned());
     }
+    // Such a broker cannot be asked, and must not count as down.
+    if let Some(broker) = cluster.brokers.iter().find(|broker| broker.address.is_empty()) {
+        let remedy = "connect to the main port of a broker, or set extra_listen there";
+        let text = format!("the health cannot be checked: broker {} lacks the listener of this connection", broker.id);
+        findings.problem("broker", format!("{text}; {remedy}"));
+        return None;
+    }
     let asked: Vec<_> = cluster.brokers.iter().map(|broker| admin.check_broker(broker.id)).collect();
     let (mut held, mut replication) = (BTreeMap::new(), Replication::new(&cluster));
     for (broker, status) in cluster.brokers.iter().zip(join_all(asked).await) {
@@ -145,11 +152,6 @@ pub async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Replicatio
                 findings.problem("cluster", format!("the health cannot be checked: {}", error.message));
                 findings.is_refused = true;
                 return None;
-            }
-            Err(_) if broker.address.is_empty() => {
-                let remedy = "set extra_listen there, or connect to the main port of a broker";
-                findings
-                    .problem("broker", format!("broker {} lacks the listener of this connection: {remedy}", broker.id));
             }
             Err(error) => {
                 let BrokerDescription { id, address, .. } = broker;

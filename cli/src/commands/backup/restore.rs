@@ -117,6 +117,11 @@ impl Restore {
         output.flush()?;
         if self.groups {
             self.restore_groups(&client.admin(), manifest, &partitions, &mut output).await?;
+        } else if !manifest.groups.is_empty() {
+            let groups = Counted(manifest.groups.len() as u64, "group", "groups");
+            output.heading(format_args!(
+                "the committed offsets of {groups} are not restored, because --groups is not set"
+            ))?;
         }
         if self.queues {
             self.restore_queues(&client, (&saved, &queues), &partitions, (options, &mut interrupt), &mut output)

@@ -113,6 +113,6 @@ fn a_restored_queue_has_its_configs_schedules_unsettled_records_and_dead_letters
     let other = Broker::start();
     other.done(&format!("restore orders {dir} --queues"));
     assert_eq!(state(&other), before);
-    other.done("queue dlq emails redrive --all");
+    other.done("queue dlq emails redrive");
     assert_eq!(other.take("emails", 2), ["dead", "ready"]);
 }

@@ -18,8 +18,11 @@ fn the_last_admin_cannot_be_removed() {
     let (_broker, admin) = secured("");
     admin.done("user create bare --role admin --no-password");
     let changes = ["user alter admin --remove-role admin", "user alter admin --disable", "user delete admin"];
-    for change in changes.into_iter().chain(["acl deny admin all security", "acl deny * alter security"]) {
+    for change in changes.into_iter().chain(["acl deny admin all security"]) {
         admin.refuses(change, "first create another admin");
+    }
+    for change in ["acl deny * alter security", "acl deny * describe security"] {
+        admin.refuses(change, "apply to admins too");
     }
     admin.run("token create bare");
     admin.done("user delete admin");

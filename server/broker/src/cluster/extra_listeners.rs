@@ -59,7 +59,14 @@ pub fn warnings(state: &MetadataState, config: &BrokerConfig) -> Vec<String> {
             ))
         }
     };
-    config.extra_listen.keys().filter_map(warning).collect()
+    let own = state.broker(config.node_id).into_iter().flat_map(|own| &own.listeners);
+    let shared = own.filter_map(|(name, address)| {
+        let mut others = state.brokers().filter(|(id, _)| *id > config.node_id);
+        let (id, _) = others.find(|(_, broker)| broker.listeners.get(name) == Some(address))?;
+        let me = config.node_id;
+        Some(format!("brokers {me} and {id} both advertise {address} for the listener {name}; correct extra_advertise"))
+    });
+    config.extra_listen.keys().filter_map(warning).chain(shared).collect()
 }
 
 fn is_supported(state: &MetadataState) -> bool {

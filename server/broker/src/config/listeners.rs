@@ -10,7 +10,8 @@ use super::value::{ValueProblem, advertised_address, listen_address};
 
 /// Parses the addresses to bind.
 pub(super) fn bound(text: &str) -> Result<BTreeMap<ListenerName, SocketAddr>, ValueProblem> {
-    named(text, listen_address)
+    // In Kafka's spelling, an empty host stands for all interfaces.
+    named(&text.replace("://:", "://0.0.0.0:"), listen_address)
 }
 
 /// Parses the addresses that clients connect to.
@@ -84,6 +85,7 @@ mod tests {
             ("extra_listen = 'a b=1'", "a name of its own"),
             ("extra_listen = 'a=1,A=2'", "a name of its own"),
             ("extra_listen = 'a=127.0.0.1'", "no port"),
+            ("extra_listen = 'A://:1'", "needs an address under the same name"),
             ("extra_listen = 'a=0.0.0.0:1'", "needs an address under the same name"),
             ("extra_listen = 'a=1'\nextra_advertise = 'b=host:1'", "a name that extra_listen lacks"),
             ("extra_listen = 'a=1'\nextra_advertise = 'a=0.0.0.0:1'", "all interfaces"),

@@ -238,7 +238,9 @@ async fn delete_matching(
     request: &delete_acls::Request,
 ) -> Result<Vec<delete_acls::DeleteAclsFilterResult>, Failure> {
     check_count("filters", request.filters.len())?;
-    let security = call.node.plane.gate.described(&call.access.permit(())?);
+    let permit = call.access.permit(())?;
+    crate::security::change::catch_up(&call.node).await?;
+    let security = call.node.plane.gate.described(&permit);
     let filters = Vec::from_iter(request.filters.iter().map(|sent| Filter::new(&security, sent)));
     // An ACL is listed for the first filter that matches it, so the response is no larger than all ACLs.
     let first_filter = |stored: Stored| Some((filters.iter().position(|filter| filter.selects(&stored))?, stored));

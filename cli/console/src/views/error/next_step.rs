@@ -10,7 +10,9 @@ pub(crate) const fn next_step(code: ErrorCode) -> Option<&'static str> {
             "set other offsets with --to, or restore them from a backup with tidelog restore --groups"
         }
         ErrorCode::OffsetOutOfRange => "to see the valid offsets, run: tidelog topic describe",
-        ErrorCode::TopicAlreadyExists => "choose another name, or accept the existing topic with --if-not-exists",
+        ErrorCode::TopicAlreadyExists => {
+            "choose another name; topic create accepts an existing topic with --if-not-exists"
+        }
         ErrorCode::InvalidReplicationFactor => {
             "use fewer replicas, or start more brokers; to list them, run: tidelog cluster members"
         }
