@@ -131,14 +131,13 @@ impl Backup {
         for (number, end) in (0..).zip(&source.ends) {
             partitions.push(self.copy(client, number, *end, copied).await?);
         }
-        queues::write(&self.dir, &source.queues.saved)?;
         let manifest = Manifest {
             topic: self.topic.clone(),
             partitions,
             configs: own_configs(&source.topic),
             totals: copied.totals,
             groups: source.groups.clone(),
-            has_queues: !source.queues.saved.is_empty(),
+            queues_checksum: queues::write(&self.dir, &source.queues.saved)?,
             omitted_queues: source.queues.omitted.clone(),
         };
         manifest.write(&self.dir)

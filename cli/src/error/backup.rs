@@ -42,8 +42,6 @@ pub(crate) enum BackupError {
     NoQueues { topic: String },
     #[error("queue {queue} exists, so nothing was restored; delete it, or restore without --queues")]
     QueueExists { queue: String },
-    #[error("topic {topic} was restored, but queue {queue} and those after it were not: {cause}")]
-    QueueNotRestored { topic: String, queue: String, cause: String },
     #[error("topic {topic} was restored, but the committed offsets of group {group} were not: {cause}")]
     GroupNotRestored { topic: String, group: String, cause: String },
 }

@@ -10,7 +10,7 @@ use tidelog_broker::queues::owner;
 use tidelog_broker::replicas::Node;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, MESSAGE_ID, SCHEDULE, SCHEDULED_AT};
+use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, MESSAGE_ID, ONLY_FOR_QUEUE, PRIORITY, SCHEDULE, SCHEDULED_AT};
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::{MetadataCommand, MetadataState, Queue, Schedule};
 
@@ -38,6 +38,14 @@ pub(crate) async fn put(
     let v1::Record { key, value, headers, .. } = task.unwrap_or_default();
     if let Some(header) = headers.iter().find(|header| RESERVED_HEADERS.contains(&header.key.as_str())) {
         return Err(invalid("task", format!("the task of a schedule cannot have the header {}", header.key)));
+    }
+    let is_wrong = |header: &v1::RecordHeader| match (header.key.as_str(), header.value.as_deref()) {
+        (PRIORITY, Some(value)) => !matches!(value.trim_ascii(), [b'0'..=b'9']),
+        (ONLY_FOR_QUEUE, Some(value)) => value != queue.name.as_str().as_bytes(),
+        _ => false,
+    };
+    if headers.iter().any(is_wrong) {
+        return Err(invalid("task", format!("{PRIORITY} must be 0 to 9, and {ONLY_FOR_QUEUE} the name of this queue")));
     }
     let settings = topic.configs.settings(&node.config.topic);
     if key.is_none() && settings.cleanup_policy.compacts() {

@@ -33,6 +33,9 @@ use super::cron::Cron;
 /// The ticks that were missed within this time are submitted late. If there are none, the last missed tick is.
 const CATCH_UP_MS: i64 = 60 * 60 * 1000;
 
+/// A schedule moves to another partition only if its next tick is further ahead than this. Otherwise it moves after it.
+const MOVE_MARGIN_MS: i64 = 2_000;
+
 /// The longest sleep before a tick, because the wall clock may jump.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 
@@ -96,6 +99,12 @@ async fn lead(node: &Node) {
                 }
             }
         }
+        let has_grown = |(old, new): (Option<&Arc<Topic>>, Option<&Arc<Topic>>)| {
+            old.zip(new).is_some_and(|(old, new)| old.partition_count() != new.partition_count())
+        };
+        if now.changed_topics(&known).any(has_grown) {
+            current.values().for_each(|schedule| schedule.send_modify(|_| ()));
+        }
         known = now;
         tokio::select! {
             changed = metadata.changed() => if changed.is_err() { return },
@@ -136,16 +145,19 @@ async fn step(node: &Node, (queue, name): &Key) -> Result<Duration, v1::Error> {
     let Some((schedule, topic)) = found else { return Ok(SLEEP_MAX) };
     let (cron, from) = (Cron::parse(&schedule.cron, &schedule.time_zone).map_err(failure)?, schedule.cursor);
     let tick_ms = cron.next(from.after_ms).unwrap_or(i64::MAX);
-    if tick_ms > now_ms {
-        return Ok(Duration::from_millis(tick_ms.abs_diff(now_ms)));
-    }
-    if let Some(reason) = schedule_suspension(&state, schedule, &topic.name) {
-        return Err(failure(reason));
-    }
     let task = v1::Record::decode(schedule.task.clone()).map_err(failure)?;
     let partition = partition_of(name, &task, topic);
+    // A new key or a grown topic moves the tasks. That is safe only while no leader can be submitting one.
+    let moves = partition != from.partition && tick_ms.saturating_sub(now_ms) > MOVE_MARGIN_MS;
+    if tick_ms > now_ms && !moves {
+        return Ok(Duration::from_millis(tick_ms.abs_diff(now_ms)));
+    }
     let resume_ms = cron.last_before_tick(from.after_ms, now_ms - CATCH_UP_MS, now_ms);
-    let to = if resume_ms >= tick_ms {
+    let to = if moves {
+        new_cursor(node, partition, from.after_ms, from.last_ms).await?
+    } else if let Some(reason) = schedule_suspension(&state, schedule, &topic.name) {
+        return Err(failure(reason));
+    } else if resume_ms >= tick_ms {
         tracing::warn!(%queue, schedule = name, first_ms = tick_ms, until_ms = resume_ms, "missed ticks skipped");
         // The sequence number may have been used for a skipped tick.
         new_cursor(node, partition, resume_ms, from.last_ms).await?
@@ -158,7 +170,6 @@ async fn step(node: &Node, (queue, name): &Key) -> Result<Duration, v1::Error> {
                 new_cursor(node, partition, from.after_ms, from.last_ms).await?
             }
             Err(error) => return Err(error),
-            // The topic has grown, which has moved the key.
             Ok(()) if partition != from.partition => new_cursor(node, partition, tick_ms, Some(tick_ms)).await?,
             Ok(()) => {
                 let sequence = Sequence::new(from.sequence).advanced_by(1).get();

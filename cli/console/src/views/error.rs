@@ -72,7 +72,9 @@ fn queue_message(error: &QueueError) -> String {
             );
         }
         (QueueError::Call(CallError::Status { address, grpc_status: UNIMPLEMENTED, .. }), _) => {
-            return format!("broker {address} has no queues; upgrade all brokers, then run: tidelog cluster upgrade");
+            return format!(
+                "broker {address} has no queues, or not this feature of them; upgrade all brokers, then run: tidelog cluster upgrade"
+            );
         }
         (
             QueueError::Call(CallError::Unreachable { .. })

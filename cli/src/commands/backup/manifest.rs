@@ -31,8 +31,8 @@ pub(crate) struct Manifest {
     pub(crate) totals: Totals,
     /// The committed offsets of consumer groups. Empty in backups written by older versions.
     pub(crate) groups: GroupOffsets,
-    /// Whether the backup has a `queues.json`.
-    pub(crate) has_queues: bool,
+    /// The checksum of `queues.json`; `None` if the backup has no queues.
+    pub(crate) queues_checksum: Option<u32>,
     /// The queues of the topic that the backup does not hold. `None` if they could not be listed, and in backups
     /// written by older versions.
     pub(crate) omitted_queues: Option<Vec<TopicQueue>>,
@@ -83,7 +83,7 @@ impl Manifest {
             "configs": self.configs,
             "totals": self.totals,
             "groups": self.groups,
-            "has_queues": self.has_queues,
+            "queues_checksum": self.queues_checksum,
             "omitted_queues": self.omitted_queues,
         });
         state_file::write_private(&dir.join(FILE), format!("{object:#}\n").as_bytes())
@@ -129,7 +129,7 @@ impl Manifest {
             configs: members(object, "configs")?,
             totals: Totals::deserialize(&object["totals"]).map_err(|_| "totals")?,
             groups: if object["groups"].is_null() { GroupOffsets::new() } else { members(object, "groups")? },
-            has_queues: object["has_queues"] == true,
+            queues_checksum: Option::deserialize(&object["queues_checksum"]).map_err(|_| "queues_checksum")?,
             omitted_queues: Option::deserialize(&object["omitted_queues"]).map_err(|_| "omitted_queues")?,
         })
     }
@@ -182,7 +182,7 @@ mod tests {
             configs: BTreeMap::from([("retention_ms".to_owned(), "1000".to_owned())]),
             totals: Totals { records: 4, bytes: 40, checksum: 17 },
             groups: BTreeMap::from([("billing".to_owned(), BTreeMap::from([(0, 5)]))]),
-            has_queues: true,
+            queues_checksum: Some(7),
             omitted_queues: Some(vec![TopicQueue { queue: "q".to_owned(), backlog: Some(2), dead_letter_topic: None }]),
         }
     }

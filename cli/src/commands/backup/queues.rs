@@ -7,8 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use tidelog_client::{Client, DeliveryState, Queue, QueueError, Record, Schedule, TopicDescription};
+use tidelog_client::{Client, DeliveryState, Queue, QueueBuilder, QueueError, Record, Schedule, TopicDescription};
 use tidelog_console::views::queues::TopicQueue;
+use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_records::restore::Renumbered;
 
 use crate::error::{BackupError, CommandError};
@@ -83,7 +84,7 @@ impl SavedQueue {
         Ok(Self { summary, configs, schedules: schedules.collect(), partitions })
     }
 
-    /// Lists the old offsets of a partition that [`SavedQueue::import`] must convert.
+    /// Lists the old offsets of a partition that [`SavedQueue::restore`] must convert.
     pub(super) fn offsets(&self, partition: usize) -> impl Iterator<Item = u64> {
         self.partitions.get(partition).into_iter().flat_map(|state| {
             let listed = state.records.iter().flat_map(|record| [record.offset, record.offset.saturating_add(1)]);
@@ -91,16 +92,36 @@ impl SavedQueue {
         })
     }
 
-    /// Creates the queue on a restored topic. It neither reads nor delivers until [`SavedQueue::resume`].
-    pub(super) async fn create(&self, client: &Client, topic: &str) -> Result<Queue, QueueError> {
-        let TopicQueue { queue, dead_letter_topic, .. } = &self.summary;
-        let queue = client.queue(queue).topic(topic).dead_letter_topic(dead_letter_topic.as_deref());
+    /// Creates the queue on a restored topic. `letters` has the queues and the partitions of its dead-letter topic, if
+    /// that was restored too.
+    pub(super) async fn restore(
+        &self,
+        client: &Client,
+        topic: &str,
+        partitions: &[Renumbered],
+        letters: Option<(&[Self], &[Renumbered])>,
+    ) -> Result<(), QueueError> {
+        let TopicQueue { queue: name, dead_letter_topic, .. } = &self.summary;
+        let queue = client.queue(name).topic(topic).dead_letter_topic(dead_letter_topic.as_deref());
+        self.fill(queue, partitions).await?;
+        let name = format!("{name}{DLQ_SUFFIX}");
+        match letters.and_then(|(saved, new)| Some((saved.iter().find(|it| it.summary.queue == name)?, new))) {
+            Some((saved, partitions)) => saved.fill(client.queue(name), partitions).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Gives a queue its configs, state and schedules. It neither reads nor delivers meanwhile.
+    async fn fill(&self, queue: QueueBuilder, partitions: &[Renumbered]) -> Result<(), QueueError> {
         let configs = self.configs.iter().filter(|(key, _)| *key != "paused");
-        configs.fold(queue, |queue, (key, value)| queue.config(key, value)).config("paused", "restoring").open().await
+        let queue = configs.fold(queue, |queue, (key, value)| queue.config(key, value));
+        let queue = queue.config("paused", "restoring").open().await?;
+        self.import(&queue, partitions).await?;
+        self.resume(&queue).await
     }
 
     /// Gives a queue the saved delivery state.
-    pub(super) async fn import(&self, queue: &Queue, partitions: &[Renumbered]) -> Result<(), QueueError> {
+    async fn import(&self, queue: &Queue, partitions: &[Renumbered]) -> Result<(), QueueError> {
         for ((number, state), renumbered) in (0..).zip(&self.partitions).zip(partitions) {
             let mut state = state.clone();
             state.read_offset = renumbered.new_offset(state.read_offset);
@@ -116,7 +137,7 @@ impl SavedQueue {
     }
 
     /// Lets a restored queue deliver, unless it was paused, and starts its schedules.
-    pub(super) async fn resume(&self, queue: &Queue) -> Result<(), QueueError> {
+    async fn resume(&self, queue: &Queue) -> Result<(), QueueError> {
         let bytes = |saved: &Option<Base64>| saved.as_ref().map(|bytes| bytes.0.clone());
         for SavedSchedule { name, cron, time_zone, key, value, headers } in &self.schedules {
             let mut schedule = Schedule::new(name, cron, Record::to("")).time_zone(time_zone);
@@ -136,20 +157,32 @@ pub(super) fn dead_letters_dir(dir: &Path, topic: &str) -> PathBuf {
     dir.join("dead-letters").join(topic)
 }
 
-pub(super) fn write(dir: &Path, queues: &[SavedQueue]) -> Result<(), CommandError> {
+/// Writes the queues, if there are any, and returns their checksum.
+pub(super) fn write(dir: &Path, queues: &[SavedQueue]) -> Result<Option<u32>, CommandError> {
     if queues.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
-    let path = dir.join(FILE);
-    let json = serde_json::to_vec(queues).map_err(|error| CommandError::at(&path)(error.into()))?;
-    state_file::write_private(&path, &json)
+    let (json, checksum) = encode(queues);
+    state_file::write_private(&dir.join(FILE), &json).map(|()| Some(checksum))
 }
 
-pub(super) fn read(dir: &Path) -> Result<Vec<SavedQueue>, CommandError> {
+pub(super) fn read(dir: &Path, checksum: u32) -> Result<Vec<SavedQueue>, CommandError> {
     let path = dir.join(FILE);
     let bytes = std::fs::read(&path).map_err(CommandError::at(&path))?;
-    let queues = serde_json::from_slice(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes));
-    Ok(queues.map_err(|error| BackupError::Description { path, reason: error.to_string() })?)
+    let damaged = |reason: String| BackupError::Description { path: path.clone(), reason };
+    let queues: Result<Vec<_>, _> = serde_json::from_slice(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes));
+    let queues = queues.map_err(|error| damaged(error.to_string()))?;
+    // Encoding them again makes the checksum independent of how the file is indented.
+    if encode(&queues).1 != checksum {
+        return Err(damaged("checksum mismatch; copy the backup again from its source".to_owned()).into());
+    }
+    Ok(queues)
+}
+
+fn encode(queues: &[SavedQueue]) -> (Vec<u8>, u32) {
+    let (json, mut checksum) = (serde_json::to_vec(queues).expect("all keys are strings"), flate2::Crc::new());
+    checksum.update(&json);
+    (json, checksum.sum())
 }
 
 impl Serialize for Base64 {

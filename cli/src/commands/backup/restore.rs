@@ -65,7 +65,7 @@ struct Saved {
 impl Saved {
     fn read(path: &Path) -> Result<Self, CommandError> {
         let (dir, manifest) = Manifest::read(path)?;
-        let queues = if manifest.has_queues { queues::read(&dir)? } else { Vec::new() };
+        let queues = manifest.queues_checksum.map_or(Ok(Vec::new()), |checksum| queues::read(&dir, checksum))?;
         Ok(Self { dir, manifest, queues })
     }
 }
@@ -96,6 +96,8 @@ impl Restore {
             }
         }
         let partitions = self.restore_topic(&client, &saved, options, &mut interrupt).await?;
+        let restored = if self.queues { &queues[..] } else { &[] };
+        self.complete(&client, (&saved, restored), &partitions, options, &mut interrupt).await?;
         let left_out = queues.iter().filter(|_| !self.queues).map(|queue| &queue.summary);
         let omitted = manifest.omitted_queues.as_ref().map(|omitted| left_out.chain(omitted).collect::<Vec<_>>());
         let mut output = Output::new(options.output);
@@ -123,12 +125,14 @@ impl Restore {
                 "the committed offsets of {groups} are not restored, because --groups is not set"
             ))?;
         }
-        if self.queues {
-            self.restore_queues(&client, (&saved, &queues), &partitions, (options, &mut interrupt), &mut output)
-                .await?;
-        }
-        for queue in queues.iter().filter(|_| !self.queues) {
-            output.heading(format_args!("{} is not restored, because --queues is not set", queue.summary))?;
+        for SavedQueue { summary, .. } in queues {
+            if self.queues {
+                let object =
+                    json!({ "type": "queue", "queue": summary.queue, "topic": self.topic, "backlog": summary.backlog });
+                output.line(format_args!("{summary} is restored"), || object)?;
+            } else {
+                output.heading(format_args!("{summary} is not restored, because --queues is not set"))?;
+            }
         }
         output.finish()?;
         Ok(Outcome::Done)
@@ -161,46 +165,58 @@ impl Restore {
         };
         match filled {
             Ok(partitions) => Ok(partitions),
-            Err(error) => {
-                let (topic, cause) = (self.topic.clone(), error.to_string());
-                let deleted = admin.delete_topic(&self.topic).await;
-                Err(match deleted {
-                    Ok(()) => BackupError::Unrestored { topic, cause }.into(),
-                    Err(_) => BackupError::Left { topic, cause }.into(),
-                })
-            }
+            Err(error) => Err(self.undo(client, &error).await),
         }
     }
 
-    async fn restore_queues(
+    /// Deletes the incomplete topic with its queues, and returns the error to report.
+    async fn undo(&self, client: &Client, error: &CommandError) -> CommandError {
+        let (topic, cause) = (self.topic.clone(), error.to_string());
+        match client.admin().delete_topic(&self.topic).await {
+            Ok(()) => BackupError::Unrestored { topic, cause }.into(),
+            Err(_) => BackupError::Left { topic, cause }.into(),
+        }
+    }
+
+    /// Restores the queues, and only then the topic's retention, which would otherwise delete the records that they
+    /// hold. After a failure, deletes all topics that the restore has created.
+    async fn complete(
         &self,
         client: &Client,
         (saved, queues): (&Saved, &[&SavedQueue]),
         partitions: &[Renumbered],
-        (options, interrupt): (Options, &mut Interrupt),
-        output: &mut Output,
+        options: Options,
+        interrupt: &mut Interrupt,
     ) -> Result<(), CommandError> {
         let mut dead_letters = BTreeMap::new();
-        for queue in queues {
-            let (summary, name) = (&queue.summary, &queue.summary.queue);
-            let restored = async {
-                if let Some(topic) =
-                    summary.dead_letter_topic.as_ref().filter(|topic| !dead_letters.contains_key(*topic))
-                {
-                    let restored = self.restore_dead_letters(client, saved, topic, options, interrupt).await?;
-                    dead_letters.insert(topic.clone(), restored);
+        let completed = async {
+            for queue in queues {
+                let topic = queue.summary.dead_letter_topic.as_ref();
+                if let Some(topic) = topic.filter(|topic| !dead_letters.contains_key(topic)) {
+                    dead_letters
+                        .insert(topic, self.restore_dead_letters(client, saved, topic, options, interrupt).await?);
                 }
-                let letters = summary.dead_letter_topic.as_ref().and_then(|topic| dead_letters.get(topic)?.as_ref());
-                self.restore_queue(client, queue, partitions, letters).await
-            };
-            restored.await.map_err(|error: CommandError| BackupError::QueueNotRestored {
-                topic: self.topic.clone(),
-                queue: name.clone(),
-                cause: error.to_string(),
-            })?;
-            let object = || json!({ "type": "queue", "queue": name, "topic": self.topic, "backlog": summary.backlog });
-            output.line(format_args!("{summary} is restored"), object)?;
+                let letters = topic.and_then(|topic| dead_letters.get(topic)?.as_ref());
+                queue
+                    .restore(client, &self.topic, partitions, letters.map(|(saved, new)| (&saved.queues[..], &new[..])))
+                    .await?;
+            }
+            self.apply_configs(client, &saved.manifest).await
+        };
+        let Err(error) = completed.await else { return Ok(()) };
+        for (topic, _) in dead_letters.iter().filter(|(_, restored)| restored.is_some()) {
+            drop(client.admin().delete_topic(topic).await);
         }
+        Err(self.undo(client, &error).await)
+    }
+
+    /// Replaces the permissive configs by those of the backup.
+    async fn apply_configs(&self, client: &Client, manifest: &Manifest) -> Result<(), CommandError> {
+        let changes = OPEN.map(|(key, _)| match manifest.configs.get(key) {
+            Some(value) => ConfigChange::Set { key: key.to_owned(), value: value.clone() },
+            None => ConfigChange::Reset { key: key.to_owned() },
+        });
+        client.admin().alter_topic_configs(&self.topic, changes).await?;
         Ok(())
     }
 
@@ -224,32 +240,13 @@ impl Restore {
         }
         let (inner, saved) = (Self { topic: topic.to_owned(), ..self.clone() }, Saved::read(&dir)?);
         let partitions = inner.restore_topic(client, &saved, options, interrupt).await?;
-        Ok(Some((saved, partitions)))
-    }
-
-    /// Creates a queue with its state, or else leaves none. `letters` is its dead-letter topic, if that was restored.
-    async fn restore_queue(
-        &self,
-        client: &Client,
-        saved: &SavedQueue,
-        partitions: &[Renumbered],
-        letters: Option<&(Saved, Vec<Renumbered>)>,
-    ) -> Result<(), CommandError> {
-        let (queue, name) = (saved.create(client, &self.topic).await?, format!("{}{DLQ_SUFFIX}", saved.summary.queue));
-        let filled = async {
-            if let Some((letters, partitions)) = letters
-                && let Some(saved) = letters.queues.iter().find(|queue| queue.summary.queue == name)
-            {
-                saved.import(&client.queue(&name).open().await?, partitions).await?;
-            }
-            saved.import(&queue, partitions).await?;
-            saved.resume(&queue).await
-        };
-        let filled = filled.await;
-        if filled.is_err() {
-            drop(queue.delete().await);
+        if let Err(error) = inner.apply_configs(client, &saved.manifest).await {
+            return Err(inner.undo(client, &error).await);
         }
-        Ok(filled?)
+        for SavedQueue { summary, .. } in saved.queues.iter().filter(|it| !it.summary.queue.ends_with(DLQ_SUFFIX)) {
+            note(format_args!("{summary} of topic {topic} is not restored"));
+        }
+        Ok(Some((saved, partitions)))
     }
 
     fn name_omitted_queues(&self, manifest: &Manifest, output: &mut Output) -> Result<(), CommandError> {
@@ -313,7 +310,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Produces the backed-up records to the new topic, then applies the topic configs saved in the backup.
+    /// Produces the backed-up records to the new topic.
     async fn fill(
         &self,
         client: &Client,
@@ -342,11 +339,6 @@ impl Restore {
         if *totals != manifest.totals {
             return Err(BackupError::OtherRecords { dir: dir.to_owned() }.into());
         }
-        let changes = OPEN.map(|(key, _)| match manifest.configs.get(key) {
-            Some(value) => ConfigChange::Set { key: key.to_owned(), value: value.clone() },
-            None => ConfigChange::Reset { key: key.to_owned() },
-        });
-        client.admin().alter_topic_configs(&self.topic, changes).await?;
         Ok(partitions)
     }
 }

@@ -137,6 +137,8 @@ impl Alter {
         self.policy.check()?;
         let client = self.connection.connect().await?;
         let before = client.queue(&self.queue).open().await?;
+        // The configs go first, so that an invalid one changes nothing.
+        let after = self.policy.apply(client.queue(&self.queue)).open().await?;
         if let Some(owner) = &self.owner {
             super::owner::warn_if_withheld(&before, owner).await?;
             before.set_owner(owner).await?;
@@ -153,7 +155,6 @@ impl Alter {
         if self.policy == Policy::default() {
             return Ok(());
         }
-        let after = self.policy.apply(client.queue(&self.queue)).open().await?;
         let (mut lines, mut changed) = (Vec::new(), json!({}));
         for (key, (value, _)) in &after.listing().configs {
             let old = config(before.listing(), key);

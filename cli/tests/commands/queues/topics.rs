@@ -111,7 +111,17 @@ fn a_restored_queue_has_its_configs_schedules_unsettled_records_and_dead_letters
     assert!(broker.run(&format!("restore copy {dir} --queues")).stderr.contains("queue emails exists"));
 
     let other = Broker::start();
-    other.done(&format!("restore orders {dir} --queues"));
+    let (file, restore) = (format!("{dir}/queues.json"), format!("restore orders {dir} --queues"));
+    let text = std::fs::read_to_string(&file).unwrap();
+    std::fs::write(&file, text.replace(r#""attempts":1"#, r#""attempts":2"#)).unwrap();
+    other.refuses(&restore, "checksum mismatch");
+    std::fs::write(&file, text.replace(",\"", ",\r\n\"")).unwrap();
+    // A queue cannot take the name of a group, so this restore fails at its end, and must leave nothing behind.
+    other.done("topic create other");
+    other.done("group seek emails --topics other --to start");
+    other.refuses(&restore, "the incomplete topic orders was deleted");
+    other.done("group delete emails");
+    other.done(&restore);
     assert_eq!(state(&other), before);
     other.done("queue dlq emails redrive");
     assert_eq!(other.take("emails", 2), ["dead", "ready"]);

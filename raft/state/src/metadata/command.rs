@@ -138,7 +138,7 @@ pub enum MetadataCommand {
         queue: GroupId,
         /// The name of the schedule.
         name: String,
-        /// `None` deletes the schedule. It keeps its cursor if its ticks and its partition stay the same.
+        /// `None` deletes the schedule. It keeps its cursor if its ticks stay the same.
         schedule: Option<super::Schedule>,
     },
     /// Moves the cursor of a schedule. Has no effect unless the schedule exists and has the cursor `from`.

@@ -150,11 +150,12 @@ impl Summary {
         config(&self.listing, "paused") == "true"
     }
 
-    /// Returns the queue's delivery state: `active`, `paused`, `suspended`, `full` or `unknown`.
+    /// Returns the queue's delivery state: `active`, `paused`, `restoring`, `suspended`, `full` or `unknown`.
     pub fn state(&self) -> &'static str {
         match self.sum(|partition| partition.is_full.into()) {
             None => "unknown",
             Some(_) if self.is_paused() => "paused",
+            Some(_) if config(&self.listing, "paused") == "restoring" => "restoring",
             Some(_) if self.is_suspended => "suspended",
             Some(0) => "active",
             Some(_) => "full",

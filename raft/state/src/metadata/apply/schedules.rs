@@ -34,10 +34,7 @@ impl MetadataState {
                 return Ok(MetadataOutcome::Unchanged);
             }
             // A tick that is due at this moment must be neither lost nor repeated.
-            Some(before)
-                if (&before.cron, &before.time_zone, before.cursor.partition)
-                    == (&schedule.cron, &schedule.time_zone, schedule.cursor.partition) =>
-            {
+            Some(before) if (&before.cron, &before.time_zone) == (&schedule.cron, &schedule.time_zone) => {
                 schedule.cursor = before.cursor;
             }
             Some(before) => {
