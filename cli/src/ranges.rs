@@ -107,10 +107,12 @@ pub(crate) async fn topic_in_use(
         Err(error) => return Err(error.into()),
     };
     let cluster = admin.describe_cluster().await?;
-    let Some(broker) = cluster.controller.or_else(|| cluster.brokers.first().map(|broker| broker.id)) else {
+    if cluster.brokers.is_empty() {
         return Err(unknown);
-    };
-    let configs = admin.describe_broker_configs(broker).await?;
+    }
+    // The first answer counts, because any broker may be down, including the one that the metadata names as controller.
+    let asked = cluster.brokers.iter().map(|broker| Box::pin(admin.describe_broker_configs(broker.id)));
+    let (configs, _) = futures_util::future::select_ok(asked).await?;
     let creates = |key: &str, value: Option<&str>| key == "auto_create_topics" && value == Some("true");
     if !configs.iter().any(|config| creates(&config.key, config.value.as_deref())) {
         return Err(unknown);

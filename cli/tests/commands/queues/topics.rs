@@ -123,6 +123,6 @@ fn a_restored_queue_has_its_configs_schedules_unsettled_records_and_dead_letters
     other.done("group delete emails");
     other.done(&restore);
     assert_eq!(state(&other), before);
-    other.done("queue dlq emails redrive");
+    assert_eq!(other.run("queue dlq emails redrive").code, 0);
     assert_eq!(other.take("emails", 2), ["dead", "ready"]);
 }
