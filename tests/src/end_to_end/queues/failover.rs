@@ -3,9 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use tidelog_client::{BrokerId, Client, Record};
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::consume_request::Step;
+use tidelog_proto::api::v1::queues_client::QueuesClient;
 use tidelog_server::TestCluster;
 use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
 
 use super::steps::{accept, next, number, open, produce, submit, total, until};
 use crate::running::{PATIENCE, create};
@@ -120,4 +125,37 @@ async fn accepted_records_stay_accepted_when_leaders_fail() {
     consumer.close().await;
     assert!(deliveries < total + 60, "{deliveries} deliveries of {total} records");
     cluster.stop().await.expect("a clean shutdown");
+}
+
+/// Regression test: an isolated leader rebuilt its dispatcher after each failed commit, and delivered the same record
+/// again and again until the cut ended.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_isolated_leader_stops_delivering() {
+    let cluster = TestCluster::start(3).await.unwrap();
+    let client = Client::connect(cluster.bootstrap()).await.unwrap();
+    create(&client, "orders", 1).await;
+    let queue = open(&client, "emails", &[]).await;
+    transfer(&client, 0, 1).await;
+    submit(&queue, Record::task("once")).await;
+    until("the record is ready", async || total(&queue, |it| it.undelivered - it.unread).await == 1).await;
+    let isolated = format!("http://{}", cluster.broker(1).unwrap().address());
+    cluster.cut_off(1);
+    // Once the others have a new leader, the lease of the old one soon expires.
+    let others = Client::connect(cluster.broker(2).unwrap().address().to_string()).await.unwrap();
+    until("another broker leads", async || {
+        let leader = others.admin().describe_topic("orders").await.ok().and_then(|topic| topic.partitions[0].leader);
+        leader.is_some_and(|leader| leader.get() != 1)
+    })
+    .await;
+
+    let open = v1::ConsumeOpen { queue: "emails".to_owned(), member_id: "raw".to_owned(), ..Default::default() };
+    let steps = [Step::Open(open), Step::CreditRecords(100)].map(|step| v1::ConsumeRequest { step: Some(step) });
+    let mut member = QueuesClient::new(Channel::from_shared(isolated).unwrap().connect_lazy());
+    let responses = member.consume(stream::iter(steps).chain(stream::pending())).await.unwrap().into_inner();
+    let responses = responses.take_until(sleep(Duration::from_secs(6)));
+    let deliveries = responses.fold(0, async |count, response| count + response.unwrap().records.len()).await;
+    assert!(deliveries <= 1, "{deliveries} deliveries");
+    cluster.heal();
+    accept(&mut queue.consumer().build(), 1).await;
+    cluster.stop().await.unwrap();
 }

@@ -172,9 +172,15 @@ impl QueueTask {
         let Some(open) = self.node.partitions().get(&self.identity(number)).cloned() else { return };
         let group = Arc::clone(&open.group);
         let settled = async move {
-            // After this barrier, every earlier proposal is either applied or lost.
-            drop(group.read_barrier().await);
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            // After this barrier, every earlier proposal is either applied or lost. An isolated leader never passes it,
+            // and so does not deliver again the records whose locks it could not commit.
+            loop {
+                let has_passed = group.read_barrier().await.is_ok();
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                if has_passed || !group.leadership().borrow().is_serving {
+                    break;
+                }
+            }
             Event::Resume(number)
         };
         self.events.push(settled.boxed());
