@@ -7,9 +7,9 @@ use std::process::{Command, Output, Stdio};
 use serde_json::Value;
 use tidelog_testkit::{Process, configure, tidelog};
 
-/// Returns the program under test: that of this build, unless `TIDELOG_PROGRAM` names another, such as a release.
+/// Returns the program under test: that of this build, unless `TESTED_TIDELOG` names another, such as a release.
 pub(crate) fn program() -> std::path::PathBuf {
-    std::env::var_os("TIDELOG_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_tidelog").into()).into()
+    std::env::var_os("TESTED_TIDELOG").unwrap_or_else(|| env!("CARGO_BIN_EXE_tidelog").into()).into()
 }
 
 /// The result of a run.

@@ -10,7 +10,7 @@ use std::process::Command;
 fn killed_brokers_keep_all_guarantees() {
     let output = Command::new(env!("CARGO_BIN_EXE_prove"))
         .args(["--faults", "6", "--fault", "kill,kill-all,pause,cut,one-way-cut,replace"])
-        .args(std::env::var_os("TIDELOG_PROGRAM").into_iter().flat_map(|program| ["--tidelog".into(), program]))
+        .args(std::env::var_os("TESTED_TIDELOG").into_iter().flat_map(|program| ["--tidelog".into(), program]))
         .output()
         .unwrap();
     let said = [output.stdout, output.stderr].map(|said| String::from_utf8_lossy(&said).into_owned()).concat();
