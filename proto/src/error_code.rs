@@ -24,21 +24,17 @@ const UNAUTHENTICATED: i32 = 16;
 
 /// Defines the codes in one table, so that all lists of them match.
 macro_rules! error_codes {
-    ($(
+    ($(#[$attribute:meta])* enum $type:ident; $(
         $(#[doc = $meaning:literal])+
         $name:ident = $number:literal, $text:literal, $retriable:ident, $status:ident, $advice:literal;
     )*) => {
-        /// An error code in the body of a reply.
-        ///
-        /// Numbers below 1000 have the same meaning as in Kafka, so a listener for the Kafka protocol could return them
-        /// unchanged. Numbers from 1000 on are Tidelog's own. Numbers are never reused. Kafka's 0 ("none") is not a
-        /// code: a successful reply has no error.
+        $(#[$attribute])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        pub enum ErrorCode {
+        pub enum $type {
             $($(#[doc = $meaning])+ $name = $number,)*
         }
 
-        impl ErrorCode {
+        impl $type {
             /// All codes.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
@@ -49,6 +45,12 @@ macro_rules! error_codes {
                     $($number => Some(Self::$name),)*
                     _ => None,
                 }
+            }
+
+            /// Returns the number of the code in messages.
+            #[must_use]
+            pub const fn number(self) -> u16 {
+                self as u16
             }
 
             /// Returns the name of the code in replies and logs.
@@ -90,10 +92,25 @@ macro_rules! error_codes {
                 }
             }
         }
+
+        impl std::fmt::Display for $type {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str(self.name())
+            }
+        }
     };
 }
 
 error_codes! {
+    /// An error code in the body of a reply.
+    ///
+    /// Numbers below 1000 have the same meaning as in Kafka, so a listener for the Kafka protocol could return them
+    /// unchanged. Numbers from 1000 on are Tidelog's own. Numbers are never reused. Kafka's 0 ("none") is not a
+    /// code: a successful reply has no error.
+    ///
+    /// This enum is closed. Codes that were added after release 0.2.0 are in [`ExtendedErrorCode`].
+    enum ErrorCode;
+
     /// The offset is below the log start or above the log end.
     OffsetOutOfRange = 1, "OFFSET_OUT_OF_RANGE", FINAL, OUT_OF_RANGE,
         "Continue within the range that the reply names. `retention_ms` and `retention_bytes` of the topic determine \
@@ -189,12 +206,12 @@ error_codes! {
     /// The batch was appended before, too long ago to report its offset.
     DuplicateSequence = 46, "DUPLICATE_SEQUENCE", FINAL, ABORTED,
         "Nothing: the batch is stored.";
-    /// The epoch of the producer is outdated: another producer uses the same producer id.
+    /// The epoch of the producer is outdated: its transaction has ended, or another producer has its id.
     InvalidProducerEpoch = 47, "INVALID_PRODUCER_EPOCH", FINAL, ABORTED,
-        "Stop this producer, or request a new producer id for it.";
-    /// The batch belongs to a transaction, which this broker does not support.
+        "Abort the transaction, if there is one. Otherwise stop this producer, or request a new producer id for it.";
+    /// The transaction is not open, or has ended with the other outcome.
     InvalidTxnState = 48, "INVALID_TXN_STATE", FINAL, FAILED_PRECONDITION,
-        "Produce without transactions: remove `transactional.id` or its counterpart from the producer.";
+        "Abort the transaction, and repeat its work in the next one.";
     /// The broker cannot use its disk, or is shutting down (Kafka: KAFKA_STORAGE_ERROR).
     StorageError = 56, "STORAGE_ERROR", RETRIABLE, UNAVAILABLE,
         "Try again: another broker takes over. If the broker is not shutting down, look for the disk error in its log.";
@@ -275,6 +292,41 @@ error_codes! {
         "Make the call again with current credentials. The Rust client does so by itself.";
 }
 
+error_codes! {
+    /// An error code that was added after release 0.2.0, with the same rules as an [`ErrorCode`]. A produced batch that
+    /// fails with one of these codes is not stored.
+    #[non_exhaustive]
+    enum ExtendedErrorCode;
+
+    /// The coordinator does not know the transactional id: it has expired or was deleted.
+    InvalidProducerIdMapping = 49, "INVALID_PRODUCER_ID_MAPPING", FINAL, NOT_FOUND,
+        "Create a new transactional producer. An id expires after 7 days without a transaction.";
+    /// The timeout of transactions is out of range.
+    InvalidTransactionTimeout = 50, "INVALID_TRANSACTION_TIMEOUT", FINAL, INVALID_ARGUMENT,
+        "Use a shorter timeout, or raise `transaction_timeout_max_ms` of the brokers.";
+    /// The previous transaction of the id has not ended in all its partitions.
+    ConcurrentTransactions = 51, "CONCURRENT_TRANSACTIONS", RETRIABLE, UNAVAILABLE,
+        "Try again. If it lasts, `tidelog transaction describe` names the partitions.";
+    /// The caller lacks a permission on the transactional id.
+    TransactionalIdAuthorizationFailed = 53, "TRANSACTIONAL_ID_AUTHORIZATION_FAILED", FINAL, PERMISSION_DENIED,
+        "Ask an admin to run the command that the message names. `tidelog acl check` shows which rule decides.";
+    /// An open transaction has an offset of the group for this partition.
+    UnstableOffsetCommit = 88, "UNSTABLE_OFFSET_COMMIT", RETRIABLE, UNAVAILABLE,
+        "Try again when the transaction has ended. `tidelog transaction list` shows the open ones.";
+    /// Another producer has taken over the transactional id.
+    ProducerFenced = 90, "PRODUCER_FENCED", FINAL, ABORTED,
+        "Stop this producer. Give each running producer its own id.";
+    /// The transactional id does not exist.
+    TransactionalIdNotFound = 105, "TRANSACTIONAL_ID_NOT_FOUND", FINAL, NOT_FOUND,
+        "Check the id with `tidelog transaction list`.";
+    /// The transaction cannot commit: it has timed out, was aborted by an operator, or exceeds a limit.
+    TransactionAbortable = 120, "TRANSACTION_ABORTABLE", FINAL, ABORTED,
+        "Abort the transaction, and repeat its work in the next one. The message names the cause.";
+    /// The partition does not end at the expected offset. `offset_range` contains its end.
+    OffsetMismatch = 1006, "OFFSET_MISMATCH", FINAL, FAILED_PRECONDITION,
+        "Read the records that others have appended, then decide again.";
+}
+
 /// Whether a produced batch or record is stored despite an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stored {
@@ -288,12 +340,6 @@ pub enum Stored {
 }
 
 impl ErrorCode {
-    /// Returns the number of the code in messages.
-    #[must_use]
-    pub const fn number(self) -> u16 {
-        self as u16
-    }
-
     /// Returns whether a produced batch or record with this error is stored. Must match the promises in `produce.proto`
     /// and `errors.proto`.
     #[must_use]
@@ -309,12 +355,6 @@ impl ErrorCode {
     #[must_use]
     pub const fn leaves_open(self) -> bool {
         matches!(self.stored(), Stored::Unknown)
-    }
-}
-
-impl std::fmt::Display for ErrorCode {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.name())
     }
 }
 

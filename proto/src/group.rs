@@ -1,4 +1,4 @@
-//! Names of consumer groups and their members, and the rule that selects a group's coordinator.
+//! Names of consumer groups, their members and transactional producers, and the rule that selects a coordinator.
 
 use std::fmt;
 use std::str::FromStr;
@@ -73,6 +73,25 @@ name! {
 name! {
     /// The name of a static member, which keeps its partitions over a restart (KIP-345).
     InstanceId
+}
+
+name! {
+    /// The name that a transactional producer keeps over its restarts. Only one producer at a time can use it.
+    TransactionalId
+}
+
+impl TransactionalId {
+    /// Returns the group name with the same text. It selects the coordinator of the id, and the rules that apply to it.
+    #[must_use]
+    pub fn as_group(&self) -> GroupId {
+        GroupId(Arc::clone(&self.0))
+    }
+
+    /// Reverses [`TransactionalId::as_group`].
+    #[must_use]
+    pub fn from_group(group_id: &GroupId) -> Self {
+        Self(Arc::clone(&group_id.0))
+    }
 }
 
 impl GroupId {

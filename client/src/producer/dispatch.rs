@@ -201,6 +201,7 @@ impl<T: Default> Dispatcher<T> {
                 partition,
                 record_batch: batch.records.bytes().clone(),
                 traceparent: batch.trace.map(|trace| trace.to_string()),
+                ..Default::default()
             });
             if settings.acks != Acks::None {
                 self.by_correlation.insert(correlation_id, slot);

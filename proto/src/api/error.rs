@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::v1;
-use crate::error_code::ErrorCode;
+use crate::error_code::{ErrorCode, ExtendedErrorCode};
 
 impl v1::Error {
     /// Creates an error with this code, without details.
@@ -12,7 +12,32 @@ impl v1::Error {
         Self { code: i32::from(code.number()), message: message.into(), retriable: code.retriable(), ..Self::default() }
     }
 
-    /// Returns the code; `None` if this version does not know it.
+    /// Creates an error with a code that was added after release 0.2.0, without details.
+    #[must_use]
+    pub fn extended(code: ExtendedErrorCode, message: impl Into<String>) -> Self {
+        Self { code: i32::from(code.number()), message: message.into(), retriable: code.retriable(), ..Self::default() }
+    }
+
+    /// Returns the code, if it is an [`ExtendedErrorCode`].
+    #[must_use]
+    pub fn extended_code(&self) -> Option<ExtendedErrorCode> {
+        u16::try_from(self.code).ok().and_then(ExtendedErrorCode::from_number)
+    }
+
+    /// Returns the name of the code, whichever enum has it; `None` if this version does not know it.
+    #[must_use]
+    pub fn code_name(&self) -> Option<&'static str> {
+        self.known_code().map(ErrorCode::name).or_else(|| self.extended_code().map(ExtendedErrorCode::name))
+    }
+
+    /// Returns the number of the gRPC status for a call that fails with this error.
+    #[must_use]
+    pub fn grpc_status(&self) -> i32 {
+        let known = || self.known_code().unwrap_or(ErrorCode::InvalidRequest).grpc_status();
+        self.extended_code().map_or_else(known, ExtendedErrorCode::grpc_status)
+    }
+
+    /// Returns the code, if it is an [`ErrorCode`].
     #[must_use]
     pub fn known_code(&self) -> Option<ErrorCode> {
         u16::try_from(self.code).ok().and_then(ErrorCode::from_number)
@@ -28,7 +53,7 @@ impl v1::Error {
 
 impl fmt::Display for v1::Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.known_code() {
+        match self.code_name() {
             Some(code) => write!(f, "{code}: {}", self.message),
             None => write!(f, "unknown error code {}: {}", self.code, self.message),
         }

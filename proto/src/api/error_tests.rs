@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::v1;
-use crate::error_code::ErrorCode;
+use crate::error_code::{ErrorCode, ExtendedErrorCode};
 
 const ERRORS_PROTO: &str = include_str!("../../tidelog/v1/errors.proto");
 
@@ -29,7 +29,9 @@ fn published_codes_match_by_number_and_name() {
     let mut published = published_codes();
     assert_eq!(published.remove(0).0, 0, "the first code is never sent");
     let published: Vec<(u16, &str)> = published.iter().map(|(number, name, _)| (*number, name.as_str())).collect();
-    let ours: Vec<(u16, &str)> = ErrorCode::ALL.iter().map(|code| (code.number(), code.name())).collect();
+    let mut ours: Vec<(u16, &str)> = ErrorCode::ALL.iter().map(|code| (code.number(), code.name())).collect();
+    ours.extend(ExtendedErrorCode::ALL.iter().map(|code| (code.number(), code.name())));
+    ours.sort_unstable();
     assert_eq!(published, ours);
 }
 
@@ -40,13 +42,14 @@ fn generated_codes_match_by_number_and_name() {
         assert_eq!(generated.as_str_name(), format!("ERROR_CODE_{}", code.name()));
     }
     let known = (0..=i32::from(u16::MAX)).filter(|number| v1::ErrorCode::is_valid(*number));
-    assert_eq!(known.count(), ErrorCode::ALL.len() + 1);
+    assert_eq!(known.count(), ErrorCode::ALL.len() + ExtendedErrorCode::ALL.len() + 1);
 }
 
 #[test]
 fn published_descriptions_say_whether_a_code_is_retriable() {
     for (number, name, description) in published_codes().into_iter().skip(1) {
-        let retriable = ErrorCode::from_number(number).unwrap().retriable();
+        let extended = || ExtendedErrorCode::from_number(number).unwrap().retriable();
+        let retriable = ErrorCode::from_number(number).map_or_else(extended, ErrorCode::retriable);
         let verdict = if retriable { " Retriable." } else { " Not retriable." };
         assert!(description.ends_with(verdict), "{name}: {description}");
     }

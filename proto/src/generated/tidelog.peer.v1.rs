@@ -688,6 +688,204 @@ pub mod peer_server {
         }
     }
 }
+/// A partition of a topic, or of `__coordinator`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct Participant {
+    /// Topic ID, 16 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    /// Partition number.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+}
+/// A partition that has received the first batch, offset or accept of a transaction.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct JoinTransactionRequest {
+    /// The transactional id.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// The producer id.
+    #[prost(uint64, tag = "2")]
+    pub producer_id: u64,
+    /// The producer epoch.
+    #[prost(uint32, tag = "3")]
+    pub producer_epoch: u32,
+    /// The partition.
+    #[prost(message, optional, tag = "4")]
+    pub participant: ::core::option::Option<Participant>,
+    /// Whether the producer must have added the partition itself, as in version 1 of Kafka's transactions.
+    #[prost(bool, tag = "5")]
+    pub verify_only: bool,
+}
+/// The partition is a participant.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct JoinTransactionResponse {
+    /// The number of the transaction.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+}
+/// The outcome of a transaction, which its coordinator has committed.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ApplyOutcomeRequest {
+    /// The transactional id.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// The producer id.
+    #[prost(uint64, tag = "2")]
+    pub producer_id: u64,
+    /// The number of the transaction.
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+    /// Whether the transaction is committed.
+    #[prost(bool, tag = "4")]
+    pub commit: bool,
+    /// The participants that the receiver is believed to lead.
+    #[prost(message, repeated, tag = "5")]
+    pub participants: ::prost::alloc::vec::Vec<Participant>,
+}
+/// The participants that have applied an outcome.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ApplyOutcomeResponse {
+    /// One for each participant, in the order of the request.
+    #[prost(bool, repeated, tag = "1")]
+    pub applied: ::prost::alloc::vec::Vec<bool>,
+}
+/// A transaction that is open in a partition.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CheckTransactionRequest {
+    /// The transactional id.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// The number of the transaction.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+}
+/// What the coordinator knows of a transaction. If neither field is set, it has lost the transaction.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CheckTransactionResponse {
+    /// The transaction is open, or its outcome is on the way to the participants.
+    #[prost(bool, tag = "1")]
+    pub active: bool,
+    /// All participants had applied the outcome.
+    #[prost(bool, tag = "2")]
+    pub finished: bool,
+}
+/// The client of the service `Participation`.
+#[cfg(feature = "client")]
+pub mod participation_client {
+    use tonic::codegen::*;
+    use crate::api::grpc::client;
+    /// The method `JoinTransaction`.
+    pub const JOIN_TRANSACTION: client::Method<
+        super::JoinTransactionRequest,
+        super::JoinTransactionResponse,
+    > = client::Method::new("/tidelog.peer.v1.Participation/JoinTransaction");
+    /// The method `ApplyOutcome`.
+    pub const APPLY_OUTCOME: client::Method<
+        super::ApplyOutcomeRequest,
+        super::ApplyOutcomeResponse,
+    > = client::Method::new("/tidelog.peer.v1.Participation/ApplyOutcome");
+    /// The method `CheckTransaction`.
+    pub const CHECK_TRANSACTION: client::Method<
+        super::CheckTransactionRequest,
+        super::CheckTransactionResponse,
+    > = client::Method::new("/tidelog.peer.v1.Participation/CheckTransaction");
+    /// Calls between the coordinator of a transaction and its participants: the partitions that hold its records, offsets or
+    /// accepts. Since cluster version 3. Every call may be repeated.
+    #[derive(Debug, Clone)]
+    pub struct ParticipationClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> ParticipationClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + Send,
+    {
+        client::settings!(ParticipationClient);
+        /// Asks the coordinator for the number of the transaction that a partition is about to begin.
+        pub async fn join_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::JoinTransactionRequest>,
+        ) -> tonic::Result<tonic::Response<super::JoinTransactionResponse>> {
+            client::unary(&mut self.inner, JOIN_TRANSACTION, request.into_request())
+                .await
+        }
+        /// Tells the leader of partitions the outcome of a transaction.
+        pub async fn apply_outcome(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ApplyOutcomeRequest>,
+        ) -> tonic::Result<tonic::Response<super::ApplyOutcomeResponse>> {
+            client::unary(&mut self.inner, APPLY_OUTCOME, request.into_request()).await
+        }
+        /// Asks the coordinator about a transaction that has been open in a partition for long.
+        pub async fn check_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckTransactionRequest>,
+        ) -> tonic::Result<tonic::Response<super::CheckTransactionResponse>> {
+            client::unary(&mut self.inner, CHECK_TRANSACTION, request.into_request())
+                .await
+        }
+    }
+}
+/// The server of the service `Participation`.
+#[cfg(feature = "server")]
+pub mod participation_server {
+    use tonic::codegen::*;
+    use crate::api::grpc::server;
+    /// The full name of the service.
+    pub const SERVICE_NAME: &str = "tidelog.peer.v1.Participation";
+    /// Calls between the coordinator of a transaction and its participants: the partitions that hold its records, offsets or
+    /// accepts. Since cluster version 3. Every call may be repeated.
+    #[async_trait]
+    pub trait Participation: Send + Sync + 'static {
+        /// Asks the coordinator for the number of the transaction that a partition is about to begin.
+        async fn join_transaction(
+            &self,
+            request: tonic::Request<super::JoinTransactionRequest>,
+        ) -> tonic::Result<tonic::Response<super::JoinTransactionResponse>>;
+        /// Tells the leader of partitions the outcome of a transaction.
+        async fn apply_outcome(
+            &self,
+            request: tonic::Request<super::ApplyOutcomeRequest>,
+        ) -> tonic::Result<tonic::Response<super::ApplyOutcomeResponse>>;
+        /// Asks the coordinator about a transaction that has been open in a partition for long.
+        async fn check_transaction(
+            &self,
+            request: tonic::Request<super::CheckTransactionRequest>,
+        ) -> tonic::Result<tonic::Response<super::CheckTransactionResponse>>;
+    }
+    server::define!(ParticipationServer, Participation);
+    fn route<T: Participation>(call: server::Call<T>) -> server::Answer {
+        match call.request.uri().path() {
+            "/tidelog.peer.v1.Participation/JoinTransaction" => {
+                call.unary(|service, request| service.join_transaction(request))
+            }
+            "/tidelog.peer.v1.Participation/ApplyOutcome" => {
+                call.unary(|service, request| service.apply_outcome(request))
+            }
+            "/tidelog.peer.v1.Participation/CheckTransaction" => {
+                call.unary(|service, request| service.check_transaction(request))
+            }
+            _ => server::unimplemented(),
+        }
+    }
+}
 /// The caller's part of the transcript that both proofs cover.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

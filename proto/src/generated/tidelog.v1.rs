@@ -25,7 +25,7 @@ pub struct Error {
     /// codes about leader epochs. Absent: unknown to this broker; refresh the metadata.
     #[prost(message, optional, tag = "5")]
     pub leader: ::core::option::Option<LeaderHint>,
-    /// Readable offsets of the partition. Only with OFFSET_OUT_OF_RANGE.
+    /// Readable offsets of the partition. Only with OFFSET_OUT_OF_RANGE and OFFSET_MISMATCH.
     #[prost(message, optional, tag = "6")]
     pub offset_range: ::core::option::Option<OffsetRange>,
     /// The exceeded limit. Set for errors about sizes, lengths and counts.
@@ -191,10 +191,18 @@ pub enum ErrorCode {
     OutOfOrderSequence = 45,
     /// The batch was appended before, too long ago to report its offset. A produced batch is stored. Not retriable.
     DuplicateSequence = 46,
-    /// The epoch of the producer is outdated: another producer uses the same producer id. Not retriable.
+    /// The epoch of the producer is outdated: its transaction has ended, or another producer has its id. Not retriable.
     InvalidProducerEpoch = 47,
-    /// The batch belongs to a transaction, which this broker does not support. Not retriable.
+    /// The transaction is not open, or has ended with the other outcome. Not retriable.
     InvalidTxnState = 48,
+    /// The coordinator does not know the transactional id: it has expired or was deleted. Not retriable.
+    InvalidProducerIdMapping = 49,
+    /// The timeout of transactions is out of range. Not retriable.
+    InvalidTransactionTimeout = 50,
+    /// The previous transaction of the id has not ended in all its partitions. Retriable.
+    ConcurrentTransactions = 51,
+    /// The caller lacks a permission on the transactional id. Not retriable.
+    TransactionalIdAuthorizationFailed = 53,
     /// The disk failed, or the replica stopped or lost the leadership (Kafka: KAFKA_STORAGE_ERROR). The request may have
     /// taken effect. A produced batch may be stored. Retriable.
     StorageError = 56,
@@ -218,18 +226,26 @@ pub enum ErrorCode {
     FencedInstanceId = 82,
     /// A record or its batch is malformed, or violates a rule of its topic. Not retriable.
     InvalidRecord = 87,
+    /// An open transaction has an offset of the group for this partition. Retriable.
+    UnstableOffsetCommit = 88,
     /// A quota is exceeded. Retriable.
     ThrottlingQuotaExceeded = 89,
+    /// Another producer has taken over the transactional id. Not retriable.
+    ProducerFenced = 90,
     /// The user, role, token or schedule does not exist. Not retriable.
     ResourceNotFound = 91,
     /// The user or role exists already. Not retriable.
     DuplicateResource = 92,
     /// The broker does not know the topic id. A new topic may not have reached it yet. Retriable.
     UnknownTopicId = 100,
+    /// The transactional id does not exist. Not retriable.
+    TransactionalIdNotFound = 105,
     /// The member no longer owns the partition. Not retriable.
     FencedMemberEpoch = 110,
     /// The request has an older member epoch than the last heartbeat. Not retriable.
     StaleMemberEpoch = 113,
+    /// The transaction cannot commit: it has timed out, was aborted by an operator, or exceeds a limit. Not retriable.
+    TransactionAbortable = 120,
     /// Another member may have processed the record, or its lock is no longer valid. Not retriable.
     InvalidRecordState = 121,
     /// The free space is below `disk_reserve_bytes`. The broker accepts no records until there is more. Retriable.
@@ -244,6 +260,8 @@ pub enum ErrorCode {
     QueueStateFull = 1004,
     /// The credentials of an open call have expired or were revoked. Retriable.
     SessionEnded = 1005,
+    /// The partition does not end at the expected offset. `offset_range` contains its end. Not retriable.
+    OffsetMismatch = 1006,
 }
 impl ErrorCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -285,6 +303,12 @@ impl ErrorCode {
             Self::DuplicateSequence => "ERROR_CODE_DUPLICATE_SEQUENCE",
             Self::InvalidProducerEpoch => "ERROR_CODE_INVALID_PRODUCER_EPOCH",
             Self::InvalidTxnState => "ERROR_CODE_INVALID_TXN_STATE",
+            Self::InvalidProducerIdMapping => "ERROR_CODE_INVALID_PRODUCER_ID_MAPPING",
+            Self::InvalidTransactionTimeout => "ERROR_CODE_INVALID_TRANSACTION_TIMEOUT",
+            Self::ConcurrentTransactions => "ERROR_CODE_CONCURRENT_TRANSACTIONS",
+            Self::TransactionalIdAuthorizationFailed => {
+                "ERROR_CODE_TRANSACTIONAL_ID_AUTHORIZATION_FAILED"
+            }
             Self::StorageError => "ERROR_CODE_STORAGE_ERROR",
             Self::AuthenticationFailed => "ERROR_CODE_AUTHENTICATION_FAILED",
             Self::ReassignmentInProgress => "ERROR_CODE_REASSIGNMENT_IN_PROGRESS",
@@ -296,12 +320,16 @@ impl ErrorCode {
             Self::OffsetNotAvailable => "ERROR_CODE_OFFSET_NOT_AVAILABLE",
             Self::FencedInstanceId => "ERROR_CODE_FENCED_INSTANCE_ID",
             Self::InvalidRecord => "ERROR_CODE_INVALID_RECORD",
+            Self::UnstableOffsetCommit => "ERROR_CODE_UNSTABLE_OFFSET_COMMIT",
             Self::ThrottlingQuotaExceeded => "ERROR_CODE_THROTTLING_QUOTA_EXCEEDED",
+            Self::ProducerFenced => "ERROR_CODE_PRODUCER_FENCED",
             Self::ResourceNotFound => "ERROR_CODE_RESOURCE_NOT_FOUND",
             Self::DuplicateResource => "ERROR_CODE_DUPLICATE_RESOURCE",
             Self::UnknownTopicId => "ERROR_CODE_UNKNOWN_TOPIC_ID",
+            Self::TransactionalIdNotFound => "ERROR_CODE_TRANSACTIONAL_ID_NOT_FOUND",
             Self::FencedMemberEpoch => "ERROR_CODE_FENCED_MEMBER_EPOCH",
             Self::StaleMemberEpoch => "ERROR_CODE_STALE_MEMBER_EPOCH",
+            Self::TransactionAbortable => "ERROR_CODE_TRANSACTION_ABORTABLE",
             Self::InvalidRecordState => "ERROR_CODE_INVALID_RECORD_STATE",
             Self::DiskFull => "ERROR_CODE_DISK_FULL",
             Self::CorruptLog => "ERROR_CODE_CORRUPT_LOG",
@@ -309,6 +337,7 @@ impl ErrorCode {
             Self::FetchFromLeader => "ERROR_CODE_FETCH_FROM_LEADER",
             Self::QueueStateFull => "ERROR_CODE_QUEUE_STATE_FULL",
             Self::SessionEnded => "ERROR_CODE_SESSION_ENDED",
+            Self::OffsetMismatch => "ERROR_CODE_OFFSET_MISMATCH",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -361,6 +390,16 @@ impl ErrorCode {
             "ERROR_CODE_DUPLICATE_SEQUENCE" => Some(Self::DuplicateSequence),
             "ERROR_CODE_INVALID_PRODUCER_EPOCH" => Some(Self::InvalidProducerEpoch),
             "ERROR_CODE_INVALID_TXN_STATE" => Some(Self::InvalidTxnState),
+            "ERROR_CODE_INVALID_PRODUCER_ID_MAPPING" => {
+                Some(Self::InvalidProducerIdMapping)
+            }
+            "ERROR_CODE_INVALID_TRANSACTION_TIMEOUT" => {
+                Some(Self::InvalidTransactionTimeout)
+            }
+            "ERROR_CODE_CONCURRENT_TRANSACTIONS" => Some(Self::ConcurrentTransactions),
+            "ERROR_CODE_TRANSACTIONAL_ID_AUTHORIZATION_FAILED" => {
+                Some(Self::TransactionalIdAuthorizationFailed)
+            }
             "ERROR_CODE_STORAGE_ERROR" => Some(Self::StorageError),
             "ERROR_CODE_AUTHENTICATION_FAILED" => Some(Self::AuthenticationFailed),
             "ERROR_CODE_REASSIGNMENT_IN_PROGRESS" => Some(Self::ReassignmentInProgress),
@@ -374,12 +413,18 @@ impl ErrorCode {
             "ERROR_CODE_OFFSET_NOT_AVAILABLE" => Some(Self::OffsetNotAvailable),
             "ERROR_CODE_FENCED_INSTANCE_ID" => Some(Self::FencedInstanceId),
             "ERROR_CODE_INVALID_RECORD" => Some(Self::InvalidRecord),
+            "ERROR_CODE_UNSTABLE_OFFSET_COMMIT" => Some(Self::UnstableOffsetCommit),
             "ERROR_CODE_THROTTLING_QUOTA_EXCEEDED" => Some(Self::ThrottlingQuotaExceeded),
+            "ERROR_CODE_PRODUCER_FENCED" => Some(Self::ProducerFenced),
             "ERROR_CODE_RESOURCE_NOT_FOUND" => Some(Self::ResourceNotFound),
             "ERROR_CODE_DUPLICATE_RESOURCE" => Some(Self::DuplicateResource),
             "ERROR_CODE_UNKNOWN_TOPIC_ID" => Some(Self::UnknownTopicId),
+            "ERROR_CODE_TRANSACTIONAL_ID_NOT_FOUND" => {
+                Some(Self::TransactionalIdNotFound)
+            }
             "ERROR_CODE_FENCED_MEMBER_EPOCH" => Some(Self::FencedMemberEpoch),
             "ERROR_CODE_STALE_MEMBER_EPOCH" => Some(Self::StaleMemberEpoch),
+            "ERROR_CODE_TRANSACTION_ABORTABLE" => Some(Self::TransactionAbortable),
             "ERROR_CODE_INVALID_RECORD_STATE" => Some(Self::InvalidRecordState),
             "ERROR_CODE_DISK_FULL" => Some(Self::DiskFull),
             "ERROR_CODE_CORRUPT_LOG" => Some(Self::CorruptLog),
@@ -387,6 +432,7 @@ impl ErrorCode {
             "ERROR_CODE_FETCH_FROM_LEADER" => Some(Self::FetchFromLeader),
             "ERROR_CODE_QUEUE_STATE_FULL" => Some(Self::QueueStateFull),
             "ERROR_CODE_SESSION_ENDED" => Some(Self::SessionEnded),
+            "ERROR_CODE_OFFSET_MISMATCH" => Some(Self::OffsetMismatch),
             _ => None,
         }
     }
@@ -2223,7 +2269,7 @@ pub mod fetch_item {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FetchBatches {
-    /// Whole record batches as stored, in Kafka's format, version 2. At least one, unless the filter skipped all of them.
+    /// Whole record batches as stored, in Kafka's format, version 2. At least one, unless all were skipped.
     /// Their lengths are deducted from the credit.
     ///
     /// Batches are in offset order. In a compacted topic there may be gaps, and a batch may have lost some or all of its
@@ -2231,7 +2277,8 @@ pub struct FetchBatches {
     /// no user records.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub record_batches: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// The next position, set if the filter skipped batches. Absent: the offset after the last batch.
+    /// The next position, set if aborted batches or those without a match were skipped. Absent: the offset
+    /// after the last batch.
     #[prost(uint64, optional, tag = "6")]
     pub next_offset: ::core::option::Option<u64>,
     /// The high watermark when the batches were sent: the first offset that is not committed, and the exclusive end of the
@@ -2456,7 +2503,7 @@ pub struct ListedOffset {
     #[prost(int64, optional, tag = "3")]
     pub waiting_since_ms: ::core::option::Option<i64>,
 }
-/// Visibility of transactional records. The broker has no transactions, so both levels return the same records.
+/// Visibility of the records of transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum IsolationLevel {
@@ -2465,7 +2512,8 @@ pub enum IsolationLevel {
     /// Returns all records below the high watermark, including those of open and aborted transactions. Records below the
     /// high watermark are on a majority of the replicas and are never rolled back.
     ReadUncommitted = 1,
-    /// Returns all records below the last stable offset, which excludes records of open transactions.
+    /// Returns the records below the last stable offset, except those of aborted transactions. An open transaction also
+    /// holds back the later records of its partitions.
     ReadCommitted = 2,
 }
 impl IsolationLevel {
@@ -2590,7 +2638,7 @@ pub struct ProduceBatch {
     #[prost(uint32, tag = "3")]
     pub partition: u32,
     /// Exactly one record batch in Kafka's format, version 2, as described in docs/FORMAT.md. Its base offset must be 0.
-    /// Control batches and transactional batches are rejected. Compression: none, gzip, or lz4 with independent blocks.
+    /// Control batches are rejected. Compression: none, gzip, or lz4 with independent blocks.
     /// Maximum size: the topic's `batch_bytes_max`.
     ///
     /// The broker sets the base offset and the leader epoch, and corrects a wrong max timestamp. With the topic config
@@ -2601,6 +2649,31 @@ pub struct ProduceBatch {
     /// exports traces adds spans for the batch. An invalid value is ignored, as W3C requires.
     #[prost(string, optional, tag = "5")]
     pub traceparent: ::core::option::Option<::prost::alloc::string::String>,
+    /// The id of the batch's transaction. Set exactly if the batch has the attribute "transactional"; its producer id and
+    /// epoch are then those of the transaction. Once that has ended, the batch fails with INVALID_PRODUCER_EPOCH or
+    /// INVALID_TXN_STATE, and the producer must abort.
+    #[prost(string, optional, tag = "6")]
+    pub transactional_id: ::core::option::Option<::prost::alloc::string::String>,
+    /// Appends the batch only if it gets this base offset. Otherwise it fails with OFFSET_MISMATCH. A repeated batch of an
+    /// idempotent producer is recognized first. Not allowed in a transaction. Needs cluster version 3: earlier brokers
+    /// ignore the field.
+    #[prost(uint64, optional, tag = "7")]
+    pub expected_offset: ::core::option::Option<u64>,
+}
+/// Names one transaction of a producer.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct TransactionRef {
+    /// The transactional id.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// The producer ID, at most 2^63 - 1.
+    #[prost(uint64, tag = "2")]
+    pub producer_id: u64,
+    /// The producer epoch, at most 2^15 - 1.
+    #[prost(uint32, tag = "3")]
+    pub producer_epoch: u32,
 }
 /// Acknowledgements from the broker on a `Produce` stream.
 #[derive(Debug)]
@@ -3860,6 +3933,10 @@ pub struct Settlement {
     /// The lock ID of the first record.
     #[prost(uint64, tag = "4")]
     pub lock_id: u64,
+    /// The transaction that an accept without a result belongs to. The records stay locked until it ends. A commit accepts
+    /// them, and an abort counts as a failed attempt. If the settlement is refused, the producer must abort.
+    #[prost(message, optional, tag = "10")]
+    pub transaction: ::core::option::Option<TransactionRef>,
     /// The outcome. Exactly one must be set.
     #[prost(oneof = "settlement::Outcome", tags = "5, 6, 7, 8, 9")]
     pub outcome: ::core::option::Option<settlement::Outcome>,
@@ -6038,6 +6115,548 @@ pub mod security_server {
             }
             "/tidelog.v1.Security/SetQuota" => {
                 call.unary(|service, request| service.set_quota(request))
+            }
+            _ => server::unimplemented(),
+        }
+    }
+}
+/// Requests a transactional id.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct InitTransactionsRequest {
+    /// 1 to 249 bytes without control characters.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// How long each transaction may stay open until the coordinator aborts it, in milliseconds. At most the broker's
+    /// `transaction_timeout_max_ms`. Absent: 60 s.
+    #[prost(uint32, optional, tag = "2")]
+    pub timeout_ms: ::core::option::Option<u32>,
+    /// A random number that stays the same when the call is repeated, so that a delayed copy of the request does not
+    /// fence its own producer. 0: none.
+    #[prost(uint64, tag = "3")]
+    pub nonce: u64,
+}
+/// The first transaction of a producer.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct InitTransactionsResponse {
+    /// The transaction.
+    #[prost(message, optional, tag = "1")]
+    pub transaction: ::core::option::Option<TransactionRef>,
+}
+/// Offsets that count only if a transaction commits.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SendOffsetsRequest {
+    /// The transaction.
+    #[prost(message, optional, tag = "1")]
+    pub transaction: ::core::option::Option<TransactionRef>,
+    /// Group id.
+    #[prost(string, tag = "2")]
+    pub group_id: ::prost::alloc::string::String,
+    /// The member that has read the records. Absent: the group must have no members.
+    #[prost(string, optional, tag = "3")]
+    pub member_id: ::core::option::Option<::prost::alloc::string::String>,
+    /// Epoch of the latest assignment that the member had received when it read the records.
+    #[prost(uint64, tag = "4")]
+    pub epoch: u64,
+    /// Offsets by partition, at least one.
+    #[prost(message, repeated, tag = "5")]
+    pub offsets: ::prost::alloc::vec::Vec<GroupOffset>,
+}
+/// The offsets are part of the transaction.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SendOffsetsResponse {}
+/// Ends a transaction.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct EndTransactionRequest {
+    /// The transaction.
+    #[prost(message, optional, tag = "1")]
+    pub transaction: ::core::option::Option<TransactionRef>,
+    /// Whether to commit. Otherwise the transaction is aborted.
+    #[prost(bool, tag = "2")]
+    pub commit: bool,
+}
+/// The transaction has the requested outcome.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct EndTransactionResponse {
+    /// The next transaction of the producer. It has another epoch, and sometimes another producer id.
+    #[prost(message, optional, tag = "1")]
+    pub next: ::core::option::Option<TransactionRef>,
+}
+/// Requests descriptions of transactional ids.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListTransactionsRequest {
+    /// The id; the call fails with TRANSACTIONAL_ID_NOT_FOUND if it does not exist. Absent: all ids of this broker.
+    #[prost(string, optional, tag = "1")]
+    pub transactional_id: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// Descriptions of transactional ids.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListTransactionsResponse {
+    /// The ids, in order.
+    #[prost(message, repeated, tag = "1")]
+    pub transactions: ::prost::alloc::vec::Vec<TransactionDescription>,
+}
+/// A transactional id, and its latest transaction.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TransactionDescription {
+    /// The id, with the current producer id and epoch.
+    #[prost(message, optional, tag = "1")]
+    pub transaction: ::core::option::Option<TransactionRef>,
+    /// Broker id of the coordinator.
+    #[prost(uint32, tag = "2")]
+    pub coordinator_id: u32,
+    /// The state.
+    #[prost(enumeration = "TransactionState", tag = "3")]
+    pub state: i32,
+    /// The timeout of each transaction, in milliseconds.
+    #[prost(uint32, tag = "4")]
+    pub timeout_ms: u32,
+    /// When the transaction began, in milliseconds since the Unix epoch. Absent: it has ended in all partitions.
+    #[prost(int64, optional, tag = "5")]
+    pub began_ms: ::core::option::Option<i64>,
+    /// When the id last changed, in milliseconds since the Unix epoch.
+    #[prost(int64, tag = "6")]
+    pub updated_ms: i64,
+    /// The partitions of a transaction that has not ended in all of them, as far as the caller may describe their topics.
+    /// A partition of `__coordinator` stands for the offsets of groups. Only set if the request names the id.
+    #[prost(message, repeated, tag = "7")]
+    pub partitions: ::prost::alloc::vec::Vec<TransactionPartitions>,
+    /// The number of those partitions, including the ones that are left out.
+    #[prost(uint32, tag = "8")]
+    pub partition_count: u32,
+    /// What aborted the transaction: `producer`, `timeout`, `operator`, or `fenced` for a newer producer. Empty: it is not
+    /// aborted.
+    #[prost(string, tag = "9")]
+    pub abort_reason: ::prost::alloc::string::String,
+}
+/// Partitions of one topic.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct TransactionPartitions {
+    /// The name of the topic.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The partition numbers, in order.
+    #[prost(uint32, repeated, tag = "2")]
+    pub partitions: ::prost::alloc::vec::Vec<u32>,
+}
+/// Aborts the open transaction of an id.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct AbortTransactionRequest {
+    /// The id.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+}
+/// The id has no open transaction.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct AbortTransactionResponse {
+    /// Whether this call has aborted one.
+    #[prost(bool, tag = "1")]
+    pub aborted: bool,
+}
+/// Deletes a transactional id.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeleteTransactionalIdRequest {
+    /// The id.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+}
+/// The id is deleted.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeleteTransactionalIdResponse {}
+/// Requests the open transactions of partitions.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListOpenTransactionsRequest {
+    /// The topic of one partition, which this broker must lead. Absent: all partitions that it leads.
+    #[prost(message, optional, tag = "1")]
+    pub topic: ::core::option::Option<TopicRef>,
+    /// The partition number, if `topic` is set.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+}
+/// The open transactions of partitions.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListOpenTransactionsResponse {
+    /// The transactions, at most 10,000: those that began first.
+    #[prost(message, repeated, tag = "1")]
+    pub transactions: ::prost::alloc::vec::Vec<OpenTransaction>,
+}
+/// A transaction, as one of its partitions knows it.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct OpenTransaction {
+    /// The name of the topic.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The partition number.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The transaction. Its transactional id is empty unless the caller may describe it.
+    #[prost(message, optional, tag = "3")]
+    pub transaction: ::core::option::Option<TransactionRef>,
+    /// The offset of its first record, at which committed reads wait. Absent: it has no record in this partition.
+    #[prost(uint64, optional, tag = "4")]
+    pub first_offset: ::core::option::Option<u64>,
+    /// When it began in this partition, in milliseconds since the Unix epoch.
+    #[prost(int64, tag = "5")]
+    pub began_ms: i64,
+    /// Whether its coordinator does not know it, so that only `EndOrphanedTransaction` can end it. The leader asks the
+    /// coordinator once the transaction has been open for a while.
+    #[prost(bool, tag = "6")]
+    pub orphaned: bool,
+}
+/// Ends a transaction in one partition.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct EndOrphanedTransactionRequest {
+    /// The topic.
+    #[prost(message, optional, tag = "1")]
+    pub topic: ::core::option::Option<TopicRef>,
+    /// The partition number.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The producer id of the transaction.
+    #[prost(uint64, tag = "3")]
+    pub producer_id: u64,
+    /// Whether to commit. Otherwise the transaction is aborted.
+    #[prost(bool, tag = "4")]
+    pub commit: bool,
+}
+/// The transaction has ended in the partition.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct EndOrphanedTransactionResponse {}
+/// The state of the latest transaction of an id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TransactionState {
+    /// Never sent.
+    Unspecified = 0,
+    /// The producer has not begun a transaction yet.
+    Empty = 1,
+    /// The transaction is open.
+    Open = 2,
+    /// The transaction is committed, but some partitions do not know it yet.
+    Committing = 3,
+    /// The transaction is aborted, but some partitions do not know it yet.
+    Aborting = 4,
+    /// The transaction is committed.
+    Committed = 5,
+    /// The transaction is aborted.
+    Aborted = 6,
+}
+impl TransactionState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "TRANSACTION_STATE_UNSPECIFIED",
+            Self::Empty => "TRANSACTION_STATE_EMPTY",
+            Self::Open => "TRANSACTION_STATE_OPEN",
+            Self::Committing => "TRANSACTION_STATE_COMMITTING",
+            Self::Aborting => "TRANSACTION_STATE_ABORTING",
+            Self::Committed => "TRANSACTION_STATE_COMMITTED",
+            Self::Aborted => "TRANSACTION_STATE_ABORTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TRANSACTION_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "TRANSACTION_STATE_EMPTY" => Some(Self::Empty),
+            "TRANSACTION_STATE_OPEN" => Some(Self::Open),
+            "TRANSACTION_STATE_COMMITTING" => Some(Self::Committing),
+            "TRANSACTION_STATE_ABORTING" => Some(Self::Aborting),
+            "TRANSACTION_STATE_COMMITTED" => Some(Self::Committed),
+            "TRANSACTION_STATE_ABORTED" => Some(Self::Aborted),
+            _ => None,
+        }
+    }
+}
+/// The client of the service `Transactions`.
+#[cfg(feature = "client")]
+pub mod transactions_client {
+    use tonic::codegen::*;
+    use crate::api::grpc::client;
+    /// The method `InitTransactions`.
+    pub const INIT_TRANSACTIONS: client::Method<
+        super::InitTransactionsRequest,
+        super::InitTransactionsResponse,
+    > = client::Method::new("/tidelog.v1.Transactions/InitTransactions");
+    /// The method `SendOffsets`.
+    pub const SEND_OFFSETS: client::Method<
+        super::SendOffsetsRequest,
+        super::SendOffsetsResponse,
+    > = client::Method::new("/tidelog.v1.Transactions/SendOffsets");
+    /// The method `EndTransaction`.
+    pub const END_TRANSACTION: client::Method<
+        super::EndTransactionRequest,
+        super::EndTransactionResponse,
+    > = client::Method::new("/tidelog.v1.Transactions/EndTransaction");
+    /// The method `ListTransactions`.
+    pub const LIST_TRANSACTIONS: client::Method<
+        super::ListTransactionsRequest,
+        super::ListTransactionsResponse,
+    > = client::Method::new("/tidelog.v1.Transactions/ListTransactions");
+    /// The method `AbortTransaction`.
+    pub const ABORT_TRANSACTION: client::Method<
+        super::AbortTransactionRequest,
+        super::AbortTransactionResponse,
+    > = client::Method::new("/tidelog.v1.Transactions/AbortTransaction");
+    /// The method `DeleteTransactionalId`.
+    pub const DELETE_TRANSACTIONAL_ID: client::Method<
+        super::DeleteTransactionalIdRequest,
+        super::DeleteTransactionalIdResponse,
+    > = client::Method::new("/tidelog.v1.Transactions/DeleteTransactionalId");
+    /// The method `ListOpenTransactions`.
+    pub const LIST_OPEN_TRANSACTIONS: client::Method<
+        super::ListOpenTransactionsRequest,
+        super::ListOpenTransactionsResponse,
+    > = client::Method::new("/tidelog.v1.Transactions/ListOpenTransactions");
+    /// The method `EndOrphanedTransaction`.
+    pub const END_ORPHANED_TRANSACTION: client::Method<
+        super::EndOrphanedTransactionRequest,
+        super::EndOrphanedTransactionResponse,
+    > = client::Method::new("/tidelog.v1.Transactions/EndOrphanedTransaction");
+    /// Transactions: records in several partitions, offsets of consumer groups and accepts of queue records that take effect
+    /// together or not at all. They need cluster version 3.
+    ///
+    /// A producer calls `InitTransactions` once. A transaction begins with its first batch (`ProduceBatch.transactional_id`),
+    /// offset (`SendOffsets`) or accept (`Settlement.transaction`), and ends with `EndTransaction`. Every transaction has
+    /// its own producer epoch, in which the sequences of each partition start at 0.
+    ///
+    /// The coordinator of a transactional id is found like that of a group with the same name. Other brokers respond with
+    /// NOT_LEADER, and with the leader if they know it.
+    #[derive(Debug, Clone)]
+    pub struct TransactionsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> TransactionsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + Send,
+    {
+        client::settings!(TransactionsClient);
+        /// Makes the caller the only producer of a transactional id. Fences the former producer, and aborts its open
+        /// transaction.
+        pub async fn init_transactions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InitTransactionsRequest>,
+        ) -> tonic::Result<tonic::Response<super::InitTransactionsResponse>> {
+            client::unary(&mut self.inner, INIT_TRANSACTIONS, request.into_request())
+                .await
+        }
+        /// Adds offsets of a consumer group to a transaction: all of them or none. Served by the coordinator of the group.
+        /// Fails with FENCED_MEMBER_EPOCH unless the member has owned every partition since `epoch`, with UNKNOWN_MEMBER_ID if
+        /// it has left, and with INVALID_PRODUCER_EPOCH if the transaction has ended. The producer must then abort.
+        pub async fn send_offsets(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SendOffsetsRequest>,
+        ) -> tonic::Result<tonic::Response<super::SendOffsetsResponse>> {
+            client::unary(&mut self.inner, SEND_OFFSETS, request.into_request()).await
+        }
+        /// Commits or aborts a transaction. May be repeated until it has a result. Before a commit, all batches, offsets and
+        /// accepts must be acknowledged. Success means that the outcome is durable. Readers see it when the call returns,
+        /// unless a partition has not answered within 5 s.
+        ///
+        /// A commit fails with TRANSACTION_ABORTABLE if the timeout or an operator has aborted the transaction: an abort then
+        /// returns the next transaction. It fails with INVALID_TXN_STATE if the transaction is empty. Both outcomes fail with
+        /// PRODUCER_FENCED if another producer has taken over the id.
+        pub async fn end_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EndTransactionRequest>,
+        ) -> tonic::Result<tonic::Response<super::EndTransactionResponse>> {
+            client::unary(&mut self.inner, END_TRANSACTION, request.into_request()).await
+        }
+        /// Describes one transactional id, or all those that this broker coordinates. The latter fails with
+        /// COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no leader.
+        pub async fn list_transactions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTransactionsRequest>,
+        ) -> tonic::Result<tonic::Response<super::ListTransactionsResponse>> {
+            client::unary(&mut self.inner, LIST_TRANSACTIONS, request.into_request())
+                .await
+        }
+        /// Aborts the open transaction of an id, for an operator. Its producer can go on with the next one.
+        pub async fn abort_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AbortTransactionRequest>,
+        ) -> tonic::Result<tonic::Response<super::AbortTransactionResponse>> {
+            client::unary(&mut self.inner, ABORT_TRANSACTION, request.into_request())
+                .await
+        }
+        /// Deletes a transactional id, which fences its producer. Fails with CONCURRENT_TRANSACTIONS while it has a
+        /// transaction. The next `InitTransactions` gets a new producer id.
+        pub async fn delete_transactional_id(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteTransactionalIdRequest>,
+        ) -> tonic::Result<tonic::Response<super::DeleteTransactionalIdResponse>> {
+            client::unary(
+                    &mut self.inner,
+                    DELETE_TRANSACTIONAL_ID,
+                    request.into_request(),
+                )
+                .await
+        }
+        /// Lists the transactions that are open in one partition, or in all partitions that this broker leads.
+        pub async fn list_open_transactions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListOpenTransactionsRequest>,
+        ) -> tonic::Result<tonic::Response<super::ListOpenTransactionsResponse>> {
+            client::unary(
+                    &mut self.inner,
+                    LIST_OPEN_TRANSACTIONS,
+                    request.into_request(),
+                )
+                .await
+        }
+        /// Ends a transaction in one partition, if its coordinator has lost it. Served by the leader of the partition. Fails
+        /// with INVALID_TXN_STATE if the coordinator knows the transaction, and with RESOURCE_NOT_FOUND if it is not open.
+        pub async fn end_orphaned_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EndOrphanedTransactionRequest>,
+        ) -> tonic::Result<tonic::Response<super::EndOrphanedTransactionResponse>> {
+            client::unary(
+                    &mut self.inner,
+                    END_ORPHANED_TRANSACTION,
+                    request.into_request(),
+                )
+                .await
+        }
+    }
+}
+/// The server of the service `Transactions`.
+#[cfg(feature = "server")]
+pub mod transactions_server {
+    use tonic::codegen::*;
+    use crate::api::grpc::server;
+    /// The full name of the service.
+    pub const SERVICE_NAME: &str = "tidelog.v1.Transactions";
+    /// Transactions: records in several partitions, offsets of consumer groups and accepts of queue records that take effect
+    /// together or not at all. They need cluster version 3.
+    ///
+    /// A producer calls `InitTransactions` once. A transaction begins with its first batch (`ProduceBatch.transactional_id`),
+    /// offset (`SendOffsets`) or accept (`Settlement.transaction`), and ends with `EndTransaction`. Every transaction has
+    /// its own producer epoch, in which the sequences of each partition start at 0.
+    ///
+    /// The coordinator of a transactional id is found like that of a group with the same name. Other brokers respond with
+    /// NOT_LEADER, and with the leader if they know it.
+    #[async_trait]
+    pub trait Transactions: Send + Sync + 'static {
+        /// Makes the caller the only producer of a transactional id. Fences the former producer, and aborts its open
+        /// transaction.
+        async fn init_transactions(
+            &self,
+            request: tonic::Request<super::InitTransactionsRequest>,
+        ) -> tonic::Result<tonic::Response<super::InitTransactionsResponse>>;
+        /// Adds offsets of a consumer group to a transaction: all of them or none. Served by the coordinator of the group.
+        /// Fails with FENCED_MEMBER_EPOCH unless the member has owned every partition since `epoch`, with UNKNOWN_MEMBER_ID if
+        /// it has left, and with INVALID_PRODUCER_EPOCH if the transaction has ended. The producer must then abort.
+        async fn send_offsets(
+            &self,
+            request: tonic::Request<super::SendOffsetsRequest>,
+        ) -> tonic::Result<tonic::Response<super::SendOffsetsResponse>>;
+        /// Commits or aborts a transaction. May be repeated until it has a result. Before a commit, all batches, offsets and
+        /// accepts must be acknowledged. Success means that the outcome is durable. Readers see it when the call returns,
+        /// unless a partition has not answered within 5 s.
+        ///
+        /// A commit fails with TRANSACTION_ABORTABLE if the timeout or an operator has aborted the transaction: an abort then
+        /// returns the next transaction. It fails with INVALID_TXN_STATE if the transaction is empty. Both outcomes fail with
+        /// PRODUCER_FENCED if another producer has taken over the id.
+        async fn end_transaction(
+            &self,
+            request: tonic::Request<super::EndTransactionRequest>,
+        ) -> tonic::Result<tonic::Response<super::EndTransactionResponse>>;
+        /// Describes one transactional id, or all those that this broker coordinates. The latter fails with
+        /// COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no leader.
+        async fn list_transactions(
+            &self,
+            request: tonic::Request<super::ListTransactionsRequest>,
+        ) -> tonic::Result<tonic::Response<super::ListTransactionsResponse>>;
+        /// Aborts the open transaction of an id, for an operator. Its producer can go on with the next one.
+        async fn abort_transaction(
+            &self,
+            request: tonic::Request<super::AbortTransactionRequest>,
+        ) -> tonic::Result<tonic::Response<super::AbortTransactionResponse>>;
+        /// Deletes a transactional id, which fences its producer. Fails with CONCURRENT_TRANSACTIONS while it has a
+        /// transaction. The next `InitTransactions` gets a new producer id.
+        async fn delete_transactional_id(
+            &self,
+            request: tonic::Request<super::DeleteTransactionalIdRequest>,
+        ) -> tonic::Result<tonic::Response<super::DeleteTransactionalIdResponse>>;
+        /// Lists the transactions that are open in one partition, or in all partitions that this broker leads.
+        async fn list_open_transactions(
+            &self,
+            request: tonic::Request<super::ListOpenTransactionsRequest>,
+        ) -> tonic::Result<tonic::Response<super::ListOpenTransactionsResponse>>;
+        /// Ends a transaction in one partition, if its coordinator has lost it. Served by the leader of the partition. Fails
+        /// with INVALID_TXN_STATE if the coordinator knows the transaction, and with RESOURCE_NOT_FOUND if it is not open.
+        async fn end_orphaned_transaction(
+            &self,
+            request: tonic::Request<super::EndOrphanedTransactionRequest>,
+        ) -> tonic::Result<tonic::Response<super::EndOrphanedTransactionResponse>>;
+    }
+    server::define!(TransactionsServer, Transactions);
+    fn route<T: Transactions>(call: server::Call<T>) -> server::Answer {
+        match call.request.uri().path() {
+            "/tidelog.v1.Transactions/InitTransactions" => {
+                call.unary(|service, request| service.init_transactions(request))
+            }
+            "/tidelog.v1.Transactions/SendOffsets" => {
+                call.unary(|service, request| service.send_offsets(request))
+            }
+            "/tidelog.v1.Transactions/EndTransaction" => {
+                call.unary(|service, request| service.end_transaction(request))
+            }
+            "/tidelog.v1.Transactions/ListTransactions" => {
+                call.unary(|service, request| service.list_transactions(request))
+            }
+            "/tidelog.v1.Transactions/AbortTransaction" => {
+                call.unary(|service, request| service.abort_transaction(request))
+            }
+            "/tidelog.v1.Transactions/DeleteTransactionalId" => {
+                call.unary(|service, request| service.delete_transactional_id(request))
+            }
+            "/tidelog.v1.Transactions/ListOpenTransactions" => {
+                call.unary(|service, request| service.list_open_transactions(request))
+            }
+            "/tidelog.v1.Transactions/EndOrphanedTransaction" => {
+                call.unary(|service, request| service.end_orphaned_transaction(request))
             }
             _ => server::unimplemented(),
         }

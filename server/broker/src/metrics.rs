@@ -342,7 +342,7 @@ impl Metrics {
     }
 
     pub(crate) fn batch_refused(&self, error: &v1::Error) {
-        let code = error.known_code().map_or_else(|| error.code.to_string(), |code| code.name().to_owned());
+        let code = error.code_name().map_or_else(|| error.code.to_string(), str::to_owned);
         self.batches_refused.get_or_create(&Label("code", code)).inc();
     }
 

@@ -5,8 +5,7 @@ use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use http::HeaderMap;
 use tidelog_broker::metrics::{Label, Metrics};
 use tidelog_broker::reply_error::{CallError, CallStream};
-use tidelog_proto::api::{decode_status_details, encode_status_details, grpc_status, v1};
-use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::api::{decode_status_details, encode_status_details, v1};
 use tonic::{Code, Response, Status};
 
 /// Returns the status for an error.
@@ -34,9 +33,7 @@ fn status_of(error: CallError) -> Status {
         Status::with_details(code, error.message.clone(), encode_status_details(code.into(), error))
     };
     match error {
-        CallError::Refused(error) => {
-            with_details(Code::from_i32(grpc_status(error.known_code().unwrap_or(ErrorCode::InvalidRequest))), &error)
-        }
+        CallError::Refused(error) => with_details(Code::from_i32(error.grpc_status()), &error),
         // Generic clients know this code for oversized messages.
         CallError::TooLarge(error) => with_details(Code::ResourceExhausted, &error),
         CallError::Replaced => Status::aborted(error.to_string()),
@@ -48,7 +45,7 @@ fn status_of(error: CallError) -> Status {
 pub(crate) fn count_failure(metrics: &Metrics, headers: &HeaderMap) {
     let Some(status) = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok) else { return };
     let error = decode_status_details(Bytes::copy_from_slice(status.details()));
-    let known = error.and_then(|error| error.known_code());
-    let code = known.map_or_else(|| format!("{:?}", status.code()), |code| code.name().to_owned());
+    let known = error.and_then(|error| error.code_name());
+    let code = known.map_or_else(|| format!("{:?}", status.code()), str::to_owned);
     metrics.calls_failed.get_or_create(&Label("code", code)).inc();
 }

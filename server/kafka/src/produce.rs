@@ -94,6 +94,7 @@ impl Producing {
                         partition,
                         record_batch,
                         traceparent: None,
+                        ..Default::default()
                     });
                     places.push((response.responses.len(), partition_responses.len()));
                 }

@@ -17,7 +17,7 @@ pub(crate) fn entry(correlation_id: u64, partition: u32, batch: &RecordBatch) ->
 }
 
 pub(crate) fn raw(correlation_id: u64, partition: u32, record_batch: Bytes) -> v1::ProduceBatch {
-    v1::ProduceBatch { correlation_id, topic: topic_ref(), partition, record_batch, traceparent: None }
+    v1::ProduceBatch { correlation_id, topic: topic_ref(), partition, record_batch, ..Default::default() }
 }
 
 pub(crate) fn produce_request(batches: Vec<v1::ProduceBatch>) -> v1::ProduceRequest {

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 
 use super::{cell, check};
 
@@ -38,10 +38,14 @@ A message on the standard error names the problem and the solution.
 #[test]
 fn errors_are_documented() {
     let mut text = BEGINNING.to_owned();
-    for code in ErrorCode::ALL {
-        let retriable = if code.retriable() { "yes" } else { "no" };
-        let (meaning, advice) = (cell(code.meaning()), cell(code.advice()));
-        writeln!(text, "| {} | `{code}` | {retriable} | {meaning} | {advice} |", code.number())
+    let closed = ErrorCode::ALL.iter().map(|it| (it.number(), it.name(), it.retriable(), it.meaning(), it.advice()));
+    let mut codes: Vec<_> = closed.collect();
+    let extended = ExtendedErrorCode::ALL.iter();
+    codes.extend(extended.map(|it| (it.number(), it.name(), it.retriable(), it.meaning(), it.advice())));
+    codes.sort_unstable();
+    for (number, name, retriable, meaning, advice) in codes {
+        let (retriable, meaning, advice) = (if retriable { "yes" } else { "no" }, cell(meaning), cell(advice));
+        writeln!(text, "| {number} | `{name}` | {retriable} | {meaning} | {advice} |")
             .expect("writing to a string never fails");
     }
     text.push_str(EXIT_CODES);

@@ -280,7 +280,7 @@ pub(super) fn open(fetch_id: u32, topic: &str, partition: u32, position: v1::fet
 /// Returns a valid batch for [`PLAIN`].
 pub(super) fn good() -> v1::ProduceBatch {
     let (topic, record_batch) = (Some(by_name(PLAIN)), good_batch());
-    v1::ProduceBatch { correlation_id: 1, topic, partition: 0, record_batch, traceparent: None }
+    v1::ProduceBatch { correlation_id: 1, topic, partition: 0, record_batch, ..Default::default() }
 }
 
 fn ack(ack: &v1::ProduceAck) -> Seen {

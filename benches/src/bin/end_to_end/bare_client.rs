@@ -165,7 +165,7 @@ async fn produce(mut client: BrokerClient<Channel>, batch: Bytes, batches: u64, 
 fn request(number: u64, record_batch: Bytes) -> v1::ProduceRequest {
     let by = Some(v1::topic_ref::By::Id(Bytes::from_static(b"tidelog benches!")));
     let topic = Some(v1::TopicRef { by });
-    let batch = v1::ProduceBatch { correlation_id: number, topic, partition: 0, record_batch, traceparent: None };
+    let batch = v1::ProduceBatch { correlation_id: number, topic, partition: 0, record_batch, ..Default::default() };
     v1::ProduceRequest { acks: v1::Acks::All.into(), timeout_ms: Some(30_000), batches: vec![batch] }
 }
 

@@ -323,7 +323,7 @@ fn items(settlements: &[Settlement]) -> Vec<v1::Settlement> {
     let item = |run: &[Settlement]| {
         let DeliveryId { partition, offset, lock_id } = run[0].id;
         let count = u32::try_from(run.len()).unwrap_or(u32::MAX);
-        v1::Settlement { partition, offset, count, lock_id, outcome: Some(run[0].outcome.clone()) }
+        v1::Settlement { partition, offset, count, lock_id, outcome: Some(run[0].outcome.clone()), transaction: None }
     };
     settlements.chunk_by(continues).map(item).collect()
 }

@@ -131,6 +131,7 @@ mod tests {
             partition,
             record_batch: batch(*len),
             traceparent: (partition == 2).then(|| "00".to_owned()),
+            ..Default::default()
         });
         let request = v1::ProduceRequest { acks: 2, timeout_ms: Some(0), batches: batches.collect() };
         checked(&request);

@@ -69,6 +69,7 @@ async fn send(
         partition: partition.get(),
         record_batch: batch.into_bytes(),
         traceparent: None,
+        ..Default::default()
     });
     let request = v1::ProduceRequest { acks: v1::Acks::All.into(), timeout_ms: None, batches: batches.collect() };
     let mut responses = others.produce(node.peers(), leader, request).await.map_err(unavailable)?;

@@ -129,7 +129,7 @@ impl TracedBatch {
             }
             Err(error) => {
                 tracing::debug!(target: LOG_TARGET, parent: &self.log, took_us, error = error.message, "refused");
-                let code = error.known_code().map_or_else(|| error.code.to_string(), |code| code.name().to_owned());
+                let code = error.code_name().map_or_else(|| error.code.to_string(), str::to_owned);
                 self.end(text("error.type", code), Some(&error.message));
             }
         }

@@ -43,6 +43,7 @@ pub(super) async fn work(address: String, queue: String, progress: Arc<Progress>
                 count: 1,
                 lock_id: delivered.lock_id,
                 outcome: Some(v1::settlement::Outcome::Accept(v1::Accept::default())),
+                ..Default::default()
             };
             sequence += 1;
             send(Step::Settle(v1::Settlements { sequence, items: vec![accept] })).await?;
