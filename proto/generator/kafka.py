@@ -13,21 +13,30 @@ from pathlib import Path
 
 # The highest version of each API that brokers serve. Fields of later versions are left out.
 HIGHEST = {
-    "AlterClientQuotas": 1, "AlterConfigs": 2, "AlterPartitionReassignments": 0, "AlterUserScramCredentials": 0,
-    "ApiVersions": 4, "CreateAcls": 2, "CreatePartitions": 3, "CreateTopics": 7, "DeleteAcls": 2, "DeleteGroups": 2,
-    "DeleteRecords": 2, "DeleteTopics": 6, "DescribeAcls": 2, "DescribeClientQuotas": 1, "DescribeCluster": 1,
-    "DescribeConfigs": 4, "DescribeGroups": 5, "DescribeLogDirs": 4, "DescribeUserScramCredentials": 0,
-    "ElectLeaders": 2, "Fetch": 17, "FindCoordinator": 4, "Heartbeat": 4, "IncrementalAlterConfigs": 1,
-    "InitProducerId": 4, "JoinGroup": 9, "LeaveGroup": 4, "ListGroups": 4, "ListOffsets": 7,
-    "ListPartitionReassignments": 0, "Metadata": 12, "OffsetCommit": 8, "OffsetDelete": 0, "OffsetFetch": 8,
-    "OffsetForLeaderEpoch": 4, "Produce": 9, "SaslAuthenticate": 2, "SaslHandshake": 1, "SyncGroup": 5,
+    "AddOffsetsToTxn": 4, "AddPartitionsToTxn": 3, "AlterClientQuotas": 1, "AlterConfigs": 2,
+    "AlterPartitionReassignments": 0, "AlterUserScramCredentials": 0, "ApiVersions": 4, "ConsumerGroupDescribe": 1,
+    "ConsumerGroupHeartbeat": 1, "CreateAcls": 2, "CreatePartitions": 3, "CreateTopics": 7, "DeleteAcls": 2,
+    "DeleteGroups": 2, "DeleteRecords": 2, "DeleteTopics": 6, "DescribeAcls": 2, "DescribeClientQuotas": 1,
+    "DescribeCluster": 1, "DescribeConfigs": 4, "DescribeGroups": 5, "DescribeLogDirs": 4, "DescribeProducers": 0,
+    "DescribeTransactions": 0, "DescribeUserScramCredentials": 0, "ElectLeaders": 2, "EndTxn": 5, "Fetch": 17,
+    "FindCoordinator": 4, "Heartbeat": 4, "IncrementalAlterConfigs": 1, "InitProducerId": 5, "JoinGroup": 9,
+    "LeaveGroup": 4, "ListGroups": 5, "ListOffsets": 7, "ListPartitionReassignments": 0, "ListTransactions": 1,
+    "Metadata": 12, "OffsetCommit": 9, "OffsetDelete": 0, "OffsetFetch": 9, "OffsetForLeaderEpoch": 4, "Produce": 12,
+    "SaslAuthenticate": 2, "SaslHandshake": 1, "SyncGroup": 5, "TxnOffsetCommit": 5,
 }
 TYPES = {
     "bool": "bool", "int8": "i8", "int16": "i16", "int32": "i32", "int64": "i64", "float64": "f64", "uuid": "Uuid",
     "string": "String", "bytes": "Bytes", "records": "Records",
 }
-# The request and the response of this API have different structs of the same names.
-RENAMED = {"AlterClientQuotasResponse": {"EntryData": "EntryResult", "EntityData": "EntityResult"}}
+RENAMED = {
+    # The request has different structs of the same names.
+    "AlterClientQuotasResponse": {"EntryData": "EntryResult", "EntityData": "EntityResult"},
+    "AddPartitionsToTxnRequest": {"V3AndBelow": ""},
+    # The codec converts only fields of this name to the codes of their API.
+    "AddPartitionsToTxnResponse": {"V3AndBelow": "", "PartitionErrorCode": "ErrorCode"},
+}
+# The tagged fields that brokers use. All others are left out, since they are optional.
+TAGGED = {"SupportedFeatures", "FinalizedFeaturesEpoch", "FinalizedFeatures"}
 jar = zipfile.ZipFile(sys.argv[1])
 
 
@@ -49,32 +58,38 @@ def versions(text):
     return (int(text[:-1]), 99) if text.endswith("+") else (int(text.split("-")[0]), int(text.split("-")[-1]))
 
 
-def structs(name, fields, served):
-    """Yields the lines of a struct, then those of the structs in it. Tagged fields are optional, and left out."""
-    nested = []
-    yield f"{name} {{"
+def structs(name, fields, served, common=()):
+    """Yields a struct, then the structs in it, each as a tuple of lines. `common` has the schema's shared structs."""
+    plain, tagged, nested = [], [], []
     for field in fields:
         low, high = versions(field["versions"])
         low, high = max(low, served[0]), min(high, served[1])
-        if low > high or "tag" in field:
+        if low > high or "tag" in field and field["name"] not in TAGGED:
             continue
         item = field["type"].removeprefix("[]")
         kind = TYPES.get(item, item) if item == field["type"] else f"Vec<{TYPES.get(item, item)}>"
         nullable = versions(field.get("nullableVersions", "none"))[0]
         default, options = str(field.get("default", "")).lower(), ""
-        if nullable <= high and kind != "Records":
+        if nullable <= high and kind == item and item not in TYPES:
+            kind = f"Nullable<{kind}>"
+        elif nullable <= high and kind != "Records":
             kind, options = f"Option<{kind}>", f", null {nullable}" if nullable > low else ""
         elif default not in ("", "0", "false", "null"):
             options = f" = {default}"
-        yield f"    [{low}..={high}] {snake(field['name'])}: {kind}{options};"
-        if "fields" in field:
-            nested += structs(item, field["fields"], (low, high))
-    yield "}"
+        if "tag" in field:
+            tagged.append(f"    [{field['tag']}] {snake(field['name'])}: {kind}{options};")
+        else:
+            plain.append(f"    [{low}..={high}] {snake(field['name'])}: {kind}{options};")
+        if item not in TYPES:
+            definition = next((it for it in common if it["name"] == item), field)
+            nested += structs(item, definition["fields"], (low, high), common)
+    yield f"{name} {{", *plain, *(["} + {", *tagged] if tagged else []), "}"
     yield from nested
 
 
-def module(name, head, lines):
-    body = "".join(f"        {line}\n" for line in lines)
+def module(name, head, parts):
+    distinct = dict.fromkeys(struct for part in parts for struct in part)
+    body = "".join(f"        {line}\n" for struct in distinct for line in struct)
     return f"\npub mod {snake(name)} {{\n    use super::*;\n{head}    messages! {{\n{body}    }}\n}}\n"
 
 
@@ -84,8 +99,8 @@ for name, highest in HIGHEST.items():
     served = (versions(request["validVersions"])[0], highest)
     flexible = versions(request["flexibleVersions"])[0]
     head = (f'    api!("{name}", key {request["apiKey"]}, versions {served[0]}..={highest}, flexible {flexible});\n')
-    text += module(name, head, [*structs("Request", request["fields"], served),
-                                *structs("Response", response["fields"], served)])
+    text += module(name, head, [structs(kind, message["fields"], served, message.get("commonStructs", ()))
+                                for kind, message in (("Request", request), ("Response", response))])
 parts = [structs(name, schema(f"ConsumerProtocol{name}")["fields"], (0, 0)) for name in ("Subscription", "Assignment")]
-text += module("ConsumerProtocol", "", [line for part in parts for line in part])
+text += module("ConsumerProtocol", "", parts)
 (Path(__file__).parent / "../../server/kafka/src/generated/kafka.rs").write_text(text)

@@ -9,7 +9,8 @@
 //! - `rebalance`: plans which partitions move now, and what each member may read meanwhile
 //! - `sessions`: member sessions, revoked partitions, and the last assignment sent to each member
 //! - `member`: the stream of one member
-//! - `classic`: groups of Kafka clients
+//! - `heartbeats`, `handover`: Kafka clients that are members without a stream (KIP-848)
+//! - `classic`: groups of Kafka clients that compute their own assignment
 //! - `expiry`: deletes groups that have been empty for too long
 //! - `lag`: computes the lag of groups, kept in `group_lags`
 //! - `coordinator_topic`: creates `__coordinator` and adds its replicas
@@ -23,6 +24,8 @@ mod consumer_protocol;
 pub(crate) mod coordinator_topic;
 mod expiry;
 pub mod group_lags;
+mod handover;
+pub mod heartbeats;
 pub mod lag;
 mod member;
 pub mod offsets;

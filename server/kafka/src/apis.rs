@@ -9,12 +9,14 @@ use futures_util::future::BoxFuture;
 use tidelog_broker::access::quota::Usage;
 use tidelog_broker::replicas::Node;
 use tidelog_proto::error_code::ErrorCode;
+use tidelog_raft::metadata::ClusterVersion;
 
 use super::call::Call;
+use super::codec::api_versions::{FinalizedFeatureKey, SupportedFeatureKey};
 use super::codec::{self, Api, Writer, api_versions};
 use super::failure::code;
 use super::frames::{Closing, Header};
-use super::{groups, list_offsets, metadata, offsets, produce};
+use super::{group_heartbeat, groups, list_offsets, metadata, offsets, produce};
 
 /// A row of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,10 +77,13 @@ apis! {
     sync_group: Essential, groups::sync, => "`read` on the group";
     heartbeat: Essential, groups::heartbeat, => "`read` on the group";
     leave_group: Essential, groups::leave, => "`read` on the group";
+    consumer_group_heartbeat: Essential, group_heartbeat::heartbeat,
+        => "`read` on the group, and `describe` on each topic; a pattern matches the topics with `read`";
     offset_commit: Essential, offsets::commit, => "`read` on the group and on each topic";
     offset_fetch: Essential, offsets::fetch, => "`describe` on each group and topic";
     offset_delete: Request, offsets::delete, => "`delete` on the group, and `read` on each topic";
     describe_groups: Request, => "`describe` on each group";
+    consumer_group_describe: Request, => "`describe` on each group; shows the topics with `describe`";
     list_groups: Request, => "lists the groups with `describe`";
     delete_groups: Request, => "`delete` on each group";
     create_topics: Request, => "`create` on each topic, or on `cluster`";
@@ -101,6 +106,21 @@ apis! {
     alter_client_quotas: Essential, => "`alter-configs` on `cluster`";
 }
 
+/// The features that brokers announce from cluster version 3 on, with their levels.
+const FEATURES: [(&str, i16); 1] = [("group.version", 1)];
+
+/// Clients keep the features with the highest epoch, so it is the cluster version that has last changed them.
+const FEATURES_EPOCH: i64 = 3;
+
+/// Returns the cluster version from which an API is listed, because every broker then serves it.
+fn first_cluster_version(key: i16) -> Option<ClusterVersion> {
+    match key {
+        codec::join_group::Request::KEY => Some(ClusterVersion::SECOND),
+        codec::consumer_group_heartbeat::Request::KEY => Some(ClusterVersion::THIRD),
+        _ => None,
+    }
+}
+
 /// Answers `ApiVersions`. An unknown version gets the list in version 0, so that the client can choose another.
 pub(crate) fn versions(node: &Node, header: &Header, rest: Bytes) -> Result<Writer, Closing> {
     let (mut header, mut error_code) = (header.clone(), 0);
@@ -108,14 +128,24 @@ pub(crate) fn versions(node: &Node, header: &Header, rest: Bytes) -> Result<Writ
         Err(Closing::Unsupported { .. }) => (header.version, error_code) = (0, code(ErrorCode::UnsupportedVersion)),
         decoded => drop(decoded?),
     }
-    let served =
-        APIS.iter().filter(|api| api.key != codec::join_group::Request::KEY || node.plane.has_second_version());
+    let version = node.metadata.state().borrow().cluster_version();
+    let served = APIS.iter().filter(|api| first_cluster_version(api.key) <= version);
     let listed = served.map(|api| api_versions::ApiVersion {
         api_key: api.key,
         // As in Kafka 4: older versions of librdkafka compress only if Produce seems to start at version 0.
         min_version: if api.usage == Usage::Produce { 0 } else { *api.versions.start() },
         max_version: *api.versions.end(),
     });
-    let response = api_versions::Response { error_code, api_keys: listed.collect(), throttle_time_ms: 0 };
+    let mut response = api_versions::Response { error_code, api_keys: listed.collect(), ..Default::default() };
+    for (name, level) in FEATURES.into_iter().filter(|_| version >= Some(ClusterVersion::THIRD)) {
+        let (supported, finalized) = (&mut response.supported_features, &mut response.finalized_features);
+        supported.push(SupportedFeatureKey { name: name.to_owned(), min_version: level, max_version: level });
+        finalized.push(FinalizedFeatureKey {
+            name: name.to_owned(),
+            min_version_level: level,
+            max_version_level: level,
+        });
+        response.finalized_features_epoch = FEATURES_EPOCH;
+    }
     Ok(header.response::<api_versions::Request>(&response))
 }

@@ -8,6 +8,7 @@ use std::io::IoSlice;
 use std::ops::RangeInclusive;
 
 use bytes::{Buf, BufMut as _, Bytes, BytesMut};
+use prost::encoding::encode_varint;
 use tidelog_broker::limits::ELEMENTS_MAX;
 
 /// Batches of this size and above are sent from where they are. Copying smaller ones is cheaper.
@@ -40,11 +41,18 @@ pub trait Counted: Default {
     fn write_counted(&self, to: &mut Writer);
 }
 
+/// The tag of a field, and what writes its value.
+type TaggedField<'a> = (u64, &'a dyn Fn(&mut Writer));
+
 pub type Uuid = [u8; 16];
 
 /// Record batches, one after the other. Null is read as empty, and never written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Records(pub Vec<Bytes>);
+
+/// A struct that may be null.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Nullable<T>(pub Option<T>);
 
 /// A message cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -101,11 +109,21 @@ impl Reader {
 
     /// Skips the tagged fields at the end of a struct. All of them are optional.
     pub fn end_struct(&mut self) -> Result<(), Malformed> {
+        self.tagged_fields(&mut |_, _| Ok(()))
+    }
+
+    /// Passes each tagged field at the end of a struct to `read`, with its tag.
+    fn tagged_fields(
+        &mut self,
+        read: &mut dyn FnMut(usize, &mut Self) -> Result<(), Malformed>,
+    ) -> Result<(), Malformed> {
         let count = if self.is_flexible { self.varint()? } else { 0 };
         self.count(count)?;
         for _ in 0..count {
-            let (_tag, length) = (self.varint()?, self.varint()?);
-            self.take(length)?;
+            let (tag, length) = (self.varint()?, self.varint()?);
+            let mut field = Self { bytes: self.take(length)?, ..*self };
+            read(tag, &mut field)?;
+            self.elements_left = field.elements_left;
         }
         Ok(())
     }
@@ -167,6 +185,21 @@ impl Writer {
         }
     }
 
+    /// Ends a struct with its tagged fields, which are sorted by their tags.
+    fn tagged_fields(&mut self, fields: &[TaggedField<'_>]) {
+        if !self.is_flexible {
+            return;
+        }
+        encode_varint(fields.len() as u64, &mut self.rest);
+        for (tag, write) in fields {
+            let mut field = Self::new(self.version, true);
+            write(&mut field);
+            encode_varint(*tag, &mut self.rest);
+            encode_varint(field.remaining() as u64, &mut self.rest);
+            self.rest.put(field);
+        }
+    }
+
     /// Puts the length before everything that was written.
     pub fn framed(mut self) -> Self {
         let length = i32::try_from(self.remaining()).unwrap_or(i32::MAX);
@@ -188,7 +221,7 @@ impl Writer {
 
     fn length(&mut self, length_bytes: usize, length: Option<usize>) {
         if self.is_flexible {
-            prost::encoding::encode_varint(length.map_or(0, |length| length as u64 + 1), &mut self.rest);
+            encode_varint(length.map_or(0, |length| length as u64 + 1), &mut self.rest);
         } else {
             self.rest.put_uint(length.map_or(u64::MAX, |length| length as u64), length_bytes);
         }
@@ -284,6 +317,17 @@ impl<T: Counted> Wire for Option<T> {
     }
 }
 
+impl<T: Wire> Wire for Nullable<T> {
+    fn read(from: &mut Reader) -> Result<Self, Malformed> {
+        (from.read::<i8>()? >= 0).then(|| from.read()).transpose().map(Self)
+    }
+
+    fn write(&self, to: &mut Writer) {
+        to.rest.put_i8(if self.0.is_some() { 1 } else { -1 });
+        self.0.iter().for_each(|value| value.write(to));
+    }
+}
+
 impl Counted for String {
     const LENGTH_BYTES: usize = 2;
 
@@ -359,20 +403,41 @@ macro_rules! written {
     };
 }
 
+/// Ends a struct, with the tagged fields of `$message` if it has any.
+macro_rules! end_struct {
+    ($way:ident $stream:ident, $message:ident) => {
+        $stream.end_struct()
+    };
+    (read $from:ident, $message:ident $(, $tag:literal $field:ident)+) => {
+        $from.tagged_fields(&mut |tag, from| match tag {
+            $($tag => from.read().map(|value| $message.$field = value),)+
+            _ => Ok(()),
+        })
+    };
+    (write $to:ident, $message:ident $(, $tag:literal $field:ident)+) => {
+        $to.tagged_fields(&[$(($tag, &|to| $message.$field.write(to))),+])
+    };
+}
+
 /// Defines structs. Each field has its versions, and may have a default or the first version in which it can be null.
-/// The methods are inline, so that only the direction in use is compiled.
+/// Tagged fields follow a `+`, each with its tag. The methods are inline, so that only the direction in use is compiled.
 macro_rules! messages {
     ($($name:ident {
         $([$versions:expr] $field:ident: $kind:ty $(= $default:literal)? $(, null $null:literal)?;)*
-    })*) => { $(
+    } $(+ {
+        $([$tag:literal] $tagged:ident: $tagged_kind:ty $(= $tagged_default:literal)?;)*
+    })?)*) => { $(
         #[derive(Clone, Debug, PartialEq)]
-        pub struct $name { $(pub $field: $kind,)* }
+        pub struct $name { $(pub $field: $kind,)* $($(pub $tagged: $tagged_kind,)*)? }
 
         #[allow(clippy::derivable_impls, reason = "other structs have defaults of their own")]
         impl Default for $name {
             #[inline]
             fn default() -> Self {
-                Self { $($field: None$(.or(Some($default)))?.unwrap_or_default(),)* }
+                Self {
+                    $($field: None$(.or(Some($default)))?.unwrap_or_default(),)*
+                    $($($tagged: None$(.or(Some($tagged_default)))?.unwrap_or_default(),)*)?
+                }
             }
         }
 
@@ -381,13 +446,13 @@ macro_rules! messages {
             fn read(from: &mut Reader) -> Result<Self, Malformed> {
                 let mut read = Self::default();
                 $(from.field($versions, &mut read.$field)?;)*
-                from.end_struct().map(|()| read)
+                end_struct!(read from, read $($(, $tag $tagged)*)?).map(|()| read)
             }
 
             #[inline]
             fn write(&self, to: &mut Writer) {
                 $(to.field($versions, 0 $(+ $null)?, written!(to, $field, self.$field));)*
-                to.end_struct();
+                end_struct!(write to, self $($(, $tag $tagged)*)?);
             }
         }
     )* };

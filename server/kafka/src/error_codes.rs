@@ -67,11 +67,13 @@ error_codes! {
     sync_group: retry 16, [22, 23, 24, 25, 27, 30, 82];
     heartbeat: retry 16, [22, 24, 25, 27, 30, 82];
     leave_group: retry 16, [24, 25, 30, 82];
+    consumer_group_heartbeat: retry 16, [14, 24, 25, 29, 30, 35, 42, 69, 82, 110, 111, 112, 128];
     // 28 is INVALID_COMMIT_OFFSET_SIZE.
-    offset_commit: retry 16, [3, 12, 14, 22, 24, 25, 27, 29, 30, 82], 17 => 3, 42 => 28;
+    offset_commit: retry 16, [3, 12, 14, 22, 24, 25, 27, 29, 30, 82, 113], 17 => 3, 42 => 28;
     offset_fetch: retry 16, [14, 24, 29, 30];
     offset_delete: retry 16, [3, 14, 24, 29, 30, 68, 69, 86], 17 => 3;
     describe_groups: retry 16, [14, 24, 30];
+    consumer_group_describe: retry 16, [14, 24, 30, 69];
     list_groups: retry 14, [15];
     delete_groups: retry 16, [14, 24, 30, 68, 69];
     create_topics: retry 41, [7, 17, 29, 31, 35, 36, 37, 38, 39, 40, 42, 56, 89];
@@ -101,7 +103,7 @@ mod tests {
 
     /// The codes after which Java's client 4.1 retries by itself, in the APIs of producers and consumers. They are
     /// taken from its response handlers, without those that it retries but other clients do not.
-    const RETRIED: [(&str, &[i16]); 13] = [
+    const RETRIED: [(&str, &[i16]); 14] = [
         ("Metadata", &[3, 5, 100]),
         ("Produce", &[2, 3, 6, 7, 19, 56]),
         ("InitProducerId", &[14, 15, 16]),
@@ -113,6 +115,7 @@ mod tests {
         ("SyncGroup", &[15, 16]),
         ("Heartbeat", &[15, 16]),
         ("LeaveGroup", &[15, 16]),
+        ("ConsumerGroupHeartbeat", &[14, 15, 16]),
         ("OffsetCommit", &[3, 14, 15, 16]),
         ("OffsetFetch", &[14, 15, 16]),
     ];

@@ -14,6 +14,9 @@ pub const POLICY_VIOLATION: i16 = 44;
 pub const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
 pub const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
 pub const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
+pub const UNRELEASED_INSTANCE_ID: i16 = 111;
+pub const UNSUPPORTED_ASSIGNOR: i16 = 112;
+pub const INVALID_REGULAR_EXPRESSION: i16 = 128;
 
 /// One of Kafka's error codes, with a message for the responses that have room for one. The default is no error.
 #[derive(Clone, Debug, Default)]

@@ -43,6 +43,10 @@ pub(crate) fn claim(member_id: &str, instance_id: Option<&str>, generation: i32)
     Claim { member_id: MemberId::new(member_id).ok(), instance_id, generation }
 }
 
+pub(crate) fn new_member_id(prefix: &str) -> String {
+    format!("{}-{:032x}", String::from_iter(prefix.chars().take(PREFIX_CHARACTERS)), u128::from_be_bytes(random()))
+}
+
 pub(crate) async fn find_coordinator(call: &Call, request: find_coordinator::Request) -> find_coordinator::Response {
     // This request creates the topic if it is missing.
     let asked = v1::MetadataRequest { topics: vec![topic_ref(COORDINATOR_TOPIC)], ..Default::default() };
@@ -87,8 +91,7 @@ pub(crate) async fn find_coordinator(call: &Call, request: find_coordinator::Req
 pub(crate) async fn join(call: &Call, mut request: join_group::Request) -> join_group::Response {
     let is_new = request.member_id.is_empty();
     if is_new {
-        let prefix = request.group_instance_id.as_ref().unwrap_or(&call.client_id).chars().take(PREFIX_CHARACTERS);
-        request.member_id = format!("{}-{:032x}", prefix.collect::<String>(), u128::from_be_bytes(random()));
+        request.member_id = new_member_id(request.group_instance_id.as_ref().unwrap_or(&call.client_id));
     }
     let member_id = request.member_id.clone();
     match joined(call, request, is_new).await {

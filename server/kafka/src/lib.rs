@@ -11,7 +11,7 @@
 //! - `failure`, `error_codes`: Kafka's errors, and those that each API may return
 //! - `sasl`, `operations`: logins, and what a caller may do
 //! - `metadata`, `produce`, `fetch`, `list_offsets`: records
-//! - `groups`, `offsets`: consumer groups
+//! - `groups`, `group_heartbeat`, `offsets`: consumer groups, with the classic protocol and that of KIP-848
 //!
 //! This crate is internal. Programs use `tidelog-server`, whose paths are stable.
 
@@ -27,6 +27,7 @@ pub mod error_codes;
 pub mod failure;
 mod fetch;
 pub mod frames;
+pub mod group_heartbeat;
 pub mod groups;
 mod list_offsets;
 mod listener;

@@ -5,9 +5,11 @@ use tidelog_broker::access::permission::{
 };
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::cluster::describe;
-use tidelog_broker::consumer_groups::classic::Refusal;
+use tidelog_broker::consumer_groups::Groups;
+use tidelog_broker::consumer_groups::classic::{Claim, Refusal};
 use tidelog_log::LogIdentity;
 use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{LeaderEpoch, Offset};
 use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::CoordinateError;
@@ -39,38 +41,55 @@ pub fn failure(error: &CoordinateError) -> Failure {
     Failure::new(error.code(), error.to_string())
 }
 
+/// Checks an offset to commit. `None` stands for a negative one.
+pub(crate) fn checked(
+    call: &Call,
+    (topic, number): (&str, i32),
+    (offset, leader_epoch, metadata): (i64, i32, Option<String>),
+) -> Result<(LogIdentity, Option<CommittedOffset>), Failure> {
+    let (partition, metadata) = (partition::<ReadTopic>(call, topic, number)?, metadata.unwrap_or_default());
+    if metadata.len() > GroupLimit::OffsetMetadataBytes.max() {
+        return Err(Failure::new(ErrorCode::OffsetMetadataTooLarge, ""));
+    }
+    let (leader_epoch, time_ms) = (u32::try_from(leader_epoch).ok().map(LeaderEpoch::new), now_ms());
+    let committed = |offset| CommittedOffset { offset: Offset::new(offset), leader_epoch, metadata, time_ms };
+    Ok((partition, u64::try_from(offset).ok().map(committed)))
+}
+
 pub(crate) async fn commit(call: &Call, mut request: offset_commit::Request) -> offset_commit::Response {
-    let (mut offsets, mut topics, time_ms) = (SortedMap::new(), Vec::new(), now_ms());
+    let (mut offsets, mut topics, mut named) = (SortedMap::new(), Vec::new(), Vec::new());
     for offset_commit::OffsetCommitRequestTopic { name, partitions } in std::mem::take(&mut request.topics) {
         let partitions = partitions.into_iter().map(|asked| {
-            let valid = partition::<ReadTopic>(call, &name, asked.partition_index).and_then(|partition| {
-                let metadata = asked.committed_metadata.unwrap_or_default();
-                if metadata.len() > GroupLimit::OffsetMetadataBytes.max() {
-                    return Err(Failure::new(ErrorCode::OffsetMetadataTooLarge, ""));
-                }
-                let leader_epoch = u32::try_from(asked.committed_leader_epoch).ok().map(LeaderEpoch::new);
-                let committed =
-                    |offset| CommittedOffset { offset: Offset::new(offset), leader_epoch, metadata, time_ms };
-                Ok(offsets.insert(partition, u64::try_from(asked.committed_offset).ok().map(committed)))
-            });
-            let (partition_index, error_code) = (asked.partition_index, Failure::of(valid).code);
-            offset_commit::OffsetCommitResponsePartition { partition_index, error_code }
+            let offset = (asked.committed_offset, asked.committed_leader_epoch, asked.committed_metadata);
+            let valid = checked(call, (&name, asked.partition_index), offset);
+            named.push(valid.as_ref().ok().map(|(partition, _)| *partition));
+            let error_code = Failure::of(valid.map(|(partition, offset)| offsets.insert(partition, offset))).code;
+            offset_commit::OffsetCommitResponsePartition { partition_index: asked.partition_index, error_code }
         });
         topics.push(offset_commit::OffsetCommitResponseTopic { partitions: partitions.collect(), name });
     }
-    if let Err(failure) = store(call, &request, offsets).await {
-        topics.iter_mut().flat_map(|topic| &mut topic.partitions).for_each(|it| it.error_code = failure.code);
+    let refused = store(call, &request, offsets).await;
+    for (answer, partition) in topics.iter_mut().flat_map(|topic| &mut topic.partitions).zip(named) {
+        match &refused {
+            Err(failure) => answer.error_code = failure.code,
+            Ok(refused) if partition.is_some_and(|it| refused.contains(&it)) => {
+                answer.error_code = code(ErrorCode::StaleMemberEpoch);
+            }
+            Ok(_) => {}
+        }
     }
     offset_commit::Response { topics, throttle_time_ms: 0 }
 }
 
-/// Commits offsets. `None` stands for a negative one, by which a client asks to start at its default position again.
-/// It removes the partition's offset, once the commit of the others has shown that the client may commit.
+/// Commits offsets, and returns the partitions that the member has not owned since its epoch.
+///
+/// `None` stands for a negative offset, by which a client asks to start at its default position again. It removes the
+/// partition's offset, once the commit of the others has shown that the client may commit.
 async fn store(
     call: &Call,
     request: &offset_commit::Request,
     offsets: SortedMap<LogIdentity, Option<CommittedOffset>>,
-) -> Result<(), Failure> {
+) -> Result<SortedSet<LogIdentity>, Failure> {
     let removed =
         Vec::from_iter(offsets.iter().filter(|(_, offset)| offset.is_none()).map(|(partition, _)| *partition));
     let offsets = offsets.into_iter().filter_map(|(partition, offset)| Some((partition, offset?))).collect();
@@ -86,26 +105,33 @@ async fn store(
         (groups, group_id, GroupChange::Commit { by: None, offsets })
     } else {
         let (groups, group_id) = coordinator::<ReadGroup>(call, &request.group_id).await?;
-        let generation =
-            groups.with_classic(false, |classic| classic.existing(&group_id)?.commit(&claim, Instant::now()))?;
-        (groups, group_id, GroupChange::CommitInGeneration { generation, offsets })
+        let change = match claim.member_id.as_ref().and_then(|id| groups.committer(&group_id, id, claim.generation)) {
+            Some(by) => GroupChange::Commit { by: Some(by), offsets },
+            None => GroupChange::CommitInGeneration { generation: generation(&groups, &group_id, &claim)?, offsets },
+        };
+        (groups, group_id, change)
     };
-    groups.change(&group_id, change).await.map_err(|error| match error {
+    let outcome = groups.change(&group_id, change).await.map_err(|error| match error {
         CoordinateError::Refused(GroupError::HasMembers { .. } | GroupError::UnknownGroup { .. }) => {
             Refusal::UnknownMember.into()
         }
         CoordinateError::Refused(GroupError::OtherGeneration) => Refusal::Rebalancing.into(),
         error => failure(&error),
     })?;
-    if removed.is_empty() {
-        return Ok(());
+    if !removed.is_empty() {
+        match groups.change(&group_id, GroupChange::DeleteOffsets { partitions: removed }).await {
+            // The coordinator has assigned the partition to a member.
+            Ok(GroupOutcome::Committed { refused }) if !refused.is_empty() => return Err(Refusal::UnknownMember.into()),
+            Ok(_) | Err(CoordinateError::Refused(GroupError::UnknownGroup { .. })) => {}
+            Err(error) => return Err(failure(&error)),
+        }
     }
-    match groups.change(&group_id, GroupChange::DeleteOffsets { partitions: removed }).await {
-        // A member of gRPC reads the partition.
-        Ok(GroupOutcome::Committed { refused }) if !refused.is_empty() => Err(Refusal::UnknownMember.into()),
-        Ok(_) | Err(CoordinateError::Refused(GroupError::UnknownGroup { .. })) => Ok(()),
-        Err(error) => Err(failure(&error)),
-    }
+    Ok(if let GroupOutcome::Committed { refused } = outcome { SortedSet::from_iter(refused) } else { SortedSet::new() })
+}
+
+/// Checks that a member of a classic group may commit, and returns its generation.
+pub(crate) fn generation(groups: &Groups, group_id: &GroupId, claim: &Claim) -> Result<u32, Refusal> {
+    groups.with_classic(false, |classic| classic.existing(group_id)?.commit(claim, Instant::now()))
 }
 
 /// Builds the topics of a response. Version 8 has its own types with the same fields.

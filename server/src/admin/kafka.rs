@@ -44,6 +44,7 @@ macro_rules! handlers {
 
 handlers! {
     describe_groups => group_admin::describe,
+    consumer_group_describe => group_admin::describe_consumers,
     list_groups => group_admin::list,
     delete_groups => group_admin::delete,
     create_topics => topics::create,

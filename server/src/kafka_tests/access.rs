@@ -18,6 +18,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::admin::{acl, filter};
 use super::client::{Client, batch, create, encoded, errors, fetch, framed, produce, start};
+use super::group_heartbeats::joining;
 use super::groups::{commit, find, join};
 use super::users::{set_rate, upsert};
 use crate::Broker;
@@ -110,10 +111,12 @@ impl Matrix<'_> {
         self.check(&[30], heartbeat::Request { group_id: group_id(), ..Default::default() }).await;
         self.check(&[30], leave_group::Request { group_id: group_id(), ..Default::default() }).await;
         self.check(&[30], commit("", -1, "")).await;
-        let groups = vec![offset_fetch::OffsetFetchRequestGroup { group_id: group_id(), topics: None }];
+        let groups = vec![offset_fetch::OffsetFetchRequestGroup { group_id: group_id(), ..Default::default() }];
         self.check(&[30], offset_fetch::Request { groups, ..Default::default() }).await;
         self.check(&[30], offset_delete::Request { group_id: group_id(), topics: Vec::new() }).await;
         self.check(&[30], describe_groups::Request { groups: vec![group_id()], ..Default::default() }).await;
+        self.check(&[30], consumer_group_describe::Request { group_ids: vec![group_id()], ..Default::default() }).await;
+        self.check(&[30], joining("a")).await;
         self.check(&[], list_groups::Request::default()).await;
         self.check(&[30], delete_groups::Request { groups_names: vec![group_id()] }).await;
     }

@@ -84,7 +84,7 @@ async fn a_group_keeps_its_generation_and_offsets_through_a_restart() {
         heartbeat::Request { group_id: group_id(), generation_id: 1, member_id: member_id(), group_instance_id: None };
     assert_eq!(client.call(heartbeat).await.error_code, 0);
     assert_eq!(client.call(sync_group::Request { assignments: Vec::new(), ..sync }).await.assignment, "all");
-    let groups = vec![offset_fetch::OffsetFetchRequestGroup { group_id: group_id(), topics: None }];
+    let groups = vec![offset_fetch::OffsetFetchRequestGroup { group_id: group_id(), ..Default::default() }];
     let fetched = client.call(offset_fetch::Request { groups, ..Default::default() }).await;
     let offset = &fetched.groups[0].topics[0].partitions[0];
     assert_eq!((offset.committed_offset, offset.metadata.as_deref()), (5, Some("note")));
@@ -97,8 +97,8 @@ async fn a_group_keeps_its_generation_and_offsets_through_a_restart() {
     broker.stop().await.unwrap();
 }
 
-async fn committed(client: &mut Client) -> Vec<i64> {
-    let groups = vec![offset_fetch::OffsetFetchRequestGroup { group_id: "g".to_owned(), topics: None }];
+pub(super) async fn committed(client: &mut Client) -> Vec<i64> {
+    let groups = vec![offset_fetch::OffsetFetchRequestGroup { group_id: "g".to_owned(), ..Default::default() }];
     let topics = client.call(offset_fetch::Request { groups, ..Default::default() }).await.groups.remove(0).topics;
     topics.into_iter().flat_map(|topic| topic.partitions).map(|partition| partition.committed_offset).collect()
 }

@@ -100,7 +100,7 @@ impl Table<'_> {
         assert_eq!((response.error_code, response.api_keys.len()), (35, APIS.len()));
         // An unknown tagged field is skipped.
         client.0.write_all(&framed(&[&head(16, 4)[..], &[1, 9, 2, 0xaa, 0xbb, 1, 0]].concat())).await.unwrap();
-        assert_eq!(client.receive::<list_groups::Request>().await.error_code, 0);
+        assert_eq!(client.receive_in::<list_groups::Request>(4).await.unwrap().error_code, 0);
     }
 
     async fn records(&mut self) {
@@ -219,6 +219,7 @@ async fn every_row_has_its_expected_result() {
         alter_partition_reassignments list_partition_reassignments describe_log_dirs
         create_acls describe_acls delete_acls elect_leaders
         describe_user_scram_credentials alter_user_scram_credentials describe_client_quotas alter_client_quotas
+        consumer_group_heartbeat consumer_group_describe
     }
     let response = client.call(produce("t", 0, batch("a", 1))).await;
     assert_eq!(response.responses[0].partition_responses[0].base_offset, 0, "no row has stored a record");

@@ -133,7 +133,7 @@ pub(crate) fn subscribes(group: &ConsumerGroup, topics: &BTreeSet<TopicName>, pa
 }
 
 /// Returns the assignor that most members ask for.
-pub(crate) fn assignor(group: &ConsumerGroup) -> Assignor {
+pub fn assignor(group: &ConsumerGroup) -> Assignor {
     let mut votes: SortedMap<Assignor, usize> = SortedMap::new();
     group.members().for_each(|(_, member)| *votes.get_or_default(member.assignor) += 1);
     // On a tie, the first assignor in the order of `Assignor` wins.

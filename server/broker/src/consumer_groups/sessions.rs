@@ -10,6 +10,7 @@ use tidelog_raft::coordinator::{GroupEpoch, Member};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::handover::{Answer, Handover};
 use crate::access::Access;
 
 /// The assignment sent to a member.
@@ -57,6 +58,8 @@ struct Session {
     is_late: bool,
     /// The caller of the member's newest stream; `None` until the member connects to this coordinator.
     access: Option<Access>,
+    /// What a Kafka client has received and reported; `None` until it calls this coordinator, and for a stream.
+    handover: Option<Handover>,
 }
 
 impl Sessions {
@@ -141,6 +144,46 @@ impl Sessions {
                 self.changed.insert(group_id.clone());
             }
         }
+    }
+
+    /// Returns what a Kafka client has received and reported; `None` if the member has no session.
+    pub(crate) fn handover(&mut self, group_id: &GroupId, member_id: &MemberId) -> Option<&mut Option<Handover>> {
+        self.session(group_id, member_id).map(|session| &mut session.handover)
+    }
+
+    /// Records the heartbeat of a Kafka client, with the partitions that it reports, and returns the answer. Returns
+    /// `None` if the member has no handover.
+    pub(crate) fn answer(
+        &mut self,
+        group_id: &GroupId,
+        member_id: &MemberId,
+        (owned, access): (Option<BTreeSet<LogIdentity>>, &Access),
+        now: Instant,
+    ) -> Option<Answer> {
+        let session = self.session(group_id, member_id)?;
+        let (handover, newest) = (session.handover.as_mut()?, session.assignment.borrow().clone());
+        let answer = handover.exchange(owned, newest.as_ref());
+        let (stream, reads) = (session.stream, newest.map(|newest| (newest.number, handover.may_read().clone())));
+        let is_news = reads != session.reads;
+        session.last_heard = now;
+        // A pattern matches the topics that the caller may read.
+        if session.access.replace(access.clone()).is_none() {
+            self.changed.insert(group_id.clone());
+        }
+        if let Some(reads) = reads.filter(|_| is_news) {
+            self.record_reading(group_id, member_id, stream, reads, now);
+        }
+        Some(answer)
+    }
+
+    /// Returns when a member of a group was last asked to release a partition, if any has yet to release one.
+    pub(crate) fn last_asked(&self, group_id: &GroupId) -> Option<Instant> {
+        self.groups.get(group_id)?.values().filter_map(|session| session.asked).max()
+    }
+
+    /// Returns the newest assignment of a member.
+    pub(crate) fn assignment(&self, group_id: &GroupId, member_id: &MemberId) -> Option<SentAssignment> {
+        self.groups.get(group_id)?.get(member_id)?.assignment.borrow().clone()
     }
 
     /// Returns the revoked partitions that their members have released.
@@ -282,6 +325,7 @@ impl Session {
             asked: None,
             is_late: false,
             access: None,
+            handover: None,
         }
     }
 
