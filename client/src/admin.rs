@@ -1,4 +1,4 @@
-//! The admin client. Topics, configs, records, consumer groups, brokers, users and access each have a submodule.
+//! The admin client. Topics, configs, records, groups, transactions, brokers, users and access each have a submodule.
 
 pub(crate) mod access;
 mod cluster;
@@ -12,6 +12,7 @@ mod records;
 #[cfg(test)]
 mod tests;
 mod topics;
+pub(crate) mod transactions;
 pub(crate) mod users;
 
 use std::sync::Arc;

@@ -28,10 +28,12 @@ use fetch::fetcher::{FetchSettings, Fetcher};
 use fetch::partition::{Assignment, Slot};
 use fetch::task::FetchTask;
 use futures_util::Stream;
+use group::commands::Command;
 use group::commit_position::{CommitPosition, PartitionLease};
 pub use group::membership::AutoCommit;
 use group::membership::GroupSettings;
 pub use group::rebalance_events::{AssignedPartition, Rebalance, Rebalances, Revocation};
+use group::staged::StagedOffsets;
 use group::task::MemberHandle;
 pub use position::{OutOfRange, Position};
 pub use record::{ConsumedBatch, ConsumedRecord, ConsumedRecords};
@@ -219,6 +221,31 @@ impl Consumer {
             member.admin.check_offsets(&unknown, &BTreeMap::new()).await.map_err(CommitError::of_check)?;
         }
         member.commits.commit(Some(offsets)).await
+    }
+
+    /// Moves every partition of a group member back to its committed offset, so that the records of an aborted
+    /// [`Transaction`](crate::Transaction) are returned again.
+    ///
+    /// Not cancel safe: if this future is dropped or fails, call the method again before reading on.
+    ///
+    /// # Errors
+    /// If the consumer is not in a group or has stopped, or if a transaction with its offsets has an unknown outcome:
+    /// see [`TransactionalProducer::resolve`](crate::TransactionalProducer::resolve).
+    pub async fn rewind(&mut self) -> Result<(), CommitError> {
+        let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
+        StagedOffsets::check_known(&self.fetching)?;
+        self.current = None;
+        member.commits.ask(Command::Rewind).await
+    }
+
+    /// Returns the offsets after all records that were returned, for a transaction.
+    pub(crate) async fn stage(&self) -> Result<StagedOffsets, CommitError> {
+        if let Some(Current { hold: Some(hold), next, .. }) = &self.current {
+            hold.progress.take(*next);
+        }
+        let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
+        StagedOffsets::check_known(&self.fetching)?;
+        StagedOffsets::of(&member.commits, member.auto_commit).await
     }
 
     /// Marks a record, and all earlier records of its partition, as processed. The next commit includes them, and

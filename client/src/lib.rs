@@ -4,6 +4,8 @@
 //! - [`Producer`]: sends [`Record`]s in batches, exactly once and in order, with back-pressure. Each record has a
 //!   [`Delivery`] that resolves when the record is acknowledged or has failed. [`Producer::send_all`] takes many
 //!   records at once
+//! - [`TransactionalProducer`]: stores records, offsets of groups and accepts of jobs in a [`Transaction`], so that they
+//!   take effect together or not at all
 //! - [`partitioner`]: chooses the partition of a record
 //! - [`Consumer`]: reads partitions as a stream and resumes when brokers stop or leaders change
 //! - [`Queue`]: delivers records one by one, each settled on its own, to a [`QueueConsumer`] or a [`Worker`]. A
@@ -59,12 +61,14 @@ mod scripted_broker_tests;
 mod security;
 mod setters;
 mod spawn;
+mod transaction;
 #[cfg(test)]
 mod user_tests;
 
 pub use admin::access::{AccessDescription, Caller, NewToken, TokenListing, UnauthorizedCaller};
 pub use admin::holds::RetentionHold;
 pub use admin::offset_check::OffsetCheck;
+pub use admin::transactions::{OpenTransaction, TransactionDescription, TransactionState};
 pub use admin::users::{NewPassword, RoleListing, UserChange, UserList, UserListing};
 pub use admin::{
     Admin, AdminError, Alert, BrokerDescription, BrokerRemoval, BrokerStatus, CheckedOffset, ClusterDescription,
@@ -85,7 +89,9 @@ pub use error::call::CallError;
 pub use error::produce::{FailedRecords, ProduceError, ProducerConfigError, SendError};
 #[cfg(feature = "encryption")]
 pub use keyring::{Keyring, KeyringError};
-pub use producer::{Deliveries, Delivery, Partitioning, Producer, ProducerBuilder, RecordMetadata, SendAllError};
+pub use producer::{
+    AppendError, Deliveries, Delivery, Partitioning, Producer, ProducerBuilder, RecordMetadata, SendAllError,
+};
 pub use queue::{
     ChangeSummary, ChangedRecords, DeadLetter, DeadLetterSource, DeadLetters, DeliveryState, FailedAttempt, Failure,
     Interruption, Job, JobBatch, JobContext, OpenedQueue, Pace, Queue, QueueBuilder, QueueConsumer,
@@ -99,13 +105,16 @@ pub use security::credentials::Credentials;
 pub use security::tls::{Tls, TlsError};
 pub use tidelog_proto::api::{Acks, Assignor, IsolationLevel, TraceContext};
 pub use tidelog_proto::batch::{Compression, DecodeLimits, Headers, RecordHeader, RecordView, TimestampType};
-pub use tidelog_proto::error_code::ErrorCode;
+pub use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 pub use tidelog_proto::filter::{Filter, FilterError};
 pub use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
 pub use tidelog_proto::security::{
     AccessMode, Effect, Grantee, Name, Operation, Quota, Resource, ResourcePattern, Rule, Secret,
 };
 pub use tidelog_proto::value::ValueError;
+pub use transaction::Transaction;
+pub use transaction::error::{AbortCause, TransactionError};
+pub use transaction::producer::{TransactionalProducer, TransactionalProducerBuilder};
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

@@ -4,11 +4,13 @@
 //!   batch to send where and when) are state machines without I/O
 //! - `sender_task` and `produce_stream` do the I/O; `shared` is the state that they share with the producer
 //! - `builder`, `delivery` and `deliveries` are the public types
+//! - `conditional` appends a batch only at an expected offset
 //! - `unreported` counts the failures of dropped deliveries
 
 mod accumulator;
 mod batch;
 mod builder;
+mod conditional;
 mod deliveries;
 mod delivery;
 mod dispatch;
@@ -29,15 +31,16 @@ use std::time::Duration;
 
 use accumulator::BatchSettings;
 pub use builder::{Partitioning, ProducerBuilder};
+pub use conditional::AppendError;
 pub use deliveries::{Deliveries, SendAllError};
 pub use delivery::{Delivery, RecordMetadata};
 use dispatch::SendSettings;
 #[cfg(feature = "opentelemetry")]
 use send_span::SendSpan;
-use sender_task::{Command, SenderTask};
+use sender_task::{Action, Command, SenderTask};
 use shared::ProducerShared;
-use tidelog_proto::api::TraceContext;
-use tidelog_proto::ids::TopicName;
+use tidelog_proto::api::{Acks, TraceContext};
+use tidelog_proto::ids::{ProducerEpoch, ProducerId, TopicName};
 use tokio::sync::{SemaphorePermit, mpsc, oneshot};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
@@ -48,7 +51,7 @@ use crate::cluster::metadata_cache::MetadataError;
 use crate::metadata::Topic;
 use crate::partitioner::Partitioner;
 use crate::spawn::spawn;
-use crate::{CallError, Record, RecordRef};
+use crate::{CallError, ProduceError, Record, RecordRef};
 
 /// How many `flush` and `close` calls can be queued. Further calls wait for room.
 const COMMANDS_MAX: usize = 16;
@@ -70,12 +73,15 @@ const COMMANDS_MAX: usize = 16;
 /// the background, until they time out or the runtime shuts down.
 #[derive(Clone, Debug)]
 pub struct Producer {
-    cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<Cluster>,
     gathering: Arc<ProducerShared>,
     commands: mpsc::Sender<Command>,
     batch_bytes: usize,
     buffer_bytes: usize,
     max_block: Duration,
+    pub(crate) delivery_timeout: Duration,
+    acks: Acks,
+    is_idempotent: bool,
 }
 
 impl Producer {
@@ -91,7 +97,18 @@ impl Producer {
         let gathering = Arc::new(ProducerShared::new(batches, partitioner));
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         spawn(SenderTask::new(Arc::clone(&cluster), Arc::clone(&gathering), receiver, sending).run());
-        Self { cluster, gathering, commands, batch_bytes, buffer_bytes, max_block }
+        let SendSettings { delivery_timeout, acks, is_idempotent, .. } = sending;
+        Self {
+            cluster,
+            gathering,
+            commands,
+            batch_bytes,
+            buffer_bytes,
+            max_block,
+            delivery_timeout,
+            acks,
+            is_idempotent,
+        }
     }
 
     /// Accepts a record as soon as the buffer has room. The returned [`Delivery`] resolves when the record is
@@ -260,7 +277,8 @@ impl Producer {
     ///   or `close` of any clone. The producer remains usable.
     /// - [`SendError::Closed`] if the producer is already closed.
     pub async fn flush(&self) -> Result<(), SendError> {
-        self.command(false).await
+        self.command(Action::Flush).await?;
+        self.gathering.unreported.report()
     }
 
     /// Closes the producer and all its clones: accepts no more records, and waits until each accepted record is
@@ -269,14 +287,35 @@ impl Producer {
     /// # Errors
     /// See [`Producer::flush`]. The producer is closed in any case.
     pub async fn close(self) -> Result<(), SendError> {
-        self.command(true).await
+        self.command(Action::Close).await?;
+        self.gathering.unreported.report()
     }
 
-    async fn command(&self, closes: bool) -> Result<(), SendError> {
+    /// Makes the next records part of a transaction.
+    pub(crate) async fn begin(&self, name: String, (id, epoch): (ProducerId, ProducerEpoch)) -> Result<(), SendError> {
+        self.command(Action::Begin(name, id, epoch)).await
+    }
+
+    /// Sends the records of a transaction without lingering, and waits until all are acknowledged or one has failed.
+    pub(crate) async fn flush_transaction(&self) -> Result<(), SendError> {
+        self.command(Action::Flush).await
+    }
+
+    /// Returns the error of the first failed batch in the current transaction.
+    pub(crate) fn transaction_failure(&self) -> Option<ProduceError> {
+        self.gathering.transaction_failure.as_ref()?.lock().clone()
+    }
+
+    /// Fails the remaining records of a transaction, without waiting.
+    pub(crate) fn discard(&self) {
+        // If the queue is full, the next transaction discards them.
+        drop(self.commands.try_send(Command { action: Action::Discard, reply: oneshot::channel().0 }));
+    }
+
+    async fn command(&self, action: Action) -> Result<(), SendError> {
         let (reply, done) = oneshot::channel();
-        self.commands.send(Command { closes, reply }).await.map_err(|_| SendError::Closed)?;
-        done.await.map_err(|_| SendError::Closed)?;
-        self.gathering.unreported.report()
+        self.commands.send(Command { action, reply }).await.map_err(|_| SendError::Closed)?;
+        done.await.map_err(|_| SendError::Closed)
     }
 
     /// Fetches the metadata of a topic that is not in the cache.

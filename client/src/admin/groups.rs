@@ -137,7 +137,7 @@ impl Admin {
 
     /// Returns the leader of each partition of `__coordinator`, keyed by partition and leader epoch. These leaders are
     /// the group coordinators.
-    async fn coordinators(&self) -> Result<SortedMap<(PartitionId, LeaderEpoch), BrokerId>, AdminError> {
+    pub(super) async fn coordinators(&self) -> Result<SortedMap<(PartitionId, LeaderEpoch), BrokerId>, AdminError> {
         let described = match self.describe_topic(COORDINATOR_TOPIC).await {
             Ok(described) => described,
             // `__coordinator` is created on first use. If it does not exist, there are no groups.

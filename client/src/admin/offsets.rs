@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::try_join;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tidelog_proto::api::IsolationLevel;
 use tidelog_proto::error_code::ErrorCode;
@@ -29,7 +30,7 @@ pub struct OffsetCommit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
 pub struct Lag {
-    /// The high watermark: the offset after the last committed record.
+    /// The last stable offset: the first offset of an open transaction, or else the high watermark.
     pub end: Offset,
     /// How many offsets in the log the consumer has not read yet. In a compacted topic, the number of unread records
     /// may be lower.
@@ -68,16 +69,20 @@ impl Admin {
     /// # Errors
     /// If the partition does not exist, or its leader does not answer.
     pub async fn offset_range(&self, topic: &str, partition: u32) -> Result<OffsetRange, AdminError> {
-        Ok(self.place_of(topic, partition, None).await?.0)
+        Ok(self.place_of(topic, partition, IsolationLevel::ReadUncommitted, None).await?.0)
     }
 
-    /// Compares a consumer's offset with the log of the partition's leader.
+    /// Compares a consumer's offset with the log of the partition's leader. The lag ends at the last stable offset.
     ///
     /// # Errors
     /// If the partition does not exist, or its leader does not answer.
     pub async fn reader_place(&self, topic: &str, partition: u32, offset: Offset) -> Result<ReaderPlace, AdminError> {
-        let (log, since_ms) = self.place_of(topic, partition, Some(offset)).await?;
-        let lag = log.lag(offset).map(|records| Lag { end: log.high_watermark, records, since_ms });
+        let stable = self.place_of(topic, partition, IsolationLevel::ReadCommitted, Some(offset));
+        let (mut log, (stable, since_ms)) = try_join(self.offset_range(topic, partition), stable).await?;
+        // The leader may have answered the two requests in any order.
+        log.high_watermark = log.high_watermark.max(stable.high_watermark);
+        let (end, records) = (stable.high_watermark, stable.lag(offset).unwrap_or(0));
+        let lag = log.lag(offset).map(|_| Lag { end, records, since_ms: since_ms.filter(|_| records > 0) });
         Ok(ReaderPlace { log, check: log.check(offset), lag })
     }
 
@@ -133,15 +138,16 @@ impl Admin {
         stream::iter(checked).buffered(REQUESTS_MAX).try_collect().await
     }
 
-    /// Returns the offset range of the leader's log, and the append time of the first record at or after the consumer's
-    /// offset `reader`.
+    /// Returns the offsets that are readable with `isolation`, and the append time of the first record at or after the
+    /// consumer's offset `reader`.
     async fn place_of(
         &self,
         topic: &str,
         partition: u32,
+        isolation: IsolationLevel,
         reader: Option<Offset>,
     ) -> Result<(OffsetRange, Option<i64>), AdminError> {
-        let latest = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
+        let latest = OffsetSpec::Latest(isolation);
         let specs = [OffsetSpec::Earliest, latest];
         let listed = self.list(topic, partition, &specs, latest.isolation_level(), reader).await?;
         let mut listed = listed.into_iter();

@@ -48,7 +48,7 @@ impl ConsumerBuilder {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
         let fetch = FetchSettings {
             buffer_bytes: 16 * 1024 * 1024,
-            isolation: IsolationLevel::ReadUncommitted,
+            isolation: IsolationLevel::ReadCommitted,
             out_of_range: OutOfRange::Error,
             decode_limits: DecodeLimits::DEFAULT,
             backoff: cluster.backoff,
@@ -167,7 +167,8 @@ impl ConsumerBuilder {
     }
 
     setters! {
-        /// Sets which records are visible. Default: all committed records.
+        /// Sets whether records of open and aborted transactions are visible. Default: they are not
+        /// (`ReadCommitted`), so an open transaction holds back the later records of its partitions.
         isolation_level(fetch.isolation: IsolationLevel);
         /// Sets what happens if the offset to read lies outside the log. Default: an error.
         out_of_range(fetch.out_of_range: OutOfRange);

@@ -6,4 +6,5 @@ pub(crate) mod member;
 pub(crate) mod membership;
 pub(crate) mod rebalance_events;
 pub(crate) mod session;
+pub(crate) mod staged;
 pub(crate) mod task;

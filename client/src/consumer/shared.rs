@@ -1,7 +1,7 @@
 //! State that a consumer shares with its tasks and streams.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -28,6 +28,9 @@ pub(crate) struct ConsumerShared {
     /// When the group member's session expires, in microseconds since `started`; `u64::MAX` without a session. Written
     /// by the member's task.
     alive_until: AtomicU64,
+    /// Whether a transaction with offsets of this consumer has an unknown outcome, so that the committed offsets are
+    /// unknown too. Written by the producer of the transaction.
+    pub(crate) is_in_doubt: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -57,6 +60,7 @@ impl ConsumerShared {
             member_wake: Arc::default(),
             started: Instant::now(),
             alive_until: AtomicU64::new(u64::MAX),
+            is_in_doubt: AtomicBool::new(false),
         }
     }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use tidelog_proto::api::v1;
-use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Sequence, TopicName};
 
 use crate::FailedRecords;
@@ -12,7 +12,7 @@ use crate::FailedRecords;
 /// An error that a broker returned about a topic, partition, batch or config, or about a whole call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerError {
-    /// The error code; `None` if this version of the client does not know it.
+    /// The error code; `None` if it is an [extended code](Self::extended_code), or unknown to this version.
     pub code: Option<ErrorCode>,
     /// The numeric error code. It is set even if the client does not know the code.
     pub code_number: i32,
@@ -89,6 +89,18 @@ pub struct ExceededLimit {
 }
 
 impl BrokerError {
+    /// Returns the error code if it was added after release 0.2.0, such as the codes of transactions.
+    #[must_use]
+    pub fn extended_code(&self) -> Option<ExtendedErrorCode> {
+        u16::try_from(self.code_number).ok().and_then(ExtendedErrorCode::from_number)
+    }
+
+    /// Returns the name of the error code, such as `NOT_LEADER`; `None` if this version does not know it.
+    #[must_use]
+    pub fn code_name(&self) -> Option<&'static str> {
+        self.code.map(ErrorCode::name).or_else(|| self.extended_code().map(ExtendedErrorCode::name))
+    }
+
     /// Checks whether the same request may succeed later or at another broker.
     #[must_use]
     pub fn is_retriable(&self) -> bool {
@@ -109,7 +121,8 @@ impl BrokerError {
         self.retry_after.or_else(moved)
     }
 
-    /// Returns the readable offsets. Set only with [`ErrorCode::OffsetOutOfRange`].
+    /// Returns the readable offsets. Set only with [`ErrorCode::OffsetOutOfRange`] and
+    /// [`ExtendedErrorCode::OffsetMismatch`].
     #[must_use]
     pub fn offset_range(&self) -> Option<OffsetRange> {
         self.details.as_ref()?.offset_range
@@ -163,6 +176,11 @@ impl BrokerError {
     /// Creates an error with this code, as a broker would send it.
     pub(crate) fn of_code(code: ErrorCode, message: impl Into<String>) -> Self {
         v1::Error::new(code, message).into()
+    }
+
+    /// Checks whether a batch that has failed with this error may be stored.
+    pub(crate) fn leaves_open(&self) -> bool {
+        self.code.map_or_else(|| self.extended_code().is_none(), ErrorCode::leaves_open)
     }
 
     /// Creates the error for a partition that a topic does not have.
@@ -231,7 +249,7 @@ impl fmt::Display for AboutTopic<'_> {
 
 impl fmt::Display for BrokerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.code {
+        match self.code_name() {
             Some(code) => write!(f, "{code}: {}", self.message)?,
             None => write!(f, "unknown error code {}: {}", self.code_number, self.message)?,
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidelog_proto::api::TraceContext;
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, PushError};
-use tidelog_proto::ids::{PartitionId, TopicName};
+use tidelog_proto::ids::{Offset, PartitionId, TopicName};
 
 use super::batch::{Batch, BatchNumber, Completion, Encoded, Slot};
 use crate::{ProduceError, SendError};
@@ -21,6 +21,7 @@ pub(super) struct BatchSettings {
     pub(super) buffer_bytes: usize,
     /// How long a batch waits for more records while other batches of its partition are in flight.
     pub(super) linger: Duration,
+    pub(super) is_transactional: bool,
 }
 
 /// Unused preallocated memory may take up to `1 / RESERVED_SHARE` of the buffer size. That is enough for a few busy
@@ -46,6 +47,8 @@ pub(super) struct GatheredBatch<T> {
     reserved_bytes: u32,
     /// Whether the batch is sent without lingering, because it is full or a flush is waiting for it.
     is_closed: bool,
+    /// The base offset that the batch must get, if it is a conditional append.
+    expected_offset: Option<Offset>,
 }
 
 impl<T> GatheredBatch<T> {
@@ -64,6 +67,7 @@ impl<T> GatheredBatch<T> {
                 records,
                 stamp: None,
                 trace,
+                expected_offset: self.expected_offset,
                 tokens,
                 buffered_bytes,
                 created_at,
@@ -92,7 +96,7 @@ impl<T> GatheredBatch<T> {
 /// counts towards `buffered_bytes` until `release` is called for it, even after it has left the queue.
 #[derive(Debug)]
 pub(super) struct Accumulator<T> {
-    settings: BatchSettings,
+    pub(super) settings: BatchSettings,
     queues: Vec<PartitionQueue<T>>,
     /// The slots of each topic, indexed by partition.
     slots: BTreeMap<TopicName, Vec<Option<Slot>>>,
@@ -196,6 +200,7 @@ impl<T: Default> Accumulator<T> {
                 buffered_bytes: 0,
                 reserved_bytes,
                 is_closed: false,
+                expected_offset: None,
             });
             self.next_number += 1;
             self.reserved_bytes += reserved_bytes as usize;
@@ -211,6 +216,37 @@ impl<T: Default> Accumulator<T> {
         let is_full = batch.builder.encoded_bytes() >= self.settings.batch_bytes as usize;
         batch.is_closed |= is_full;
         Ok((joined, starts_batch || is_full))
+    }
+
+    /// Queues a complete batch that must get `expected_offset`, behind the other batches of its partition. The caller
+    /// has reserved `bytes` of the buffer.
+    pub(super) fn append_conditional(
+        &mut self,
+        slot: Slot,
+        (builder, bytes): (BatchBuilder, usize),
+        expected_offset: Offset,
+        tokens: T,
+        now: Duration,
+    ) {
+        let PartitionQueue { topic, partition, batches, .. } = &mut self.queues[slot.0];
+        batches.back_mut().into_iter().for_each(|open| open.is_closed = true);
+        batches.push_back(GatheredBatch {
+            slot,
+            topic: topic.clone(),
+            partition: *partition,
+            number: BatchNumber(self.next_number),
+            builder,
+            tokens,
+            trace: None,
+            created_at: now,
+            buffered_bytes: bytes,
+            reserved_bytes: 0,
+            is_closed: true,
+            expected_offset: Some(expected_offset),
+        });
+        self.next_number += 1;
+        self.buffered_bytes += bytes;
+        self.filled.insert(slot);
     }
 
     /// Removes and returns the next batch of a partition if it is ready to send. A batch is ready if it is closed, if
@@ -300,7 +336,7 @@ impl BatchSettings {
         for limit in [self.batch_bytes, batch_bytes_max] {
             let mut builder = BatchBuilder::new(self.compression).batch_bytes_max(limit).reserve(reserve_bytes);
             match builder.push(record) {
-                Ok(()) => return Ok(builder),
+                Ok(()) => return Ok(if self.is_transactional { builder.transactional() } else { builder }),
                 Err(PushError::RecordTooLarge { batch_bytes, .. }) => bytes = batch_bytes,
                 Err(PushError::Full { .. } | PushError::TimestampDelta { .. }) => {}
             }
@@ -317,7 +353,9 @@ mod tests {
     fn batches_are_preallocated_however_many_wait() {
         let (batch_bytes, buffer_bytes, value) = (10_000, 1_000_000, [0; 1000]);
         let (compression, linger) = (Compression::None, Duration::ZERO);
-        let settings = BatchSettings { compression, batch_bytes, batch_bytes_max: batch_bytes, buffer_bytes, linger };
+        let (batch_bytes_max, is_transactional) = (batch_bytes, false);
+        let settings =
+            BatchSettings { compression, batch_bytes, batch_bytes_max, buffer_bytes, linger, is_transactional };
         let mut accumulator = Accumulator::<()>::new(settings);
         let slot = accumulator.slot(&TopicName::new("t").unwrap(), PartitionId::new(0));
         let record = NewRecord { value: Some(&value), ..NewRecord::default() };

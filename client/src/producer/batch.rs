@@ -26,6 +26,8 @@ pub(super) struct Batch<T> {
     /// current epoch yet.
     pub(super) stamp: Option<ProducerStamp>,
     pub(super) trace: Option<TraceContext>,
+    /// The base offset that the batch must get, if it is a conditional append.
+    pub(super) expected_offset: Option<Offset>,
     pub(super) tokens: T,
     /// The bytes that the batch's records occupy in the producer's buffer.
     pub(super) buffered_bytes: usize,

@@ -69,6 +69,7 @@ impl ProducerBuilder {
             batch_bytes_max: 1024 * 1024,
             buffer_bytes: 32 * 1024 * 1024,
             linger: Duration::from_millis(5),
+            is_transactional: false,
         };
         let sending = SendSettings {
             acks: Acks::All,
@@ -130,8 +131,18 @@ impl ProducerBuilder {
     ///
     /// # Errors
     /// If a setting is out of range.
-    #[expect(clippy::unused_async, reason = "transactions will call the cluster here, without a change for callers")]
-    pub async fn build(mut self) -> Result<Producer, ProducerConfigError> {
+    #[expect(clippy::unused_async, reason = "released, so its signature is fixed")]
+    pub async fn build(self) -> Result<Producer, ProducerConfigError> {
+        self.start()
+    }
+
+    /// Starts a producer whose batches belong to transactions. Returns `None` if it would not be idempotent.
+    pub(crate) fn start_transactional(mut self) -> Result<Option<Producer>, ProducerConfigError> {
+        self.batches.is_transactional = true;
+        (self.sending.is_idempotent && self.sending.acks == Acks::All).then(|| self.start()).transpose()
+    }
+
+    fn start(mut self) -> Result<Producer, ProducerConfigError> {
         let BatchSettings { compression, batch_bytes, batch_bytes_max, buffer_bytes, .. } = self.batches;
         self.sending.encoded_at_once = match compression {
             Compression::None => 1,

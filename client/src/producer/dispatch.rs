@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use tidelog_proto::api::{Acks, TopicSelector, v1};
-use tidelog_proto::ids::{PartitionId, ProducerEpoch, ProducerId, TopicName};
+use tidelog_proto::ids::{Offset, PartitionId, ProducerEpoch, ProducerId, TopicName};
 use tidelog_proto::sorted_map::{SortedMap, SortedSet, filled};
 
 use super::accumulator::{Accumulator, GatheredBatch};
@@ -74,6 +74,8 @@ pub(super) struct Dispatcher<T> {
     /// The partition of each batch in flight, by correlation id.
     by_correlation: HashMap<u64, Slot>,
     identity: Option<(ProducerId, ProducerEpoch)>,
+    /// The id that all batches name; `None` unless the producer is transactional.
+    transactional_id: Option<String>,
     next_correlation: u64,
     /// The partition that was served last. The next round starts after this partition, so that all partitions take
     /// turns.
@@ -88,6 +90,7 @@ impl<T: Default> Dispatcher<T> {
             idle: BTreeMap::new(),
             by_correlation: HashMap::new(),
             identity: None,
+            transactional_id: None,
             next_correlation: 0,
             last_served: None,
         }
@@ -103,7 +106,8 @@ impl<T: Default> Dispatcher<T> {
         let (settings, mut gathered) = (self.settings, Vec::new());
         for slot in accumulator.filled().collect::<Vec<_>>() {
             let (topic, partition) = accumulator.partition(slot);
-            let new = || Box::new(Window::new(topic.clone(), partition, settings.is_idempotent));
+            let is_transactional = self.transactional_id.is_some();
+            let new = || Box::new(Window::new(topic.clone(), partition, settings.is_idempotent, is_transactional));
             let window = self.windows.entry(slot).or_insert_with(|| self.idle.remove(&slot).unwrap_or_else(new));
             let wants_identity = window.wants_identity() && self.identity.is_none();
             round.wants_identity |= wants_identity;
@@ -201,7 +205,8 @@ impl<T: Default> Dispatcher<T> {
                 partition,
                 record_batch: batch.records.bytes().clone(),
                 traceparent: batch.trace.map(|trace| trace.to_string()),
-                ..Default::default()
+                transactional_id: self.transactional_id.clone(),
+                expected_offset: batch.expected_offset.map(Offset::get),
             });
             if settings.acks != Acks::None {
                 self.by_correlation.insert(correlation_id, slot);
@@ -264,6 +269,26 @@ impl<T: Default> Dispatcher<T> {
     /// Sets the producer id and epoch that a broker has assigned.
     pub(super) fn take_identity(&mut self, id: ProducerId, epoch: ProducerEpoch) {
         self.identity = Some((id, epoch));
+    }
+
+    /// Makes the next batches part of a transaction. The caller has discarded all earlier ones.
+    pub(super) fn begin(&mut self, transactional_id: String, id: ProducerId, epoch: ProducerEpoch) {
+        debug_assert!(self.windows.is_empty() && self.idle.is_empty(), "sequences start at 0");
+        (self.transactional_id, self.identity) = (Some(transactional_id), Some((id, epoch)));
+    }
+
+    /// Fails all batches, and forgets the sequences. Acks for the batches in flight will be ignored.
+    pub(super) fn discard(
+        &mut self,
+        accumulator: &mut Accumulator<T>,
+        error: impl Fn(TopicName, PartitionId) -> ProduceError,
+    ) -> Vec<Completion<T>> {
+        self.idle.clear();
+        self.by_correlation.clear();
+        let windows = std::mem::take(&mut self.windows).into_values();
+        let mut done: Vec<Completion<T>> = windows.flat_map(|window| window.discard(&error)).collect();
+        done.extend(accumulator.take_created_until(Duration::MAX).into_iter().map(|batch| batch.failed(&error)));
+        done
     }
 
     /// Fails all batches that have exceeded the delivery timeout.

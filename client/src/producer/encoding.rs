@@ -72,6 +72,7 @@ mod tests {
             batch_bytes_max: 64 * 1024,
             buffer_bytes: 16 * 1024 * 1024,
             linger: Duration::ZERO,
+            is_transactional: false,
         };
         let mut accumulator = Accumulator::new(settings);
         let slot = accumulator.slot(&TopicName::new("t").unwrap(), PartitionId::new(0));

@@ -197,6 +197,7 @@ impl World {
             batch_bytes_max: 1_000,
             buffer_bytes: BUFFER_BYTES,
             linger: Duration::from_millis(5),
+            is_transactional: false,
         };
         let sending = SendSettings {
             acks: Acks::All,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tidelog_proto::api::v1::broker_client;
 use tidelog_proto::api::{self, Acks, FieldError, v1};
+use tidelog_proto::error_code::ExtendedErrorCode;
 use tidelog_proto::ids::{ProducerEpoch, ProducerId, TopicName};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -32,13 +33,23 @@ const IDLE: Duration = Duration::from_secs(3600);
 /// The interval between metadata requests while a leader is unknown.
 const UNROUTED_RETRY: Duration = Duration::from_millis(200);
 
-/// A call of `flush` or `close`.
+/// A request from a handle of the producer.
 #[derive(Debug)]
 pub(super) struct Command {
-    /// True for `close`, after which the producer accepts no more records; false for `flush`.
-    pub(super) closes: bool,
+    pub(super) action: Action,
     /// Notified when every record accepted before the call is acknowledged or has failed.
     pub(super) reply: oneshot::Sender<()>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Flush,
+    /// Flushes, and accepts no more records.
+    Close,
+    /// Fails the remaining records of a transaction that is aborted.
+    Discard,
+    /// Discards, and sends the next records with this transactional id, producer id and epoch.
+    Begin(String, ProducerId, ProducerEpoch),
 }
 
 /// The result of requesting a producer id.
@@ -153,6 +164,9 @@ impl SenderTask {
         if let Some(error) = metadata.replacement() {
             self.refuse_waiting(error);
         }
+        if self.gathering.transaction_failure.as_ref().is_some_and(|failure| failure.lock().is_some()) {
+            self.discard();
+        }
         // Read the clock once for both `expire` and `wakes_at`. With a later time, `wakes_at` would miss work that
         // became due while batches were being sent.
         let now = self.gathering.now();
@@ -264,16 +278,33 @@ impl SenderTask {
 
     fn take_command(&mut self, command: Option<Command>) {
         self.has_handles = command.is_some();
-        self.is_closing |= command.as_ref().is_none_or(|command| command.closes);
+        self.is_closing |= command.as_ref().is_none_or(|command| command.action == Action::Close);
         let mut state = self.gathering.state.lock();
         state.is_closed |= self.is_closing;
         let below = state.accumulator.close_batches();
         drop(state);
-        match command {
-            Some(Command { closes: true, reply }) => self.closes.push(reply),
-            Some(Command { closes: false, reply }) => self.flushes.push_back((below, reply)),
-            None => {}
+        let Some(Command { action, reply }) = command else { return };
+        match action {
+            Action::Close => return self.closes.push(reply),
+            Action::Flush => {}
+            Action::Discard => self.discard(),
+            Action::Begin(transactional_id, id, epoch) => {
+                self.discard();
+                self.gathering.transaction_failure.iter().for_each(|failure| *failure.lock() = None);
+                self.dispatcher.begin(transactional_id, id, epoch);
+            }
         }
+        self.flushes.push_back((below, reply));
+    }
+
+    /// Fails the remaining records of a transaction that cannot commit.
+    fn discard(&mut self) {
+        let aborted = |topic, partition| {
+            let error = v1::Error::extended(ExtendedErrorCode::TransactionAbortable, "the transaction is aborted");
+            ProduceError::Refused { topic, partition, error: error.into(), may_be_stored: false }
+        };
+        let done = self.dispatcher.discard(&mut self.gathering.state.lock().accumulator, aborted);
+        self.complete(done);
     }
 
     /// Requests a producer id, unless a request is pending.
@@ -305,6 +336,11 @@ impl SenderTask {
         let mut bytes = 0;
         for completion in done {
             bytes += completion.buffered_bytes;
+            if let (Err(error), Some(failure)) = (&completion.result, &self.gathering.transaction_failure) {
+                failure.lock().get_or_insert_with(|| error.clone());
+                // The next step discards the other records.
+                self.gathering.wake.notify_one();
+            }
             completion.tokens.resolve(completion.result, &self.gathering.unreported);
         }
         if bytes > 0 {

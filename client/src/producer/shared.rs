@@ -1,6 +1,7 @@
 //! State that a producer shares with its task.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -18,7 +19,7 @@ use crate::connection::backoff::Moment;
 use crate::metadata::Topic;
 use crate::partitioner::{PartitionRequest, Partitioner};
 use crate::record::wall_clock_ms;
-use crate::{RecordRef, SendError};
+use crate::{ProduceError, RecordRef, SendError};
 
 /// State that the producer's handles share with its task.
 #[derive(Debug)]
@@ -35,6 +36,10 @@ pub(super) struct ProducerShared {
     pub(super) started: Instant,
     /// Shared with the deliveries of failed batches, which may be dropped at any time.
     pub(super) unreported: Arc<Unreported>,
+    /// The error of the first failed batch in the current transaction; `None` unless the producer is transactional.
+    pub(super) transaction_failure: Option<Mutex<Option<ProduceError>>>,
+    /// Whether the cluster is known to support conditional appends.
+    pub(super) checks_offsets: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -54,6 +59,8 @@ impl ProducerShared {
             wake: Notify::new(),
             started: Instant::now(),
             unreported: Arc::default(),
+            transaction_failure: batches.is_transactional.then(Mutex::default),
+            checks_offsets: AtomicBool::new(false),
         }
     }
 

@@ -35,6 +35,9 @@ pub(super) struct Window<T> {
     pub(super) topic: TopicName,
     pub(super) partition: PartitionId,
     is_idempotent: bool,
+    /// Whether the batches belong to a transaction. Its epoch names it, so the window never raises the epoch. After a
+    /// failure, the transaction is aborted and the window is discarded.
+    is_transactional: bool,
     /// The producer id, epoch and sequence of the next batch. `None` without idempotence, or before they are assigned.
     place: Option<(ProducerId, ProducerEpoch, Sequence)>,
     /// Whether the broker has acknowledged a batch with the current producer id and epoch. Until it has, only one batch
@@ -56,11 +59,17 @@ pub(super) struct Window<T> {
 }
 
 impl<T: Default> Window<T> {
-    pub(super) const fn new(topic: TopicName, partition: PartitionId, is_idempotent: bool) -> Self {
+    pub(super) const fn new(
+        topic: TopicName,
+        partition: PartitionId,
+        is_idempotent: bool,
+        is_transactional: bool,
+    ) -> Self {
         Self {
             topic,
             partition,
             is_idempotent,
+            is_transactional,
             place: None,
             is_known: false,
             to_send: VecDeque::new(),
@@ -209,12 +218,14 @@ impl<T: Default> Window<T> {
                 // The broker lacks an earlier batch. That is expected if an earlier batch has just failed. But if this
                 // is the oldest unacknowledged batch, the broker has lost acknowledged records, and a new epoch is
                 // needed. `may_be_stored` stays as it is, because an earlier try may still be in flight.
-                if is_oldest {
+                if is_oldest && self.is_transactional {
+                    return Some(batch.finished(Err(failure)));
+                } else if is_oldest {
                     self.reset = self.reset.max(Reset::Epoch);
                 }
             }
             _ if error.is_retriable() => {
-                batch.may_be_stored |= error.code.is_none_or(ErrorCode::leaves_open);
+                batch.may_be_stored |= error.leaves_open();
             }
             code => {
                 if self.is_idempotent {
@@ -297,6 +308,12 @@ impl<T: Default> Window<T> {
         done
     }
 
+    /// Fails all batches, whether they are in flight or not.
+    pub(super) fn discard(self, error: impl Fn(TopicName, PartitionId) -> ProduceError) -> Vec<Completion<T>> {
+        let failed = |batch: Batch<T>| batch.finished(Err(error(self.topic.clone(), self.partition)));
+        self.in_flight.into_iter().chain(self.to_send).map(failed).collect()
+    }
+
     fn timed_out(&self, after: Duration, may_be_stored: bool) -> ProduceError {
         let cause = self.last_failure.clone().map(Box::new);
         ProduceError::TimedOut { topic: self.topic.clone(), partition: self.partition, after, may_be_stored, cause }
@@ -310,7 +327,7 @@ impl<T: Default> Window<T> {
         self.is_draining = false;
         self.stream = None;
         let reset = std::mem::replace(&mut self.reset, Reset::No);
-        if reset == Reset::No {
+        if reset == Reset::No || self.is_transactional {
             return Vec::new();
         }
         self.is_known = false;

@@ -116,7 +116,7 @@ impl Job {
     /// If the lock is lost, or the consumer is closed.
     pub async fn renew(&self) -> Result<(), SettleError> {
         let (reply, renewed) = oneshot::channel();
-        let renewal = Settlement { id: self.id(), outcome: RENEW, reply: Reply::One(reply) };
+        let renewal = Settlement::new(self.id(), RENEW, Reply::One(reply));
         let commands = self.commands.as_ref().ok_or(SettleError::Closed)?;
         commands.send(Command::Settle(renewal)).map_err(|_| SettleError::Closed)?;
         renewed.await.unwrap_or(Err(SettleError::Closed))
@@ -144,7 +144,7 @@ impl Job {
         if let Some(commands) = self.commands.take() {
             // Sending fails if the consumer is closed. `reply` is then dropped, and `settle` returns
             // `SettleError::Closed`.
-            drop(commands.send(Command::Settle(Settlement { id: self.id(), outcome, reply })));
+            drop(commands.send(Command::Settle(Settlement::new(self.id(), outcome, reply))));
         }
     }
 }

@@ -7,6 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::rebalance_events::Rebalance;
+use super::staged::StagedOffsets;
 use crate::{CallError, CommitError, OffsetCommit};
 
 /// A command that the consumer sends to its membership task.
@@ -15,6 +16,10 @@ pub(crate) enum Command {
     Commit(PendingCommit),
     /// Registers a listener, which receives the current assignment and all later changes.
     Listen(mpsc::Sender<Rebalance>),
+    /// Requests the offsets for a transaction. The reply is `None` if the member has lost records that were taken.
+    Stage(oneshot::Sender<Option<StagedOffsets>>),
+    /// Moves every partition back to its committed offset.
+    Rewind(oneshot::Sender<()>),
     Leave,
 }
 
@@ -30,17 +35,22 @@ pub(crate) struct Commits {
 impl Commits {
     /// Commits `offsets`. If it is `None`, commits the consumer's current positions.
     pub(crate) async fn commit(&self, offsets: Option<Vec<OffsetCommit>>) -> Result<(), CommitError> {
+        self.ask(|reply| Command::Commit(PendingCommit { offsets, reply })).await?
+    }
+
+    /// Sends a command, and waits for its reply for at most the request timeout.
+    pub(crate) async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Result<T, CommitError> {
         let (reply, outcome) = oneshot::channel();
         let closed = || CommitError::Call(CallError::Closed);
-        let committed = async {
+        let answered = async {
             let commands = self.commands.upgrade().ok_or_else(closed)?;
-            commands.send(Command::Commit(PendingCommit { offsets, reply })).await.map_err(|_| closed())?;
+            commands.send(command(reply)).await.map_err(|_| closed())?;
             drop(commands);
-            outcome.await.unwrap_or_else(|_| Err(closed()))
+            outcome.await.map_err(|_| closed())
         };
         let after = self.request_timeout;
         let timed_out = |_| Err(CommitError::Call(CallError::TimedOut { address: self.addresses.to_string(), after }));
-        timeout(after, committed).await.unwrap_or_else(timed_out)
+        timeout(after, answered).await.unwrap_or_else(timed_out)
     }
 }
 

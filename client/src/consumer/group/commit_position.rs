@@ -19,8 +19,10 @@ pub(crate) struct CommitPosition {
     /// The offset after the last taken record. A returned record counts as taken once the application asks for the next
     /// one.
     taken: AtomicU64,
+    /// The offset that the group has committed. Written by the membership task, and by a transaction that commits.
+    committed: AtomicU64,
     /// The range of offsets that the fetcher has skipped since it last buffered a batch. The range contains only
-    /// control batches, empty batches or filtered records, so a commit may advance past it.
+    /// control batches, empty batches, and aborted or filtered records, so a commit may advance past it.
     passed: Mutex<(Offset, Offset)>,
     /// The number of `PartitionLease`s: one for each batch or revocation event that the application is processing. The
     /// count increases only under the fetcher's lock, so a partition cannot be revoked between taking a batch and
@@ -31,12 +33,12 @@ pub(crate) struct CommitPosition {
 }
 
 impl CommitPosition {
-    /// Creates the tracker with `start` as the offset to commit. `start` is `None` if no broker has resolved the start
-    /// position yet.
+    /// Creates the tracker with the group's committed offset, if it has one.
     pub(crate) fn new(start: Option<Offset>) -> Arc<Self> {
         let progress = Self {
             done: AtomicU64::new(UNKNOWN),
             taken: AtomicU64::new(0),
+            committed: AtomicU64::new(start.map_or(UNKNOWN, Offset::get)),
             passed: Mutex::new((Offset::ZERO, Offset::ZERO)),
             holds: AtomicU32::new(0),
             is_revoked: AtomicBool::new(false),
@@ -48,10 +50,27 @@ impl CommitPosition {
     /// Returns the offset to commit; `None` if no broker has resolved the start position yet.
     pub(crate) fn done(&self) -> Option<Offset> {
         let done = Some(self.done.load(Ordering::Acquire)).filter(|done| *done != UNKNOWN).map(Offset::new)?;
+        Some(self.past_skipped(done))
+    }
+
+    /// Returns the offset to commit if all taken records count as processed.
+    pub(crate) fn taken(&self) -> Option<Offset> {
+        Some(self.past_skipped(self.done()?.max(Offset::new(self.taken.load(Ordering::Acquire)))))
+    }
+
+    /// Moves an offset that follows all fetched records past the skipped batches after them.
+    fn past_skipped(&self, next: Offset) -> Offset {
         let (last, passed) = *self.passed.lock();
-        // If the application has processed all fetched records, also commit past the control batches and filtered
-        // records that follow them.
-        Some(if done == last { passed.max(done) } else { done })
+        if next >= last { passed.max(next) } else { next }
+    }
+
+    /// Returns the offset that the group has committed, if any.
+    pub(crate) fn committed(&self) -> Option<Offset> {
+        Some(self.committed.load(Ordering::Acquire)).filter(|committed| *committed != UNKNOWN).map(Offset::new)
+    }
+
+    pub(crate) fn set_committed(&self, offset: Offset) {
+        self.committed.store(offset.get(), Ordering::Release);
     }
 
     /// Notes that a batch with records for the application was buffered. `next` is the offset after that batch.

@@ -12,6 +12,7 @@ use super::commands::{Command, Commits, PendingCommit};
 use super::commit_position::PartitionLease;
 use super::membership::{AutoCommit, GroupSettings, Membership};
 use super::rebalance_events::{AssignedPartition, Rebalance, Revocation};
+use super::staged::StagedOffsets;
 use crate::consumer::shared::ConsumerShared;
 use crate::{BrokerError, CallError, CommitError};
 
@@ -21,6 +22,8 @@ pub(crate) struct Member {
     pub(crate) settings: GroupSettings,
     pub(crate) commands: mpsc::Receiver<Command>,
     pub(crate) membership: Membership,
+    /// The member's id. A new one is chosen only after the group has removed the member.
+    pub(crate) id: String,
     /// Whether the member has joined the group.
     pub(crate) is_member: bool,
     /// When the session expires; `None` without a session.
@@ -71,8 +74,32 @@ impl Member {
                 self.listener = Some(listener);
                 self.send_assigned(self.membership.assigned());
             }
+            // Sending a reply fails only if the caller has stopped waiting.
+            Some(Command::Stage(reply)) => drop(reply.send(self.stage())),
+            Some(Command::Rewind(reply)) => {
+                self.membership.rewind(&mut self.fetching.state.lock().fetcher);
+                self.fetching.wake.notify_one();
+                let _ = reply.send(());
+            }
             Some(Command::Leave) | None => self.leave_until = Some(Instant::now() + self.commits.request_timeout),
         }
+    }
+
+    /// Returns the offsets for a transaction; `None` if the member has lost records that the application has taken.
+    ///
+    /// The member has held each of these partitions since it read the records. So the newest epoch is that of the read
+    /// for all of them, and the coordinator refuses the offsets if one partition has had another owner since.
+    fn stage(&self) -> Option<StagedOffsets> {
+        let _leases_need_the_lock = self.fetching.state.lock();
+        let lease = |progress| PartitionLease::new(Arc::clone(progress), &self.fetching.member_wake);
+        let offsets = self.membership.taken()?.into_iter().map(|(key, progress, next)| (key, lease(progress), next));
+        Some(StagedOffsets {
+            group_id: self.settings.group_id.clone(),
+            member_id: self.id.clone(),
+            epoch: self.membership.epoch,
+            offsets: offsets.collect(),
+            fetching: Arc::clone(&self.fetching),
+        })
     }
 
     pub(crate) fn send_assigned(&self, partitions: Vec<AssignedPartition>) {

@@ -54,7 +54,6 @@ struct Held {
     slot: Slot,
     topic: Arc<TopicName>,
     progress: Arc<CommitPosition>,
-    committed: Option<Offset>,
     /// The committed offset at which reading started; `None` if the group had no committed offset.
     start_offset: Option<Offset>,
     /// Where reading starts if the group has no committed offset.
@@ -76,7 +75,7 @@ pub(crate) struct Membership {
     /// Whether the set of partitions that the member reads has changed since the last report to the coordinator.
     has_changed: bool,
     /// Set when a partition moved to another member while the application had uncommitted records from it. Cleared when
-    /// a commit reports the loss as `CommitError::Fenced`.
+    /// a commit reports the loss as `CommitError::Fenced`, or the application rewinds.
     has_lost: bool,
 }
 
@@ -146,9 +145,10 @@ impl Membership {
     /// because the next owner must know where this member started.
     pub(crate) fn to_commit(&self, of_all: bool, auto_commit: AutoCommit) -> Vec<ToCommit> {
         let is_left = |held: &Held| held.is_free() && auto_commit != AutoCommit::Off;
-        let meant = self.partitions.iter().filter(|(_, held)| of_all || is_left(held) || held.committed.is_none());
+        let meant =
+            self.partitions.iter().filter(|(_, held)| of_all || is_left(held) || held.progress.committed().is_none());
         let done = meant.filter_map(|(key, held)| {
-            let offset = held.progress.done().filter(|done| held.committed != Some(*done))?;
+            let offset = held.progress.done().filter(|done| held.progress.committed() != Some(*done))?;
             Some(ToCommit { key: *key, offset, metadata: String::new() })
         });
         done.collect()
@@ -156,7 +156,9 @@ impl Membership {
 
     /// Checks whether any partition has progress that is not committed.
     pub(crate) fn has_uncommitted(&self) -> bool {
-        self.partitions.values().any(|held| held.progress.done().is_some_and(|done| held.committed != Some(done)))
+        self.partitions
+            .values()
+            .any(|held| held.progress.done().is_some_and(|done| held.progress.committed() != Some(done)))
     }
 
     /// Marks the records that the application has taken as processed, in every partition.
@@ -193,7 +195,7 @@ impl Membership {
     pub(crate) fn committed(&mut self, offsets: &[ToCommit]) {
         for ToCommit { key, offset, .. } in offsets {
             if let Some(held) = self.partitions.get_mut(key) {
-                held.committed = Some(*offset);
+                held.progress.set_committed(*offset);
             }
         }
     }
@@ -202,7 +204,7 @@ impl Membership {
     pub(crate) fn not_committed(&mut self, offsets: &[ToCommit]) {
         for ToCommit { key, offset, .. } in offsets {
             if let Some(held) = self.partitions.get_mut(key).filter(|held| held.is_free()) {
-                held.committed = Some(*offset);
+                held.progress.set_committed(*offset);
                 self.has_lost = true;
             }
         }
@@ -213,7 +215,10 @@ impl Membership {
     pub(crate) fn release(&mut self, fetcher: &mut Fetcher, auto_commit: AutoCommit) -> Vec<AssignedPartition> {
         let is_over = |held: &Held| {
             let (done, commits) = (held.progress.done(), auto_commit != AutoCommit::Off);
-            held.is_free() && (done.is_none() || held.committed == done || !commits && held.committed.is_some())
+            held.is_free()
+                && (done.is_none()
+                    || held.progress.committed() == done
+                    || !commits && held.progress.committed().is_some())
         };
         let over: Vec<Key> = self.partitions.iter().filter(|(_, held)| is_over(held)).map(|(key, _)| *key).collect();
         let mut assigned = Vec::new();
@@ -222,7 +227,7 @@ impl Membership {
             self.has_changed = true;
             self.has_lost |= held.progress.has_taken_more();
             if held.is_wanted {
-                let again = Held::start(key, held.topic, held.committed, held.start, fetcher);
+                let again = Held::start(key, held.topic, held.progress.committed(), held.start, fetcher);
                 assigned.push(again.named(key));
                 self.partitions.insert(key, again);
             }
@@ -234,6 +239,27 @@ impl Membership {
     /// records from it.
     pub(crate) fn take_lost(&mut self) -> bool {
         std::mem::take(&mut self.has_lost)
+    }
+
+    /// Returns the offsets after the records that the application has taken, where they differ from the committed ones.
+    /// Returns `None` if it has taken records from a partition that has moved to another member since.
+    pub(crate) fn taken(&self) -> Option<Vec<(Key, &Arc<CommitPosition>, Offset)>> {
+        let taken = self.partitions.iter().filter_map(|(key, Held { progress, .. })| {
+            Some((*key, progress, progress.taken().filter(|taken| progress.committed() != Some(*taken))?))
+        });
+        (!self.has_lost).then(|| taken.collect())
+    }
+
+    /// Moves every partition back to its committed offset, and forgets the records that were taken since.
+    pub(crate) fn rewind(&mut self, fetcher: &mut Fetcher) {
+        self.has_lost = false;
+        for Held { slot, progress, .. } in self.partitions.values() {
+            // Without a committed offset, the member is about to commit its start position.
+            let Some(offset) = progress.committed().or_else(|| progress.done()) else { continue };
+            if fetcher.assignment(*slot).position != Some(offset) {
+                fetcher.seek(*slot, Position::Offset(offset).into());
+            }
+        }
     }
 
     /// Returns a report of the partitions that the member reads; `None` if they are the same as in the last report.
@@ -253,7 +279,8 @@ impl Membership {
     /// the application has uncommitted records.
     pub(crate) fn lose(&mut self, fetcher: &mut Fetcher) -> Vec<LostPosition> {
         let mut lost = Vec::new();
-        for (key, Held { slot, progress, committed, .. }) in std::mem::take(&mut self.partitions) {
+        for (key, Held { slot, progress, .. }) in std::mem::take(&mut self.partitions) {
+            let committed = progress.committed();
             fetcher.revoke(slot);
             if progress.has_taken_more() || progress.is_held() || progress.done() != committed {
                 lost.push(LostPosition { key, progress, committed });
@@ -266,7 +293,7 @@ impl Membership {
     /// Checks whether the records that the application took from a lost partition are committed: before the loss, or
     /// as far as a later assignment of the partition shows.
     pub(crate) fn covers(&self, lost: &LostPosition) -> bool {
-        let committed = self.partitions.get(&lost.key).and_then(|held| held.committed);
+        let committed = self.partitions.get(&lost.key).and_then(|held| held.progress.committed());
         !lost.progress.is_beyond(committed.max(lost.committed))
     }
 
@@ -289,7 +316,7 @@ impl Held {
         let position = committed.map_or(start, Position::Offset);
         let mut new = Assignment::new(Arc::clone(&topic), key.1, position.into(), None);
         (new.topic_id, new.progress) = (Some(key.0), Some(Arc::clone(&progress)));
-        Self { slot: fetcher.assign(new), topic, progress, committed, start_offset: committed, start, is_wanted: true }
+        Self { slot: fetcher.assign(new), topic, progress, start_offset: committed, start, is_wanted: true }
     }
 
     fn named(&self, key: Key) -> AssignedPartition {

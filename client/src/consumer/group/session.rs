@@ -15,7 +15,7 @@ use super::membership::{AutoCommit, Membership, ToCommit};
 use crate::{BrokerError, CallError, CommitError};
 
 /// The maximum number of offsets in one commit. A commit must fit into one entry of the coordinator's log.
-const OFFSETS_MAX: usize = 5_000;
+pub(super) const OFFSETS_MAX: usize = 5_000;
 
 /// A stream to the coordinator.
 pub(crate) struct Session {

@@ -69,6 +69,7 @@ impl MemberHandle {
                 settings,
                 commands: receiver,
                 membership: Membership::default(),
+                id: new_member_id(),
                 is_member: false,
                 alive_until: None,
                 leave_until: None,
@@ -79,7 +80,6 @@ impl MemberHandle {
                 is_last_commit_refused: false,
                 has_committed_last: false,
             },
-            member_id: new_member_id(),
             must_refresh: false,
         };
         let (open, closed) = oneshot::channel();
@@ -108,8 +108,6 @@ impl MemberHandle {
 struct MemberTask {
     cluster: Arc<Cluster>,
     member: Member,
-    /// The member's id. A new one is chosen only after the group has removed the member.
-    member_id: String,
     /// Whether the cached coordinator may be out of date, so that the metadata must be refreshed first.
     must_refresh: bool,
 }
@@ -144,7 +142,7 @@ impl MemberTask {
             };
             if code == Some(ErrorCode::UnknownMemberId) {
                 self.member.lose();
-                (self.member.is_member, self.member_id) = (false, new_member_id());
+                (self.member.is_member, self.member.id) = (false, new_member_id());
                 if self.member.leave_until.is_some() {
                     return;
                 }
@@ -196,7 +194,7 @@ impl MemberTask {
         let address = self.coordinator().await?;
         let channel = self.cluster.connections.channel(&address)?;
         let subscription = v1::MemberSubscription {
-            member_id: self.member_id.clone(),
+            member_id: self.member.id.clone(),
             rejoin: self.member.is_member,
             ..self.member.settings.subscription.clone()
         };

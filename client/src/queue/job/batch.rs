@@ -3,6 +3,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::settlement::Outcome;
 use tokio::sync::oneshot;
 
@@ -39,7 +40,7 @@ impl JobBatch {
 
     /// Accepts all records, like [`Job::accept_nowait`].
     pub fn accept_nowait(self) {
-        self.send(&ACCEPT, || Reply::None);
+        self.send(&ACCEPT, None, || Reply::None);
     }
 
     /// Reports a failure of all records, like [`Job::retry`].
@@ -66,21 +67,35 @@ impl JobBatch {
         self.settle(outcome::reject(reason.to_string())).await
     }
 
+    /// Accepts all records in a transaction. The consumer no longer renews their locks.
+    pub(crate) async fn accept_in(self, transaction: v1::TransactionRef) -> Result<(), SettleError> {
+        self.settle_in(ACCEPT, Some(Arc::new(transaction))).await
+    }
+
     async fn settle(self, outcome: Outcome) -> Result<(), SettleError> {
+        self.settle_in(outcome, None).await
+    }
+
+    async fn settle_in(
+        self,
+        outcome: Outcome,
+        transaction: Option<Arc<v1::TransactionRef>>,
+    ) -> Result<(), SettleError> {
         if self.jobs.is_empty() {
             return Ok(());
         }
         let (reply, settled) = oneshot::channel();
         let reply = BatchReply::new(self.jobs.len(), reply);
-        self.send(&outcome, move || Reply::Batch(Arc::clone(&reply)));
+        self.send(&outcome, transaction.as_ref(), move || Reply::Batch(Arc::clone(&reply)));
         settled.await.unwrap_or(Err(SettleError::Closed))
     }
 
-    fn send(self, outcome: &Outcome, reply: impl Fn() -> Reply) {
+    fn send(self, outcome: &Outcome, transaction: Option<&Arc<v1::TransactionRef>>, reply: impl Fn() -> Reply) {
         let (mut commands, mut settlements) = (None, Vec::with_capacity(self.jobs.len()));
         for mut job in self.jobs {
             commands = job.commands.take();
-            settlements.push(Settlement { id: job.id(), outcome: outcome.clone(), reply: reply() });
+            let transaction = transaction.cloned();
+            settlements.push(Settlement { id: job.id(), outcome: outcome.clone(), reply: reply(), transaction });
         }
         if let Some(commands) = commands {
             // Sending fails if the consumer is closed. The reply channels are then dropped, so a waiting caller gets

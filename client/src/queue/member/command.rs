@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::settlement::Outcome;
 use tokio::sync::oneshot;
 
@@ -27,6 +28,8 @@ pub(crate) struct Settlement {
     pub(crate) id: DeliveryId,
     pub(crate) outcome: Outcome,
     pub(crate) reply: Reply,
+    /// The transaction that an accept belongs to.
+    pub(crate) transaction: Option<Arc<v1::TransactionRef>>,
 }
 
 /// Where to send the broker's answer to a settlement. If this is dropped without an answer, the waiting caller gets
@@ -48,6 +51,10 @@ pub(crate) struct BatchReply {
 }
 
 impl Settlement {
+    pub(crate) const fn new(id: DeliveryId, outcome: Outcome, reply: Reply) -> Self {
+        Self { id, outcome, reply, transaction: None }
+    }
+
     /// Checks whether this reports work that is repeated if it is not stored, unlike a renewal or a release.
     pub(super) const fn is_verdict(&self) -> bool {
         !matches!(self.outcome, Outcome::Renew(_) | Outcome::Release(_))

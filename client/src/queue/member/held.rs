@@ -89,7 +89,7 @@ impl Held {
         // delivers in order, so a lower ID from the same broker means that the queue was recreated. Such a record is
         // valid.
         if id.lock_id < newest.0 && broker != newest.1 {
-            self.unsent.push(Settlement { id, outcome: RELEASE, reply: Reply::None });
+            self.unsent.push(Settlement::new(id, RELEASE, Reply::None));
             return false;
         }
         *newest = (id.lock_id, broker);
@@ -123,7 +123,7 @@ impl Held {
             // cancellation completes without waiting for the application.
             (Interruption::Cancelled, false) => {
                 job.interrupt(Interruption::Revoked);
-                self.unsent.push(Settlement { id, outcome: RELEASE, reply: Reply::None });
+                self.unsent.push(Settlement::new(id, RELEASE, Reply::None));
             }
             _ => {}
         }
@@ -222,6 +222,10 @@ impl Held {
                 }
                 Some(error) => {
                     self.interrupt(id, Interruption::Revoked);
+                    // The refusal may be about the transaction. The record must not wait for its lock to expire then.
+                    if settlement.transaction.is_some() {
+                        self.unsent.push(Settlement::new(id, RELEASE, Reply::None));
+                    }
                     let is_unnoticed = settlement.is_verdict() && matches!(settlement.reply, Reply::None);
                     self.refused = self.refused.map(|count| count + usize::from(is_unnoticed));
                     settlement.reply.send(Err(SettleError::Refused(error)));
@@ -264,7 +268,7 @@ impl Held {
         let all = jobs.chain(self.unsent.iter().chain(accepted).map(|settlement| settlement.id));
         let ids = all.filter(|id| includes(id.partition));
         let outcome = |id| if self.jobs.get(&id).is_some_and(|job| !job.is_started()) { RENEW_WAITING } else { RENEW };
-        let mut renewals: Vec<_> = ids.map(|id| Settlement { id, outcome: outcome(id), reply: Reply::None }).collect();
+        let mut renewals: Vec<_> = ids.map(|id| Settlement::new(id, outcome(id), Reply::None)).collect();
         sort(&mut renewals);
         renewals.dedup_by_key(|it| it.id);
         renewals
@@ -318,12 +322,14 @@ fn items(settlements: &[Settlement]) -> Vec<v1::Settlement> {
         let DeliveryId { partition, offset, lock_id } = last.id;
         next.id == DeliveryId { partition, offset: offset.wrapping_add(1), lock_id: lock_id.wrapping_add(1) }
             && next.outcome == last.outcome
+            && next.transaction == last.transaction
             && (next.outcome == ACCEPT || !matches!(next.outcome, Outcome::Accept(_)))
     };
     let item = |run: &[Settlement]| {
         let DeliveryId { partition, offset, lock_id } = run[0].id;
         let count = u32::try_from(run.len()).unwrap_or(u32::MAX);
-        v1::Settlement { partition, offset, count, lock_id, outcome: Some(run[0].outcome.clone()), transaction: None }
+        let transaction = run[0].transaction.as_deref().cloned();
+        v1::Settlement { partition, offset, count, lock_id, outcome: Some(run[0].outcome.clone()), transaction }
     };
     settlements.chunk_by(continues).map(item).collect()
 }

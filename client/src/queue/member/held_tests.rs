@@ -28,7 +28,7 @@ fn holding(count: u64) -> (Held, Vec<JobContext>) {
 
 fn settle(held: &mut Held, job: &JobContext, outcome: Outcome) -> oneshot::Receiver<Result<(), SettleError>> {
     let (reply, answer) = oneshot::channel();
-    held.settle(Settlement { id: job.id(), outcome, reply: Reply::One(reply) });
+    held.settle(Settlement::new(job.id(), outcome, Reply::One(reply)));
     answer
 }
 
@@ -115,7 +115,7 @@ fn interrupted_prefetched_jobs_never_start_and_keep_their_slots_until_they_are_s
     assert_eq!((held.used_slots(), held.renew_all()), (2, None));
     for job in &jobs {
         assert!(!job.start());
-        held.settle(Settlement { id: job.id(), outcome: RELEASE, reply: Reply::None });
+        held.settle(Settlement::new(job.id(), RELEASE, Reply::None));
     }
     assert_eq!((held.used_slots(), flush(&mut held, OLD).len()), (0, 0));
 }

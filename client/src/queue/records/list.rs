@@ -170,7 +170,7 @@ pub(crate) async fn resolve_position(
     partitions: Range<u32>,
     position: Position,
 ) -> Result<Vec<u64>, QueueError> {
-    let end = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
+    let end = OffsetSpec::Latest(IsolationLevel::ReadCommitted);
     let specs = match position {
         Position::Offset(offset) => return Ok(vec![offset.get(); partitions.len()]),
         Position::Start => vec![OffsetSpec::Earliest],
@@ -179,12 +179,13 @@ pub(crate) async fn resolve_position(
         // that a record that arrives between the two lookups is not skipped.
         Position::Timestamp(ms) => vec![end, OffsetSpec::Timestamp(ms)],
     };
-    let mut offsets = vec![0; partitions.len()];
+    let mut offsets = vec![u64::MAX; partitions.len()];
     for spec in specs {
         let queries: Vec<_> = partitions.clone().map(|partition| (topic.to_owned(), partition, spec)).collect();
         let listed = admin.list_offsets(queries).await;
         for (offset, listed) in offsets.iter_mut().zip(listed) {
-            *offset = listed?.offset.map_or(*offset, Offset::get);
+            // A record that is found by its time may be behind an open transaction.
+            *offset = listed?.offset.map_or(*offset, Offset::get).min(*offset);
         }
     }
     Ok(offsets)
