@@ -17,6 +17,7 @@ pub(crate) mod replay;
 pub(crate) mod security;
 pub(crate) mod shell;
 pub(crate) mod topic;
+pub(crate) mod transaction;
 
 use clap::Subcommand;
 
@@ -63,6 +64,8 @@ pub(crate) enum Command {
     /// The backup ends at the current log end offsets. Each partition is written to a file in Kafka's log format; a
     /// partition above 2 GiB is split into several files. The backup includes the committed offsets of consumer groups,
     /// and the queues of the topic with their state and dead letters.
+    ///
+    /// Records of aborted transactions are left out, and a partition with an open transaction ends before it.
     #[command(after_help = "Example:
   tidelog backup orders /backups/orders-2026-12-18")]
     Backup(backup::Backup),
@@ -81,6 +84,9 @@ pub(crate) enum Command {
     /// Manage queues, consume their records one by one, submit tasks, and redrive dead letters.
     #[command(subcommand)]
     Queue(Box<queue::QueueCommand>),
+    /// List and describe transactions, and end those that hold back consumers.
+    #[command(subcommand)]
+    Transaction(Box<transaction::TransactionCommand>),
     /// Check the cluster's health, manage brokers, replicas and leaders, and secure the cluster.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -157,6 +163,7 @@ impl Command {
             Self::Restore(command) => command.run(options),
             Self::Group(command) => command.run(options),
             Self::Queue(command) => command.run(options),
+            Self::Transaction(command) => command.run(options),
             Self::Cluster(command) => command.run(options),
             Self::Login(command) => command.run(options),
             Self::Logout(connection) => security::login::logout(&connection, options),

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use tidelog_client::{
     AdminError, BrokerId, CallError, ConsumeError, ConsumerConfigError, ErrorCode, OffsetCheck, ProducerConfigError,
-    QueueError,
+    QueueError, TransactionError,
 };
 use tidelog_console::views::error::{RequestError, Resume};
 use tidelog_log::inspect::{DumpError, ExportError, VerifyError};
@@ -101,6 +101,10 @@ pub(crate) enum CommandError {
     NoReplicaAnswers { partition: String },
     #[error("{0}")]
     ProducerConfig(#[from] ProducerConfigError),
+    #[error("{0}")]
+    Transaction(#[from] TransactionError),
+    #[error("{id} has an open transaction; to abort it first, run: tidelog transaction abort {id}")]
+    TransactionOpen { id: String },
     #[error("{0}")]
     QueueCommand(#[from] QueueCommandError),
     #[error("{0}")]

@@ -10,7 +10,7 @@
 //! | `clients` | one client for the token of each visitor |
 //! | `view` | the context of a page, and the reasons why it cannot be shown |
 //! | `request` | decoding of addresses and forms, and allowed host names |
-//! | `overview`, `topics`, `groups`, `queues`, `brokers`, `alerts`, `users` | the pages |
+//! | `overview`, `topics`, `groups`, `queues`, `transactions`, `brokers`, `alerts`, `users` | the pages |
 //! | `records` | searching, downloading and writing the records of a topic |
 //! | `history` | the samples of the last hour that charts show |
 //! | `seek` | resetting the offsets of a group |
@@ -34,6 +34,7 @@ mod records;
 mod request;
 mod seek;
 mod topics;
+mod transactions;
 mod users;
 mod view;
 pub mod views;
@@ -225,6 +226,7 @@ impl Shared {
             ["groups"] => groups::list(view).await,
             ["groups", group] => groups::show(view, group).await,
             ["queues", rest @ ..] => queues::show(view, rest).boxed().await,
+            ["transactions"] => transactions::show(view).boxed().await,
             ["brokers"] => {
                 brokers::show(view, self.local_cluster(visitor.may(Operation::Alter, Resource::Cluster)).await.as_ref())
                     .await

@@ -9,4 +9,5 @@ pub mod offsets;
 pub mod partitions;
 pub mod queues;
 pub mod text;
+pub mod transactions;
 pub mod values;

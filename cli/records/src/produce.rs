@@ -1,13 +1,16 @@
 //! Sends the input of `tidelog produce`.
 
+mod atomic;
+
 use std::fmt;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use tidelog_client::{Producer, Record, TraceContext};
+use tidelog_client::{Producer, Record, TraceContext, Transaction};
 use tidelog_proto::text::Counted;
 use tokio::sync::mpsc;
 
@@ -80,9 +83,20 @@ impl Production<'_> {
         progress: &dyn Progress,
         interrupt: &mut Interrupt,
     ) -> Result<(u64, u64), RunError> {
-        let mut chunks = self.chunks()?;
-        let mut sending = Sending {
-            producer,
+        let mut sending = self.sending(progress);
+        let stopped = self.send_chunks(Sink::Producer(&producer), &mut sending, interrupt).await?;
+        sending.finish(producer, interrupt).await;
+        let counts = sending.deliveries.counts();
+        let failure = sending.deliveries.take_failure();
+        let failure = failure.map(|(first, error)| Stop { first: Some(first), cause: Some(error.to_string()) });
+        match failure.or(stopped) {
+            Some(stop) => Err(RunError::Produce(stop.describe(counts))),
+            None => Ok((counts.acked, sending.bytes)),
+        }
+    }
+
+    fn sending<'a>(&self, progress: &'a dyn Progress) -> Sending<'a> {
+        Sending {
             deliveries: Deliveries::new(),
             progress,
             bytes: 0,
@@ -91,8 +105,19 @@ impl Production<'_> {
             may_be_utf16: !self.is_whole,
             may_be_split: self.values.is_empty() && self.format.is_none() && self.csv.is_none(),
             has_warned_of_quotes: false,
-        };
-        let mut stopped = None;
+            first_sent_at: None,
+        }
+    }
+
+    /// Sends the input until it ends or a record has failed. If the command has to stop early for another reason,
+    /// returns that.
+    async fn send_chunks(
+        &self,
+        sink: Sink<'_>,
+        sending: &mut Sending<'_>,
+        interrupt: &mut Interrupt,
+    ) -> Result<Option<Stop>, RunError> {
+        let (mut chunks, mut stopped) = (self.chunks()?, None);
         while stopped.is_none() && !sending.deliveries.has_failed() {
             let chunk = tokio::select! {
                 biased;
@@ -103,20 +128,20 @@ impl Production<'_> {
                 chunk = chunks.recv() => chunk,
             };
             let Some(chunk) = chunk else { break };
-            stopped = self.send_all(chunk, &mut sending, interrupt).await;
+            sending.first_sent_at.get_or_insert_with(Instant::now);
+            stopped = self.send_all(chunk, sink, sending, interrupt).await;
         }
-        sending.finish(interrupt).await;
-        let counts = sending.deliveries.counts();
-        let failure = sending.deliveries.take_failure();
-        let failure = failure.map(|(first, error)| Stop { first: Some(first), cause: Some(error.to_string()) });
-        match failure.or(stopped) {
-            Some(stop) => Err(RunError::Produce(stop.describe(counts))),
-            None => Ok((counts.acked, sending.bytes)),
-        }
+        Ok(stopped)
     }
 
     /// Sends all records of one input chunk. If the command has to stop early, returns the reason.
-    async fn send_all(&self, chunk: Chunk, sending: &mut Sending<'_>, interrupt: &mut Interrupt) -> Option<Stop> {
+    async fn send_all(
+        &self,
+        chunk: Chunk,
+        sink: Sink<'_>,
+        sending: &mut Sending<'_>,
+        interrupt: &mut Interrupt,
+    ) -> Option<Stop> {
         let bytes_before = sending.bytes;
         let origin = |number| Origin { source: chunk.source.clone(), number };
         let stop = |first, cause: &dyn fmt::Display| Stop { first: Some(first), cause: Some(cause.to_string()) };
@@ -131,17 +156,27 @@ impl Production<'_> {
             if sending.may_be_utf16 {
                 sending.warn_of_encoding(&read.record, || origin(number));
             }
-            let sent = {
-                let mut send = pin!(sending.producer.send(self.record(read.record)));
-                // Most records are accepted at once, which needs no `select!`.
-                match send.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-                    Poll::Ready(sent) => sent,
-                    Poll::Pending => tokio::select! {
-                        biased;
-                        sent = send => sent,
-                        () = interrupt.asked() => return Some(Stop { first: sending.next.take(), cause: None }),
-                    },
+            let sent = match sink {
+                Sink::Producer(producer) => {
+                    let mut send = pin!(producer.send(self.record(read.record)));
+                    // Most records are accepted at once, which needs no `select!`.
+                    match send.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                        Poll::Ready(sent) => sent,
+                        Poll::Pending => tokio::select! {
+                            biased;
+                            sent = send => sent,
+                            () = interrupt.asked() => return Some(Stop { first: sending.next.take(), cause: None }),
+                        },
+                    }
+                    .map_err(|error| error.to_string())
                 }
+                Sink::Transaction(transaction) => tokio::select! {
+                    biased;
+                    sent = transaction.send_with_delivery(self.record(read.record)) => {
+                        sent.map_err(|error| error.to_string())
+                    }
+                    () = interrupt.asked() => return Some(Stop { first: sending.next.take(), cause: None }),
+                },
             };
             match sent {
                 Ok(delivery) => sending.deliveries.push(origin(number), delivery).await,
@@ -215,9 +250,15 @@ impl Production<'_> {
     }
 }
 
+/// Where the records go.
+#[derive(Clone, Copy)]
+enum Sink<'a> {
+    Producer(&'a Producer),
+    Transaction(&'a Transaction<'a>),
+}
+
 /// The state of a running `produce`: the records in flight, and how much of the input has been sent.
 struct Sending<'a> {
-    producer: Producer,
     deliveries: Deliveries<Origin>,
     progress: &'a dyn Progress,
     /// The number of input bytes sent so far.
@@ -231,6 +272,8 @@ struct Sending<'a> {
     /// Whether the input is split into lines only because no flag selects a format.
     may_be_split: bool,
     has_warned_of_quotes: bool,
+    /// When the first input was read, from which the timeout of a transaction counts.
+    first_sent_at: Option<Instant>,
 }
 
 /// Why and where the command stopped before the end of its input.
@@ -242,13 +285,17 @@ struct Stop {
 }
 
 impl Stop {
+    fn cause(&self) -> String {
+        match (&self.first, &self.cause) {
+            (Some(first), Some(cause)) => format!("{first}: {cause}"),
+            _ => "interrupted".to_owned(),
+        }
+    }
+
     /// Returns the message for an early stop: its cause, the record counts, and the option for resuming at the first
     /// record that was not stored.
     fn describe(&self, counts: DeliveryCounts) -> String {
-        let cause = match (&self.first, &self.cause) {
-            (Some(first), Some(cause)) => format!("{first}: {cause}"),
-            _ => "interrupted".to_owned(),
-        };
+        let cause = self.cause();
         let Some(Origin { source, number }) = &self.first else { return format!("{cause}; {counts}") };
         let is_first = !matches!(source, Source::Input { is_first: false, .. });
         // `--skip` applies to the first file.
@@ -268,12 +315,12 @@ impl Stop {
 
 impl Sending<'_> {
     /// Waits for the results of all records in flight. After a signal, prints how many records are still in flight.
-    async fn finish(&mut self, interrupt: &mut Interrupt) {
-        let Self { producer, deliveries, progress, .. } = self;
+    async fn finish(&mut self, producer: Producer, interrupt: &mut Interrupt) {
+        let Self { deliveries, progress, .. } = self;
         let waiting = deliveries.waiting();
         let closed = async {
             // Fails only if the producer is closed already.
-            drop(producer.clone().close().await);
+            drop(producer.close().await);
             deliveries.collect_all().await;
         };
         tokio::pin!(closed);

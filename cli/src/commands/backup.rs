@@ -27,6 +27,7 @@ use tidelog_client::{
 };
 use tidelog_console::views::offsets::Place;
 use tidelog_console::views::partitions::offset_at;
+use tidelog_console::views::transactions::{HeldBack, held_back};
 use tidelog_proto::text::parse_size;
 use tidelog_records::Totals;
 
@@ -168,11 +169,17 @@ impl Backup {
         for partition in &topic.partitions {
             ends.push(self.offset(client, partition.partition.get(), Place::End).await?);
         }
+        for HeldBack { offset, transaction } in held_back(&client.admin(), &topic).await {
+            note(format_args!(
+                "the backup of {}/{} ends at offset {offset} or earlier, where a transaction is open",
+                self.topic, transaction.partition
+            ));
+        }
         Ok(Source { topic, groups, queues, ends })
     }
 
     async fn offset(&self, client: &Client, partition: u32, place: Place) -> Result<Offset, CommandError> {
-        Ok(offset_at(&client.admin(), (&self.topic, partition), place, IsolationLevel::ReadUncommitted).await?)
+        Ok(offset_at(&client.admin(), (&self.topic, partition), place, IsolationLevel::ReadCommitted).await?)
     }
 
     /// Creates the directory of the backup, which only its owner can enter, and its parents. Fails if the directory exists.
@@ -219,7 +226,7 @@ struct Source {
     topic: TopicDescription,
     groups: GroupOffsets,
     queues: SavedQueues,
-    /// The log end offset of each partition.
+    /// The last stable offset of each partition.
     ends: Vec<Offset>,
 }
 

@@ -8,7 +8,7 @@ mod moves;
 mod ok_to_stop;
 mod outage;
 mod recover;
-mod targets;
+pub(crate) mod targets;
 mod upgrade;
 
 use clap::Subcommand;

@@ -87,8 +87,12 @@ pub(crate) struct Consume {
     /// Combine conditions with && || ! and parentheses.
     #[arg(long, value_name = "EXPR", value_parser = values::filter)]
     filter: Option<Filter>,
-    /// Skip records of open and aborted transactions.
+    /// Also read the records of open and aborted transactions. Without this flag, an open transaction holds back the
+    /// later records of its partitions, and `end` is its first offset.
     #[arg(long)]
+    read_uncommitted: bool,
+    /// Skip records of open and aborted transactions, which is the default.
+    #[arg(long, hide = true, conflicts_with = "read_uncommitted")]
     read_committed: bool,
     /// Print only the position, timestamp and size of each record, not its key and value.
     #[arg(long)]
@@ -207,7 +211,7 @@ impl Consume {
     }
 
     const fn isolation(&self) -> IsolationLevel {
-        if self.read_committed { IsolationLevel::ReadCommitted } else { IsolationLevel::ReadUncommitted }
+        if self.read_uncommitted { IsolationLevel::ReadUncommitted } else { IsolationLevel::ReadCommitted }
     }
 
     /// Starts a consumer; `None` if there is nothing to read.

@@ -31,7 +31,8 @@ pub(crate) enum GroupCommand {
     Describe(describe::Describe),
     /// Reset the committed offsets of a consumer group. The group must have no members.
     ///
-    /// Without --topics, the command resets every partition for which the group has a committed offset.
+    /// Without --topics, the command resets every partition for which the group has a committed offset. In a
+    /// partition with an open transaction, `end` is the first offset of that transaction.
     #[command(after_help = "Examples:
   tidelog group seek billing --to @-1h --dry-run
   tidelog group seek billing --to start --topics orders,payments

@@ -22,6 +22,8 @@ pub(crate) enum LogCommand {
     ///
     /// A frame is the checksummed unit in which a segment stores data. A frame with a wrong checksum is reported with
     /// its position, and the dump continues with the next valid frame. The exit code is then 1.
+    ///
+    /// The dump shows the raw frames, so it includes the records of open and aborted transactions.
     #[command(after_help = "Examples:
   tidelog log dump \\
     data/7d444840-9dc0-11d1-b245-5ffdce74fad2/0/00000000000000000000-0.log
@@ -45,7 +47,8 @@ pub(crate) enum LogCommand {
     /// Export a log as a plain Kafka log, with the same batches byte for byte.
     ///
     /// The log is verified during the export, and a damaged log is not exported. Uncommitted records are exported too,
-    /// since the files alone do not show exactly which records are committed.
+    /// since the files alone do not show exactly which records are committed. So are the records of open and
+    /// aborted transactions, without markers; to copy only committed records, use `tidelog backup`.
     ///
     /// Kafka's tools open only files below 2 GiB. They also expect the file name to be the first offset, padded to 20
     /// digits, followed by .log.

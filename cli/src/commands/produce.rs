@@ -4,19 +4,20 @@ use std::env;
 use std::fs;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use serde_json::json;
-use tidelog_client::{Client, Partitioning, Producer, TopicDescription, TraceContext};
+use tidelog_client::{Partitioning, TraceContext};
 use tidelog_records::input::{CsvOptions, RecordFormat};
 use tidelog_records::produce::Production;
+use tokio::time::timeout;
 
 use crate::error::{CommandError, Interrupted, UsageError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::ranges::topic_in_use;
-use crate::session::{Connection, Interrupt, ProducerOptions, running};
+use crate::session::{ANSWER_TIMEOUT, Connection, Interrupt, ProducerOptions, running};
 use crate::terminal::{ByteCount, Counted, Progress};
 
 /// Produce records to a topic, from files, standard input or the command line.
@@ -33,6 +34,7 @@ use crate::terminal::{ByteCount, Counted, Progress};
   printf 'id,name\\n7,\"Smith, Ann\"\\n' | tidelog produce orders --csv --key-column id
   echo '{\"user\":{\"id\":7}}' | tidelog produce orders --key-field user.id
   tidelog produce orders --whole-files -k report access.log
+  tidelog produce orders --atomic access.log
 Delete a key of a compacted topic, by a record without a value (a tombstone):
   tidelog produce orders -k customer-7 --value '' --null")]
 pub(crate) struct Produce {
@@ -100,6 +102,18 @@ pub(crate) struct Produce {
     /// Skip the first N records of the first file. Use this to resume a run that stopped early.
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     skip: u64,
+    /// Store all records or none, in one transaction. Consumers see no record before the input has ended, and none at
+    /// all if the command fails or is interrupted or killed.
+    #[arg(long)]
+    atomic: bool,
+    /// How long --atomic may take from its first record. Until the transaction ends, consumers of its partitions wait,
+    /// even if the command was killed.
+    #[arg(long, default_value = "60s", value_name = "DURATION", requires = "atomic", value_parser = values::seconds)]
+    transaction_timeout: Duration,
+    /// Transactional id for --atomic [default: produce- and a random number]. A run with the same id aborts the
+    /// transaction of an earlier one at once. Needs the permission write on group:ID.
+    #[arg(long, value_name = "ID", requires = "atomic")]
+    transactional_id: Option<String>,
     /// How to choose the partition of a record [default: key-hash].
     #[arg(long, value_enum, value_name = "NAME")]
     partitioner: Option<PartitionerName>,
@@ -177,6 +191,9 @@ impl Produce {
         if self.csv && self.format == Some(RecordFormat::Json) {
             return Err(UsageError::CsvAndJson);
         }
+        if self.atomic && !self.producer.is_idempotent() {
+            return Err(UsageError::AtomicWithoutAcks);
+        }
         Ok(())
     }
 
@@ -185,18 +202,42 @@ impl Produce {
         let start = async {
             let client = self.connection.connect().await?;
             let topic = topic_in_use(&client, self.topic(), None).await?;
-            self.producer(&client, &topic).await
+            Ok::<_, CommandError>((self.producer.builder(&client, &topic, self.partitioning()), client))
         };
-        let producer = interrupt.cancels(Interrupted::before("any record was read"), start).await?;
+        let unread = || Interrupted::before("any record was read");
+        let (builder, client) = interrupt.cancels(unread(), start).await?;
+        let production = self.production(options);
+        let (records, bytes) = if self.atomic {
+            let id = self.transactional_id.clone().unwrap_or_else(|| format!("produce-{:016x}", fastrand::u64(..)));
+            let builder = builder.transactional(&id).timeout(self.transaction_timeout);
+            let start = async { Ok::<_, CommandError>(builder.build().await?) };
+            let mut producer = interrupt.cancels(unread(), start).await?;
+            let (transaction, progress) = (producer.begin().await?, self.progress(options));
+            let sent =
+                production.send_atomically(transaction, self.transaction_timeout, &progress, &mut interrupt).await;
+            progress.finish();
+            if sent.is_ok() && self.transactional_id.is_none() {
+                // No later run uses the id. If it cannot be deleted, it expires.
+                drop(timeout(ANSWER_TIMEOUT, client.admin().delete_transactional_id(&id)).await);
+            }
+            sent
+        } else {
+            let (producer, progress) = (builder.build().await?, self.progress(options));
+            let sent = production.send(producer, &progress, &mut interrupt).await;
+            progress.finish();
+            sent
+        }
+        .map_err(|error| self.advised(error.into()))?;
+        self.report(records, bytes, started, options)
+    }
+
+    /// Starts to show the progress, or asks for input at a terminal.
+    fn progress(&self, options: Options) -> Progress {
         let is_typed = self.value.is_empty() && self.reads_terminal();
         if is_typed && io::stderr().is_terminal() && !options.quiet {
             eprintln!("type {}; end with Ctrl-D", if self.whole_files { "the value" } else { "one record per line" });
         }
-        let progress = Progress::input(self.input_bytes(), options.quiet || is_typed);
-        let sent = self.production(options).send(producer, &progress, &mut interrupt).await;
-        progress.finish();
-        let (records, bytes) = sent.map_err(|error| self.advised(error.into()))?;
-        self.report(records, bytes, started, options)
+        Progress::input(self.input_bytes(), options.quiet || is_typed)
     }
 
     fn production(&self, options: Options) -> Production<'_> {
@@ -225,14 +266,13 @@ impl Produce {
         }
     }
 
-    async fn producer(&self, client: &Client, topic: &TopicDescription) -> Result<Producer, CommandError> {
-        let partitioning = match self.partitioner {
+    const fn partitioning(&self) -> Partitioning {
+        match self.partitioner {
             None | Some(PartitionerName::KeyHash) => Partitioning::KeyHash,
             Some(PartitionerName::RoundRobin) => Partitioning::RoundRobin,
             Some(PartitionerName::Sticky) => Partitioning::Sticky,
             Some(PartitionerName::Manual) => Partitioning::Manual,
-        };
-        self.producer.build(client, topic, partitioning).await
+        }
     }
 
     fn files(&self) -> Vec<PathBuf> {

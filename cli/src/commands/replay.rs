@@ -193,7 +193,7 @@ impl Replay {
         }
         let (mut partitions, mut left_out) = (Vec::new(), LeftOut::default());
         for partition in chosen(&topic, &asked)? {
-            let isolation = IsolationLevel::ReadUncommitted;
+            let isolation = IsolationLevel::ReadCommitted;
             let range = resolve(&admin, (&self.topic, partition), range, isolation, &mut left_out).await?;
             if let Some(range) = range
                 && let (Position::Offset(next), Some(end)) = (range.from, range.end)

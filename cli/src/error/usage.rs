@@ -15,6 +15,8 @@ pub(crate) enum UsageError {
     FormatAndValues,
     #[error("--csv and --format json exclude each other; leave one out")]
     CsvAndJson,
+    #[error("--atomic needs --acks all, which is the default; leave out --acks")]
+    AtomicWithoutAcks,
     #[error("topic {topic} cannot be replayed into itself; choose another topic")]
     SameTopic { topic: String },
     #[error("contexts need a directory: set HOME or XDG_CONFIG_HOME")]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use tidelog_client::{Acks, Client, Compression, Partitioning, Producer, TopicDescription};
+use tidelog_client::{Acks, Client, Compression, Partitioning, Producer, ProducerBuilder, TopicDescription};
 
 use crate::error::CommandError;
 use crate::flags::values;
@@ -53,6 +53,16 @@ impl ProducerOptions {
         topic: &TopicDescription,
         partitioning: Partitioning,
     ) -> Result<Producer, CommandError> {
+        Ok(self.builder(client, topic, partitioning).build().await?)
+    }
+
+    /// Returns the settings of a producer for a topic.
+    pub(crate) fn builder(
+        &self,
+        client: &Client,
+        topic: &TopicDescription,
+        partitioning: Partitioning,
+    ) -> ProducerBuilder {
         let taken = topic.configs.iter().find(|config| config.key == "batch_bytes_max");
         let taken = taken.and_then(|config| config.value.as_ref()?.parse().ok()).unwrap_or(BATCH_BYTES_MAX);
         let compression = match self.compression {
@@ -69,11 +79,15 @@ impl ProducerOptions {
         // Lower the default batch size to the topic's limit if necessary. Any other size was set by the user and is
         // kept.
         let batch_bytes = if self.batch_bytes == 256 * 1024 { self.batch_bytes.min(taken) } else { self.batch_bytes };
-        let builder = builder
+        builder
             .linger_ms(u64::try_from(self.linger.as_millis()).unwrap_or(u64::MAX))
             .batch_bytes(batch_bytes)
-            .batch_bytes_max(taken);
-        Ok(builder.build().await?)
+            .batch_bytes_max(taken)
+    }
+
+    /// Returns whether brokers recognise retries.
+    pub(crate) fn is_idempotent(&self) -> bool {
+        self.acks == AcksName::All
     }
 
     /// Returns whether brokers acknowledge the records.

@@ -24,7 +24,7 @@ const ENDLESS: [&str; 5] =
 const ENDS: [&str; 6] = [":end", ":yesterday", " -n ", "--rounds", "--last", "--duration 2"];
 
 /// Setup for examples in help texts. Each pair has the prefix of an example, and a command to run before that example.
-const BEFORE: [(&str, &str); 22] = [
+const BEFORE: [(&str, &str); 23] = [
     ("tidelog backup", "tidelog consume orders --group billing -o start -n 1"),
     ("tidelog topic create", "tidelog topic delete orders"),
     ("tidelog topic delete-records", "tidelog topic create orders -p 12 -r 3; seq 2000 | tidelog produce orders -p 0"),
@@ -57,14 +57,15 @@ const BEFORE: [(&str, &str); 22] = [
          tidelog queue consume emails -n 1 --exec 'exit 65'",
     ),
     ("tidelog queue dlq emails show", "tidelog consume emails.dlq -o start -n 1"),
+    ("tidelog transaction describe", "tidelog produce orders -v one --atomic --transactional-id nightly-import"),
     ("tidelog bench consume", "tidelog bench produce --topic filled --keep --duration 1 --warm-up 0 --rate 9"),
     ("tidelog completions", "mkdir -p ~/.local/share/bash-completion/completions"),
     ("tidelog config check", "tidelog config print-default > tidelog.toml"),
     ("tidelog dev up", "tidelog dev purge --yes"),
 ];
 
-/// This command is allowed to fail here, because it works only after brokers are lost for good. Other tests cover it.
-const MAY_BE_REFUSED: &str = "tidelog cluster recover";
+/// These commands are allowed to fail here, because they work only after brokers are lost for good.
+const MAY_BE_REFUSED: [&str; 2] = ["tidelog cluster recover", "tidelog transaction end"];
 
 /// A simulated user: a home directory, and the brokers started from it.
 struct User<'a> {
@@ -135,8 +136,9 @@ impl<'a> User<'a> {
         let run = Run::of(&mut self.shell(&limited));
         // The interrupt may arrive before a command handles signals (code 130), or before a bench finishes (code 1).
         let is_interrupted = run.code == 130 || run.code == 1 && run.stderr.contains("error: interrupted ");
-        let is_done =
-            run.code == 0 || is_endless && is_interrupted || command.starts_with(MAY_BE_REFUSED) && run.code == 1;
+        let is_done = run.code == 0
+            || is_endless && is_interrupted
+            || MAY_BE_REFUSED.iter().any(|it| command.starts_with(it)) && run.code == 1;
         if !is_done {
             self.failures.push(format!("{command}\nas {line}\nended with {}: {}{}", run.code, run.stdout, run.stderr));
         }

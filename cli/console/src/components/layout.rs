@@ -4,11 +4,12 @@ use maud::{DOCTYPE, Markup, html};
 
 use crate::request::encoded;
 
-const TABS: [(&str, &str); 7] = [
+const TABS: [(&str, &str); 8] = [
     ("", "Overview"),
     ("topics", "Topics"),
     ("groups", "Groups"),
     ("queues", "Queues"),
+    ("transactions", "Transactions"),
     ("brokers", "Brokers"),
     ("users", "Users"),
     ("alerts", "Alerts"),

@@ -72,7 +72,7 @@ impl<'a> Reader<'a> {
     /// Resolves a position, such as the start or a time, to an offset of a partition.
     pub(super) async fn offset(&self, partition: u32, place: Place) -> Result<Offset, RequestError> {
         let admin = self.client.admin();
-        let isolation = IsolationLevel::ReadUncommitted;
+        let isolation = IsolationLevel::ReadCommitted;
         offset_at(&admin, (self.topic.name.as_str(), partition), place, isolation).await
     }
 
@@ -85,7 +85,7 @@ impl<'a> Reader<'a> {
     ) -> Result<Pass, FieldError> {
         let limits = DecodeLimits { decompressed_bytes_max: BATCH_BYTES_MAX, ..DecodeLimits::DEFAULT };
         let mut builder = self.client.consumer().out_of_range(OutOfRange::Earliest).decode_limits(limits);
-        builder = builder.isolation_level(IsolationLevel::ReadUncommitted).buffer_bytes(BUFFER_BYTES);
+        builder = builder.isolation_level(IsolationLevel::ReadCommitted).buffer_bytes(BUFFER_BYTES);
         if !self.filter.is_empty() {
             builder = builder.filter(self.filter);
         }

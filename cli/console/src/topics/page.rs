@@ -9,7 +9,8 @@ use super::{changes, throughput};
 use crate::components::number::{known, size};
 use crate::components::table::{numbers, table, text};
 use crate::view::{Shown, View};
-use crate::{groups, queues, records};
+use crate::views::transactions::held_back;
+use crate::{groups, queues, records, transactions};
 
 /// Maximum number of topics or groups that are described at once.
 pub(super) const LOOKUPS_MAX: usize = 16;
@@ -31,9 +32,10 @@ pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
             records::section(view, &described).await
         }
     };
-    let (throughput, replicas, groups, queues, records) = tokio::join!(
+    let (throughput, replicas, held, groups, queues, records) = tokio::join!(
         throughput::section(&admin, &described),
         Replicas::of_holders(&admin, &described),
+        held_back(&admin, &described),
         groups_of(&admin, &described),
         queues_of(view, &described),
         records
@@ -58,6 +60,7 @@ pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
         section data-live id="partitions" {
             h2 { "Partitions" }
             (partitions(&described, &replicas))
+            @if !held.is_empty() { (transactions::held_back_table(&held)) }
         }
         @if may(Operation::Alter) { (changes::add_partitions_form(view, &described).await) }
         @if may(Operation::Delete) { (changes::delete_records_form(view, &described)) }

@@ -3,7 +3,7 @@
 mod next_step;
 mod resume;
 
-use tidelog_client::{AdminError, CallError, ErrorCode, QueueError, Subject};
+use tidelog_client::{AdminError, CallError, ErrorCode, ExtendedErrorCode, QueueError, Subject};
 
 use self::next_step::next_step;
 pub use self::resume::Resume;
@@ -52,7 +52,13 @@ impl From<AdminError> for RequestError {
 }
 
 fn admin_hint(error: &AdminError) -> String {
+    if let AdminError::Call(CallError::Status { grpc_status: UNIMPLEMENTED, .. }) = error {
+        return "; if it is, upgrade all brokers, then run: tidelog cluster upgrade".to_owned();
+    }
     let AdminError::Refused { subject, error } = error else { return String::new() };
+    if error.extended_code() == Some(ExtendedErrorCode::TransactionalIdNotFound) {
+        return "; to list all ids, run: tidelog transaction list".to_owned();
+    }
     if let (Subject::Partition(topic, _), Some(ErrorCode::UnknownTopicOrPartition)) = (subject, error.code) {
         return format!("; to list its partitions, run: tidelog topic describe {topic}");
     }

@@ -43,9 +43,11 @@ pub async fn places(
             (Place::AfterStart(_) | Place::BeforeEnd(_), None) => continue,
             (place, _) => place,
         };
-        let at = |place| offset_at(admin, (&partition.0, partition.1), place, IsolationLevel::ReadUncommitted);
-        let (start, end) = (at(Place::Start).await?, at(Place::End).await?);
-        let offset = at(place).await?.clamp(start, end);
+        let at = |place, isolation| offset_at(admin, (&partition.0, partition.1), place, isolation);
+        let start = at(Place::Start, IsolationLevel::ReadUncommitted).await?;
+        let end = at(Place::End, IsolationLevel::ReadUncommitted).await?;
+        // The end and times stop before an open transaction, so that the group misses none of its records.
+        let offset = at(place, IsolationLevel::ReadCommitted).await?.clamp(start, end);
         targets.insert(partition, offset);
     }
     Ok(targets)

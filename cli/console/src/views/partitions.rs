@@ -59,6 +59,8 @@ impl LookUp<'_> {
                 Offset::new(offset).max(self.earliest().await?)
             }
             Place::Time(time) => match self.look_up(OffsetSpec::Timestamp(time.ms)).await? {
+                // The record may lie behind an open transaction.
+                Some(offset) if self.isolation == IsolationLevel::ReadCommitted => offset.min(self.latest().await?),
                 Some(offset) => offset,
                 None => self.latest().await?,
             },

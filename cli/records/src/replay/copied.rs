@@ -51,7 +51,9 @@ impl Copied {
                 return Err(RunError::TopicCut(topic.to_owned()));
             }
             if from < end {
-                let builder = client.consumer().assign_until(topic, number, Position::Offset(from), end);
+                // The copies may lie behind an open transaction of another producer.
+                let builder = client.consumer().isolation_level(IsolationLevel::ReadUncommitted);
+                let builder = builder.assign_until(topic, number, Position::Offset(from), end);
                 // Retention may delete old records meanwhile.
                 unnoted = Some(builder.out_of_range(OutOfRange::Earliest).build().await?);
             }

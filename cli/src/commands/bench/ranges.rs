@@ -36,7 +36,7 @@ async fn ranges(topic: &BenchTopic) -> Result<Vec<Range>, CommandError> {
         let offset = async |spec| -> Result<Offset, CommandError> {
             Ok(admin.list_offset(topic.name(), partition, spec).await?.offset.unwrap_or(Offset::ZERO))
         };
-        let latest = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
+        let latest = OffsetSpec::Latest(IsolationLevel::ReadCommitted);
         ranges.push((partition, offset(OffsetSpec::Earliest).await?, offset(latest).await?));
     }
     Ok(ranges)

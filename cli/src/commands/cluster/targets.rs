@@ -9,7 +9,7 @@ use crate::error::{CommandError, UsageError};
 use crate::session::ANSWER_TIMEOUT;
 
 /// Parses a partition written as `topic/number`.
-pub(super) fn named_partition(text: &str) -> Result<(&str, u32), UsageError> {
+pub(crate) fn named_partition(text: &str) -> Result<(&str, u32), UsageError> {
     let named = text.rsplit_once('/').and_then(|(topic, number)| Some((topic, number.parse().ok()?)));
     named.ok_or_else(|| UsageError::Partition { text: text.to_owned() })
 }

@@ -30,8 +30,8 @@ impl Describe {
         members_table(&group).write(output)?;
         output.heading("")?;
         let behind = look_up_all(&admin, &group).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let problems: Vec<String> =
-            group.partitions.iter().zip(&behind).filter_map(|it| problem(&self.group, it)).collect();
+        let partitions = group.partitions.iter().zip(&behind);
+        let problems: Vec<String> = partitions.filter_map(|it| problem(&self.group, it).or_else(|| held(it))).collect();
         partitions_table(&group, behind).write(output)?;
         if !problems.is_empty() {
             output.heading("")?;
@@ -43,6 +43,17 @@ impl Describe {
 fn problem(group: &str, (partition, behind): (&GroupPartition, &Option<Behind>)) -> Option<String> {
     let place = (partition.topic.as_ref()?.as_str(), partition.partition.get());
     behind.as_ref()?.problem(group, place, partition.committed.as_ref()?.offset)
+}
+
+/// Explains a lag that does not reach the end of its partition.
+fn held((partition, behind): (&GroupPartition, &Option<Behind>)) -> Option<String> {
+    let (topic, place) = (partition.topic.as_ref()?, behind.as_ref()?.place);
+    let offset = place.lag.map(|lag| lag.end).filter(|end| *end < place.log.high_watermark)?;
+    Some(format!(
+        "{topic}/{}: the lag ends at offset {offset}, where a transaction is open; to see it, run: tidelog transaction \
+         list --topic {topic}",
+        partition.partition
+    ))
 }
 
 /// Returns the summary of a group, as text and as a JSON object.

@@ -78,7 +78,7 @@ impl Scope {
         let (mut selections, mut left_out) = (Vec::new(), LeftOut::default());
         for partition in chosen(&admin.describe_topic(queue.topic()).await?, &numbers(&self.partitions))? {
             let place = (queue.topic(), partition);
-            let range = resolve(admin, place, range, IsolationLevel::ReadUncommitted, &mut left_out).await?;
+            let range = resolve(admin, place, range, IsolationLevel::ReadCommitted, &mut left_out).await?;
             selections.extend(range.map(|range| RecordSelection {
                 partition: Some(partition),
                 from: Some(range.from),

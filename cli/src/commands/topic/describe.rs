@@ -3,8 +3,10 @@
 use clap::Args;
 use serde_json::{Value, json};
 use tidelog_client::{BrokerId, ConfigEntry, ConfigSource, PartitionDescription, RetentionHold, TopicDescription};
+use tidelog_console::views::transactions::{HeldBack, held_back};
 use tidelog_proto::text::{annotated_bytes, annotated_ms};
 
+use crate::commands::transaction::age;
 use crate::error::CommandError;
 use crate::session::Connection;
 use crate::terminal::{ByteCount, Output, Table, or_dash};
@@ -26,12 +28,35 @@ impl Describe {
         output.line(text + "\n", || object)?;
         partitions_table(&topic).write(output)?;
         output.heading("")?;
+        let held = held_back(&admin, &topic).await;
+        if !held.is_empty() {
+            stable_table(held).write(output)?;
+            output.heading("")?;
+        }
         if !holds.is_empty() {
             holds_table(holds).write(output)?;
             output.heading("")?;
         }
         configs_table(&topic.configs).write(output)
     }
+}
+
+/// Lists the partitions in which committed reads end before the high watermark.
+fn stable_table(held: Vec<HeldBack>) -> Table<4> {
+    let mut table = Table::new(&["PARTITION", "LAST STABLE OFFSET", "HELD BY TRANSACTION", "OPEN FOR"]);
+    for HeldBack { offset, transaction } in held {
+        let object = json!({
+            "type": "last_stable_offset",
+            "topic": transaction.topic,
+            "partition": transaction.partition,
+            "offset": offset.get(),
+            "transactional_id": transaction.id,
+            "began_ms": transaction.began_ms,
+        });
+        let id = transaction.id.unwrap_or_else(|| "(hidden)".to_owned());
+        table.row([transaction.partition.to_string(), offset.to_string(), id, age(transaction.began_ms)], object);
+    }
+    table
 }
 
 /// Lists the queues that keep unsettled records beyond the topic's retention.

@@ -1,0 +1,69 @@
+//! `tidelog produce --atomic`: sends the input in one transaction, and commits only if all of it was sent.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use tidelog_client::Transaction;
+use tidelog_proto::text::DurationText;
+use tokio::time::timeout;
+
+use super::{Production, Sending, Sink};
+use crate::error::RunError;
+use crate::progress::Progress;
+use crate::runtime::Interrupt;
+
+/// How long the command waits for a signal after the end of the standard input. Ctrl-C also ends the program that
+/// writes into the pipe, and the end of its output may arrive before the signal.
+const SIGNAL_GRACE: Duration = Duration::from_millis(100);
+
+impl Production<'_> {
+    /// Sends all records in a transaction with this timeout, and commits it. Returns the number of records and of input
+    /// bytes.
+    ///
+    /// # Errors
+    /// A file cannot be opened, or the transaction is not known to be committed.
+    pub fn send_atomically<'a>(
+        &'a self,
+        transaction: Transaction<'a>,
+        transaction_timeout: Duration,
+        progress: &'a dyn Progress,
+        interrupt: &'a mut Interrupt,
+    ) -> LocalBoxFuture<'a, Result<(u64, u64), RunError>> {
+        Box::pin(async move {
+            let mut sending = self.sending(progress);
+            let stopped = self.send_chunks(Sink::Transaction(&transaction), &mut sending, interrupt).await?;
+            if stopped.is_none() && self.values.is_empty() && self.files.iter().any(|file| file == Path::new("-")) {
+                drop(timeout(SIGNAL_GRACE, interrupt.asked()).await);
+            }
+            let cause = stopped.map(|stop| stop.cause());
+            if let Some(cause) = cause.or_else(|| interrupt.is_asked().then(|| "interrupted".to_owned())) {
+                let waiting = match transaction.abort().await {
+                    Err(error) if !error.is_fenced() => format!("; consumers wait for the timeout, because {error}"),
+                    _ => String::new(),
+                };
+                let late = lateness(&sending, transaction_timeout);
+                return Err(RunError::Produce(format!("{cause}; no record was stored{late}{waiting}")));
+            }
+            // After a failed record, the commit aborts, and returns the error of that record.
+            match transaction.commit().await {
+                Ok(()) => Ok((sending.deliveries.counts().acked + sending.deliveries.waiting(), sending.bytes)),
+                Err(error) if error.is_outcome_unknown() => Err(RunError::Produce(format!(
+                    "{error}; all records are stored or none; to find out which, run: tidelog transaction list"
+                ))),
+                Err(error) => {
+                    let late = lateness(&sending, transaction_timeout);
+                    Err(RunError::Produce(format!("{error}; no record was stored{late}")))
+                }
+            }
+        })
+    }
+}
+
+/// Returns the remedy if the timeout of the transaction has passed.
+fn lateness(sending: &Sending<'_>, transaction_timeout: Duration) -> String {
+    if sending.first_sent_at.is_none_or(|at| at.elapsed() < transaction_timeout) {
+        return String::new();
+    }
+    format!("; the input took longer than {}, so raise --transaction-timeout", DurationText(transaction_timeout))
+}

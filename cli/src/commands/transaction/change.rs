@@ -1,0 +1,96 @@
+//! `tidelog transaction abort`, `delete` and `end`.
+
+use clap::Args;
+use serde_json::json;
+use tidelog_client::TransactionState;
+
+use crate::commands::cluster::targets::named_partition;
+use crate::error::CommandError;
+use crate::session::{Confirmation, Connection};
+use crate::terminal::Output;
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Abort {
+    /// The transactional id.
+    id: String,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Abort {
+    pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
+        let id = &self.id;
+        let is_aborted = self.connection.admin().await?.abort_transaction(id).await?;
+        let text = if is_aborted {
+            format!("the transaction of {id} is aborted")
+        } else {
+            format!("{id} has no open transaction")
+        };
+        output.line(text, || json!({ "type": "aborted", "transactional_id": id, "aborted": is_aborted }))
+    }
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Delete {
+    /// The transactional id.
+    id: String,
+    #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Delete {
+    pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
+        let (id, cluster) = (&self.id, self.connection.cluster()?);
+        self.confirmation.ask(&cluster, format_args!("transactional id {id}"))?;
+        let admin = self.connection.admin().await?;
+        // The client would repeat the call for some seconds, in the hope that the transaction ends.
+        if admin.describe_transaction(id).await.is_ok_and(|described| described.state == TransactionState::Open) {
+            return Err(CommandError::TransactionOpen { id: id.clone() });
+        }
+        admin.delete_transactional_id(id).await?;
+        output.line(
+            format_args!("transactional id {id} is deleted from the cluster at {cluster}"),
+            || json!({ "type": "deleted", "transactional_id": id, "cluster": cluster.addresses }),
+        )
+    }
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct End {
+    /// The partition, such as orders/0.
+    #[arg(long, value_name = "TOPIC/N")]
+    partition: String,
+    /// The producer id of the orphan, as `tidelog transaction list` shows it.
+    #[arg(long, value_name = "N")]
+    producer: u64,
+    /// Make its records in this partition visible.
+    #[arg(long, required_unless_present = "abort", conflicts_with = "abort")]
+    commit: bool,
+    /// Hide its records in this partition for good.
+    #[arg(long)]
+    abort: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl End {
+    pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
+        let ((topic, partition), producer_id) = (named_partition(&self.partition)?, self.producer);
+        self.connection.admin().await?.end_orphaned_transaction(topic, partition, producer_id, self.commit).await?;
+        let outcome = if self.commit { "committed" } else { "aborted" };
+        output.line(
+            format_args!("the transaction of producer {producer_id} is {outcome} in {topic}/{partition}"),
+            || {
+                json!({
+                    "type": "ended",
+                    "topic": topic,
+                    "partition": partition,
+                    "producer_id": producer_id,
+                    "outcome": outcome,
+                })
+            },
+        )
+    }
+}
