@@ -1,6 +1,7 @@
 //! Transactions as an operator needs them: what their coordinators know, joined with the partitions that they hold back.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use tidelog_client::{
@@ -8,7 +9,8 @@ use tidelog_client::{
 };
 use tokio::time::timeout;
 
-use crate::view::ANSWER_TIMEOUT;
+/// How long a broker may take to list its open transactions, so that an offline one does not delay the others.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The transactions of a cluster.
 #[derive(Debug)]
