@@ -7,11 +7,12 @@
 //! A round keeps:
 //! - the last record of each key below the offset that the round covers, and every record from there on
 //! - tombstones until `delete_retention_ms` after the first compaction of their whole segment, so that a reader that
-//!   saw the old value has this time to read the tombstone. Tombstones after a transactional batch are kept forever,
-//!   because the values in that batch are kept too.
-//! - records without a key, transactional and control batches, and all frames except no-ops and log-start entries
+//!   saw the old value has this time to read the tombstone.
+//! - records without a key, control batches, and the frames of memberships and commands
 //! - the base and last offset, producer, sequences and times of each batch; the last frame of a segment, if necessary
 //!   without records, so that the log end offset is never lost
+//!
+//! A round ends at the last stable offset. It removes aborted batches, whose records supersede no others.
 
 #[cfg(test)]
 mod compaction_tests;
@@ -21,9 +22,10 @@ mod key_table;
 pub(crate) mod manifest;
 pub(crate) mod rewrite;
 
+use std::fmt;
 use std::sync::Arc;
 
-use tidelog_proto::batch::DecodeLimits;
+use tidelog_proto::batch::{BatchHeader, DecodeLimits};
 use tidelog_proto::ids::Offset;
 
 pub use error::CompactionError;
@@ -48,6 +50,16 @@ pub struct CompactionPlan {
     decode_limits: DecodeLimits,
     now_ms: i64,
     turn: CompactionTurn,
+    aborted: Aborted,
+}
+
+/// Recognizes the batches of aborted transactions.
+struct Aborted(Box<dyn Fn(&BatchHeader<'_>) -> bool + Send + Sync>);
+
+impl fmt::Debug for Aborted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Aborted")
+    }
 }
 
 /// The segments that a round has rewritten. They are durable but not installed yet.
@@ -79,10 +91,22 @@ impl LogWriter {
     /// round is planned until the previous one is installed or dropped. The caller must check the clean-up policy.
     #[must_use]
     pub fn plan_compaction(&mut self, now_ms: i64, decode_limits: DecodeLimits) -> Option<CompactionPlan> {
+        self.plan_compaction_below(Offset::MAX, now_ms, decode_limits)
+    }
+
+    /// Plans like [`LogWriter::plan_compaction`], for the segments below the last stable offset.
+    #[must_use]
+    pub fn plan_compaction_below(
+        &mut self,
+        last_stable_offset: Offset,
+        now_ms: i64,
+        decode_limits: DecodeLimits,
+    ) -> Option<CompactionPlan> {
         let turn = self.compaction_turns.start()?;
         let config = self.config().clone();
         let lag_ms = i64::try_from(config.min_compaction_lag_ms).unwrap_or(i64::MAX);
-        let segments = self.segments_below_start(now_ms, lag_ms);
+        let mut segments = self.segments_below_start(now_ms, lag_ms);
+        segments.retain(|segment| segment.summary.is_some_and(|summary| summary.end_offset <= last_stable_offset));
         let compacted_to = self.compacted_to();
         let is_dirty =
             |segment: &&Arc<Segment>| segment.summary.is_some_and(|summary| summary.end_offset > compacted_to);
@@ -95,7 +119,8 @@ impl LogWriter {
         let dirty_ratio = dirty_bytes as f64 / all_bytes.max(1) as f64;
         let is_late = dirty_since_ms.is_some_and(|since_ms| is_late(since_ms, now_ms, all_bytes, &config));
         let is_due = dirty_bytes > 0 && (dirty_ratio >= config.min_cleanable_dirty_ratio || is_late);
-        is_due.then_some(CompactionPlan { segments, compacted_to, config, decode_limits, now_ms, turn })
+        let aborted = Aborted(Box::new(|_| false));
+        is_due.then_some(CompactionPlan { segments, compacted_to, config, decode_limits, now_ms, turn, aborted })
     }
 }
 
@@ -113,6 +138,12 @@ fn is_late(since_ms: i64, now_ms: i64, all_bytes: u64, config: &LogConfig) -> bo
 }
 
 impl CompactionPlan {
+    /// Makes the round remove the batches that `is_aborted` selects. All others count as committed.
+    #[must_use]
+    pub fn without(self, is_aborted: impl Fn(&BatchHeader<'_>) -> bool + Send + Sync + 'static) -> Self {
+        Self { aborted: Aborted(Box::new(is_aborted)), ..self }
+    }
+
     /// Reads the segments and writes the remaining records to new files. Needs memory for one decompressed batch, plus
     /// `compaction_buffer_bytes` for the key table. The table grows beyond that only if the keys of a single batch do
     /// not fit.
@@ -132,7 +163,7 @@ impl CompactionPlan {
         let mut table =
             KeyTable::new(self.segments[0].context.environment.as_ref(), self.config.compaction_buffer_bytes);
         let covered_to = self.read_keys(&mut table)?;
-        let mut rewrite = Rewrite::new(&self.config, self.decode_limits, self.now_ms, &table, covered_to);
+        let mut rewrite = Rewrite::new(self, &table, covered_to);
         let mut number = 0;
         while number < self.segments.len() && self.segments[number].base_offset() < covered_to {
             number += rewrite.next_group(&self.segments[number..])?;
@@ -145,6 +176,7 @@ impl CompactionPlan {
     /// first offset that was not covered.
     fn read_keys(&self, table: &mut KeyTable) -> Result<Offset, CompactionError> {
         let mut covered_to = self.compacted_to;
+        let counts = |header: &BatchHeader<'_>| !header.is_control() && !self.aborted.0(header);
         for segment in &self.segments {
             let Some(summary) = segment.summary.filter(|summary| summary.end_offset > self.compacted_to) else {
                 continue;
@@ -153,9 +185,7 @@ impl CompactionPlan {
             while let Some(meta) = cursor.seek(|frame| frame.next_offset <= covered_to)? {
                 let (position_bytes, _) = cursor.place();
                 let frame = cursor.take(&meta)?;
-                let Some(batch) = frame.batch().filter(|batch| rewrite::is_compactable(&batch.header())) else {
-                    continue;
-                };
+                let Some(batch) = frame.batch().filter(|batch| counts(&batch.header())) else { continue };
                 let unreadable =
                     |error| CompactionError::Batch { position_bytes, base_offset: meta.base_offset, error };
                 // `batch.records` checks the record count against the size of the batch. Call it first, so that a wrong

@@ -12,6 +12,7 @@
 //! - [`metadata`]: the replicated state of the cluster: topics, brokers, configs
 //! - [`coordinator`]: the replicated state of consumer groups: members, assignments, committed offsets
 //! - [`queues`]: the replicated delivery state of queues
+//! - [`transactions`]: the replicated state of transactions
 //! - [`peers`]: connections to other brokers, shared by all groups
 //! - [`Stage`]: a stage of a batch on its path through the group, for latency measurements
 //!
@@ -97,8 +98,8 @@ pub use replica::leadership_transfer::{TransferDelay, TransferError};
 pub use replica::reconfiguration::{MembershipChangeError, Reconfiguration};
 pub use replica::{Bootstrap, OpenGroupError};
 pub use replicated_log::batch_observer::{BatchObserver, ObserveStages, Stage};
-pub use replicated_log::{AppendedBatch, Leadership, Pending, ProduceError, ReplicatedLog};
+pub use replicated_log::{AppendCondition, AppendedBatch, Leadership, Pending, ProduceError, ReplicatedLog};
 pub use snapshot::format::StateError;
 pub use tasks::{blocking, spawn};
 pub use tidelog_state::metadata::METADATA_LOG;
-pub use tidelog_state::{ReplicaId, coordinator, metadata, queues};
+pub use tidelog_state::{ReplicaId, coordinator, metadata, queues, transactions};

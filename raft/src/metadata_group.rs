@@ -407,9 +407,7 @@ impl MetadataReplica for LocalMetadata {
                     message: error.to_string(),
                 }),
             }),
-            Outcome::None | Outcome::Batch(_) | Outcome::QueueChanged | Outcome::LogStart(_) | Outcome::Groups(_) => {
-                Err(Status::internal("the entry is not a metadata command"))
-            }
+            _ => Err(Status::internal("the entry is not a metadata command")),
         }
     }
 }

@@ -14,7 +14,7 @@ use std::collections::{HashMap, VecDeque};
 
 use tidelog_proto::batch::ProducerStamp;
 use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence};
-use tidelog_proto::sorted_map::SortedMap;
+use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 
 /// How many recent batches are remembered per producer. A producer may have at most this many in flight. Retrying an
 /// older batch returns an error instead of the original offset.
@@ -47,6 +47,8 @@ pub struct Producers {
     by_id: HashMap<ProducerId, Producer>,
     /// The producers in `by_id`, keyed by the Raft index of their last batch, so the least recently active comes first.
     by_last_index: SortedMap<RaftIndex, ProducerId>,
+    /// The producers with an open transaction. They are never dropped, or a retry would be stored twice in it.
+    in_transaction: SortedSet<ProducerId>,
 }
 
 /// An entry that makes every replica drop the expired producers, and then the least recently active ones. It is stored
@@ -166,7 +168,7 @@ impl Producers {
     /// Creates an empty state.
     #[must_use]
     pub fn new(config: ProducersConfig) -> Self {
-        Self { config, by_id: HashMap::new(), by_last_index: SortedMap::new() }
+        Self { config, by_id: HashMap::new(), by_last_index: SortedMap::new(), in_transaction: SortedSet::new() }
     }
 
     /// Returns the state of a producer; `None` if it is unknown or expired.
@@ -208,10 +210,16 @@ impl Producers {
     /// Applies a committed [`Trim`], and releases the memory of the dropped producers.
     pub(crate) fn trim(&mut self, trim: Trim, append_time_ms: i64) {
         self.forget_before(append_time_ms);
-        while self.by_id.len() > trim.producers_kept as usize {
-            self.forget_first();
-        }
+        while self.by_id.len() > trim.producers_kept as usize && self.forget_first() {}
         self.by_id.shrink_to(2 * self.by_id.len());
+    }
+
+    pub(crate) fn set_in_transaction(&mut self, id: ProducerId, is_open: bool) {
+        if is_open {
+            self.in_transaction.insert(id);
+        } else {
+            self.in_transaction.remove(&id);
+        }
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -222,7 +230,7 @@ impl Producers {
     /// one [`Trim`] expire many producers, and spares it on a partition whose batches expire them.
     pub(crate) fn has_long_expired(&self, now_ms: i64) -> bool {
         let expiration_ms = self.config.producer_id_expiration_ms;
-        self.iter().next().is_some_and(|(_, first)| {
+        self.first_to_forget().is_some_and(|(_, first)| {
             let age_ms = u64::try_from(now_ms.saturating_sub(first.last_append_time_ms));
             age_ms.is_ok_and(|age_ms| age_ms >= expiration_ms.saturating_add(expiration_ms / 20))
         })
@@ -241,15 +249,20 @@ impl Producers {
             let age_ms = now_ms.saturating_sub(producer.last_append_time_ms);
             u64::try_from(age_ms).is_ok_and(|age_ms| age_ms >= expiration_ms)
         };
-        while self.iter().next().is_some_and(|(_, first)| expires(first)) {
+        while self.first_to_forget().is_some_and(|(_, first)| expires(first)) {
             self.forget_first();
         }
     }
 
-    fn forget_first(&mut self) {
-        if let Some((_, id)) = self.by_last_index.pop_first() {
-            self.by_id.remove(&id);
-        }
+    fn first_to_forget(&self) -> Option<(ProducerId, &Producer)> {
+        self.iter().find(|(id, _)| !self.in_transaction.contains(id))
+    }
+
+    /// Returns whether there was a producer that may be dropped.
+    fn forget_first(&mut self) -> bool {
+        let Some((id, index)) = self.first_to_forget().map(|(id, first)| (id, first.last_index)) else { return false };
+        self.by_last_index.remove(&index);
+        self.by_id.remove(&id).is_some()
     }
 }
 

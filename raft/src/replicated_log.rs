@@ -9,10 +9,12 @@ use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use tidelog_log::environment::Shortage;
-use tidelog_log::{LogIdentity, LogReader};
+use tidelog_log::{LogIdentity, LogReader, ReadBatches, ReadError, ReadPlace};
 use tidelog_proto::batch::RecordBatch;
 use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset};
+use tidelog_state::transactions::{Begin, ProducerIdAndEpoch, TransactionError};
 use tokio::sync::{oneshot, watch};
 
 use crate::producers::SequenceError;
@@ -39,6 +41,26 @@ pub trait ReplicatedLog: fmt::Debug + Send + Sync {
     /// Watches the high watermark: the first offset that is not known to be committed. It never decreases, and this
     /// replica can read every record below it.
     fn high_watermark(&self) -> watch::Receiver<Offset>;
+
+    /// Watches the last stable offset: the first offset of an open transaction, or else the high watermark. It never
+    /// decreases, and never exceeds the high watermark. The default is for a log without transactions.
+    fn last_stable_offset(&self) -> watch::Receiver<Offset> {
+        self.high_watermark()
+    }
+
+    /// Reads like [`LogReader::read_on`], but stops at the last stable offset and skips aborted batches. Also returns
+    /// whether it has skipped any.
+    ///
+    /// # Errors
+    /// See [`LogReader::read_on`].
+    fn read_committed(
+        &self,
+        place: &mut ReadPlace,
+        limit: Offset,
+        max_bytes: u64,
+    ) -> Result<(ReadBatches, bool), ReadError> {
+        Ok((self.reader().read_on(place, limit.min(*self.high_watermark().borrow()), max_bytes)?, false))
+    }
 
     /// Watches the partition's leader.
     fn leadership(&self) -> watch::Receiver<Leadership>;
@@ -68,6 +90,29 @@ pub trait ReplicatedLog: fmt::Debug + Send + Sync {
         watcher: Option<BatchObserver>,
     ) -> BoxFuture<'_, Result<Pending, ProduceError>>;
 
+    /// Appends like [`ReplicatedLog::append_watched`], if the batch meets a condition. The default rejects the batch.
+    fn append_if(
+        &self,
+        _batch: RecordBatch,
+        _condition: AppendCondition,
+        _watcher: Option<BatchObserver>,
+    ) -> BoxFuture<'_, Result<Pending, ProduceError>> {
+        Box::pin(async { Err(ProduceError::NoRecords) })
+    }
+
+    /// Checks whether a transaction has begun in this partition, and has not ended.
+    fn has_open_transaction(&self, _id: &TransactionalId, _producer: ProducerIdAndEpoch) -> bool {
+        false
+    }
+
+    /// Opens a transaction, and waits until that is applied. Idempotent. The default rejects it.
+    ///
+    /// # Errors
+    /// The transaction has ended, the partition is at a limit, or the entry is not known to be committed.
+    fn begin_transaction(&self, _begin: Begin) -> BoxFuture<'_, Result<(), ProduceError>> {
+        Box::pin(async { Err(ProduceError::NoRecords) })
+    }
+
     /// Raises the log start offset to `offset` on every replica. Returns the resulting log start offset, which is
     /// higher than `offset` if the log already started later.
     ///
@@ -80,6 +125,16 @@ pub trait ReplicatedLog: fmt::Debug + Send + Sync {
     /// # Errors
     /// Fails if this replica does not lead.
     fn read_barrier(&self) -> BoxFuture<'_, Result<Offset, ProduceError>>;
+}
+
+/// What a batch must meet to be appended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AppendCondition {
+    /// It gets this base offset. A duplicate is recognized first.
+    AtOffset(Offset),
+    /// If it is the first batch of its producer, it has sequence 0. Otherwise an earlier batch that has failed would
+    /// pass as a duplicate when it is repeated.
+    StartsAtZero,
 }
 
 /// The leadership of a partition, as this replica knows it.
@@ -167,6 +222,17 @@ pub enum ProduceError {
         /// The high watermark.
         high_watermark: Offset,
     },
+    /// The log does not end where the batch expects it.
+    #[error("the batch expects offset {expected}, but the partition ends at {end}")]
+    OffsetMismatch {
+        /// The base offset that the batch needs.
+        expected: Offset,
+        /// The offset that it would have got.
+        end: Offset,
+    },
+    /// The transaction cannot begin, or is not open. No committed read returns a batch that is rejected so.
+    #[error("{0}")]
+    Transaction(TransactionError),
     /// The partition stores consumer groups, and accepts no records.
     #[error("the partition stores consumer groups and accepts no records")]
     NoRecords,
@@ -182,7 +248,7 @@ pub enum ProduceError {
 }
 
 impl ProduceError {
-    /// Returns the error code that clients receive.
+    /// Returns the error code that clients receive, or the nearest closed one.
     #[must_use]
     pub fn code(&self) -> ErrorCode {
         match self {
@@ -191,7 +257,8 @@ impl ProduceError {
             Self::Sequence(SequenceError::Fenced { .. }) => ErrorCode::InvalidProducerEpoch,
             Self::Sequence(SequenceError::Gap { .. }) => ErrorCode::OutOfOrderSequence,
             Self::Sequence(SequenceError::Old { .. }) => ErrorCode::DuplicateSequence,
-            Self::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
+            Self::OffsetOutOfRange { .. } | Self::OffsetMismatch { .. } => ErrorCode::OffsetOutOfRange,
+            Self::Transaction(_) => ErrorCode::InvalidTxnState,
             Self::NoRecords => ErrorCode::InvalidTopic,
             Self::DiskFull => ErrorCode::DiskFull,
             Self::Shortage(_) => ErrorCode::Overloaded,

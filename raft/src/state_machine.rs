@@ -125,7 +125,7 @@ impl GroupState {
             FrameType::NoOp => {
                 self.begun_term = Some(frame.stamp().term);
                 if let Machine::Data(machine) = &self.machine {
-                    machine.apply_no_op(frame);
+                    return Ok(machine.apply_no_op(frame));
                 }
             }
             FrameType::Membership => {
@@ -141,7 +141,11 @@ impl GroupState {
                 self.log.advance_committed(index).await?;
                 return self.machine.apply(frame).await;
             }
-            FrameType::Data | FrameType::TransactionMarker | FrameType::CoordinatorCommand | FrameType::QueueChange => {
+            FrameType::Data
+            | FrameType::TransactionMarker
+            | FrameType::CoordinatorCommand
+            | FrameType::QueueChange
+            | FrameType::Transaction => {
                 return self.machine.apply(frame).await;
             }
         }
@@ -284,9 +288,7 @@ impl RaftStateMachine<TypeConfig> for GroupState {
         self.machine.install(state.content)?;
         match &self.machine {
             // The old entries stay in the log until openraft purges it, right after this.
-            Machine::Data(machine) => {
-                self.log.publish_when_replaced(next_offset, machine.partition().high_watermark.clone());
-            }
+            Machine::Data(machine) => self.log.publish_when_replaced(machine.published_ends()),
             Machine::Metadata(_) | Machine::Coordinator(_) => self.machine.publish(index),
         }
         self.next_segment = self.segment_behind_applied();

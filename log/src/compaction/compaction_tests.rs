@@ -265,25 +265,28 @@ fn retention_during_a_round_never_restores_a_deleted_value() {
     assert!(!read_all(&log).contains_key(&2), "the tombstone has expired");
 }
 
-/// Compaction never removes a value written in a transaction, so it must also keep the tombstone that deletes the
-/// value.
 #[test]
-fn tombstone_after_a_transaction_is_kept() {
+fn aborted_records_are_removed_and_supersede_nothing_and_open_ones_wait() {
     let machine = SimulatedEnvironment::new(2);
     let mut log = open(&machine, 64 * 1024);
-    let (id, epoch) = (ProducerId::new(1), ProducerEpoch::new(0));
-    let producer = ProducerStamp { id, epoch, base_sequence: Some(Sequence::new(0)) };
-    let builder = BatchBuilder::new(Compression::None).transactional().producer(producer);
-    let record = NewRecord { key: Some(b"key"), value: Some(b"deleted later"), ..NewRecord::default() };
-    let frame = entry(&log, machine.now_ms(), builder, &[record]);
-    log.writer.append(&[frame]).unwrap();
-    append_alone(&mut log, &machine, b"key", None);
-    for _ in 0..3 {
-        compact(&mut log, &machine);
-        let_a_day_pass(&machine);
-        append_alone(&mut log, &machine, b"other", Some(b"value"));
+    // Offsets 0 and 1 are committed, 2 is aborted, and 3 is open.
+    for id in 0..4 {
+        let producer = ProducerStamp {
+            id: ProducerId::new(id),
+            epoch: ProducerEpoch::new(0),
+            base_sequence: Some(Sequence::new(0)),
+        };
+        let builder = BatchBuilder::new(Compression::None).transactional().producer(producer);
+        let record = NewRecord { key: Some(b"key"), value: Some(b"value"), ..NewRecord::default() };
+        let frame = entry(&log, machine.now_ms(), builder, &[record]);
+        log.writer.append(&[frame]).unwrap();
+        log.writer.roll().unwrap();
     }
-    assert!(read_all(&log).contains_key(&0) && read_all(&log).contains_key(&1), "{:?}", read_all(&log));
+    commit_and_advance(&mut log);
+    let plan = log.writer.plan_compaction_below(Offset::new(3), machine.now_ms(), DecodeLimits::DEFAULT).unwrap();
+    let compaction = plan.without(|header| header.base_offset() == Offset::new(2)).run().unwrap();
+    log.writer.install_compaction(compaction).unwrap();
+    assert_eq!(read_all(&log).into_keys().collect::<Vec<_>>(), [1, 3]);
 }
 
 /// Regression test: a second, concurrent round overwrote the files of the first, and the log could not be reopened.

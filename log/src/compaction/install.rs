@@ -114,7 +114,9 @@ impl LogWriter {
         Ok(())
     }
 
-    pub(super) fn compacted_to(&self) -> Offset {
+    /// Returns the offset below which the log is compacted.
+    #[must_use]
+    pub fn compacted_to(&self) -> Offset {
         self.checkpoint.compacted_to
     }
 

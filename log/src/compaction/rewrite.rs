@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use tidelog_proto::batch::{BatchError, BatchHeader, DecodeLimits, Retained, emptied, retain_records};
+use tidelog_proto::batch::{BatchError, DecodeLimits, Retained, emptied, retain_records};
 use tidelog_proto::frame::{Frame, FrameType};
 use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
 
 use super::error::CompactionError;
 use super::key_table::KeyTable;
+use super::{Aborted, CompactionPlan};
 use crate::config::LogConfig;
 use crate::continuity::{Density, FrameChain};
 use crate::identity::SegmentName;
@@ -25,7 +26,7 @@ const READ_BYTES: u64 = 1024 * 1024;
 /// Statistics of a round of compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactionStats {
-    /// Records that were superseded by a later record of the same key.
+    /// Records that were superseded by a later record of the same key, or aborted.
     pub superseded_records: u64,
     /// Expired tombstones.
     pub expired_tombstones: u64,
@@ -56,12 +57,6 @@ pub(super) fn cursor(segment: &Segment) -> FrameCursor<'_> {
     FrameCursor::new(segment, committed, end_bytes, (SEGMENT_HEADER_BYTES as u64, chain), READ_BYTES)
 }
 
-/// Returns whether compaction may remove records of a batch. Control records are always kept. So are transactional
-/// records, because their transaction may have been aborted.
-pub(super) fn is_compactable(header: &BatchHeader<'_>) -> bool {
-    !header.is_control() && !header.is_transactional()
-}
-
 /// The second phase of a compaction round: writes the surviving records to new segment files.
 pub(super) struct Rewrite<'a> {
     config: &'a LogConfig,
@@ -72,21 +67,15 @@ pub(super) struct Rewrite<'a> {
     staging: Staging,
     outputs: Vec<Output>,
     stats: CompactionStats,
-    /// Whether this round has seen a transactional record. Such records are never removed, so every later tombstone
-    /// must be kept too, or a deleted value would reappear.
-    met_transaction: bool,
+    aborted: &'a Aborted,
 }
 
 impl<'a> Rewrite<'a> {
-    pub(super) fn new(
-        config: &'a LogConfig,
-        decode_limits: DecodeLimits,
-        now_ms: i64,
-        table: &'a KeyTable,
-        covered_to: Offset,
-    ) -> Self {
+    pub(super) fn new(plan: &'a CompactionPlan, table: &'a KeyTable, covered_to: Offset) -> Self {
+        let CompactionPlan { config, decode_limits, now_ms, aborted, .. } = plan;
+        let (decode_limits, now_ms) = (*decode_limits, *now_ms);
         let (staging, outputs, stats) = (Staging::new(), Vec::new(), CompactionStats::default());
-        Self { config, decode_limits, now_ms, table, covered_to, staging, outputs, stats, met_transaction: false }
+        Self { config, decode_limits, now_ms, table, covered_to, staging, outputs, stats, aborted }
     }
 
     pub(super) fn finish(self) -> (Vec<Output>, CompactionStats) {
@@ -176,20 +165,25 @@ impl<'a> Rewrite<'a> {
     /// Returns the part of a frame that compaction keeps. A frame without a batch is kept or removed as a whole.
     fn kept_of(&mut self, frame: &Frame, expire: bool) -> Result<Retained, BatchError> {
         let Some(batch) = frame.batch() else {
-            let is_bookkeeping =
-                matches!(frame.frame_type(), FrameType::NoOp | FrameType::LogStart | FrameType::QueueChange);
+            let is_bookkeeping = matches!(
+                frame.frame_type(),
+                FrameType::NoOp | FrameType::LogStart | FrameType::QueueChange | FrameType::Transaction
+            );
             return Ok(if is_bookkeeping { Retained::None } else { Retained::All });
         };
         let header = batch.header();
-        self.met_transaction |= header.is_transactional();
-        if !is_compactable(&header) || header.base_offset() >= self.covered_to {
+        if header.is_control() || header.base_offset() >= self.covered_to {
             return Ok(Retained::All);
+        }
+        if self.aborted.0(&header) {
+            self.stats.superseded_records += u64::from(header.record_count());
+            return Ok(Retained::None);
         }
         let (mut superseded, mut expired) = (0, 0);
         let retained = retain_records(&batch, self.decode_limits, |record| {
             let Some(key) = record.key.as_ref().filter(|_| record.offset < self.covered_to) else { return true };
             let is_superseded = self.table.last_offset(key).is_some_and(|last| last > record.offset);
-            let is_expired = !is_superseded && expire && record.value.is_none() && !self.met_transaction;
+            let is_expired = !is_superseded && expire && record.value.is_none();
             superseded += u64::from(is_superseded);
             expired += u64::from(is_expired);
             !is_superseded && !is_expired

@@ -94,9 +94,7 @@ fn check_header(header: BatchHeader<'_>) -> Result<(), ProduceError> {
     if record_count != last_offset_delta + 1 {
         return Err(ProduceError::RecordCount { record_count, last_offset_delta });
     }
-    // Transactions are not supported. No commit or abort marker would ever follow this batch, so its records could
-    // never be compacted.
-    if attributes.is_transactional() {
+    if attributes.is_transactional() && header.producer().is_none() {
         return Err(ProduceError::Transactional);
     }
     if header.producer().is_some_and(|producer| producer.base_sequence.is_none()) {
@@ -202,8 +200,8 @@ pub enum ProduceError {
     /// The batch has a producer id but no sequence.
     #[error("batch has a producer id but no sequence")]
     NoSequence,
-    /// The batch belongs to a transaction.
-    #[error("batch belongs to a transaction, and transactions are not supported")]
+    /// The batch is transactional, but names no transaction.
+    #[error("a transactional batch needs a producer id and a transactional id")]
     Transactional,
     /// The LZ4 frame has linked blocks.
     #[error(

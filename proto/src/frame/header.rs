@@ -38,11 +38,13 @@ pub enum FrameType {
     CoordinatorCommand = 6,
     /// A change to the delivery state of a queue. Requires cluster version 2.
     QueueChange = 7,
+    /// The begin or the end of a transaction. Takes no offset. Requires cluster version 3.
+    Transaction = 8,
 }
 
 impl FrameType {
     /// All types, ordered by number.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Data,
         Self::TransactionMarker,
         Self::NoOp,
@@ -50,6 +52,7 @@ impl FrameType {
         Self::LogStart,
         Self::CoordinatorCommand,
         Self::QueueChange,
+        Self::Transaction,
     ];
 
     /// Returns the type with this number, if there is one.
@@ -63,6 +66,7 @@ impl FrameType {
             5 => Some(Self::LogStart),
             6 => Some(Self::CoordinatorCommand),
             7 => Some(Self::QueueChange),
+            8 => Some(Self::Transaction),
             _ => None,
         }
     }
@@ -84,7 +88,9 @@ impl FrameType {
         match self {
             Self::Data | Self::TransactionMarker => BATCH_BYTES_MIN,
             Self::LogStart => BASE_OFFSET_BYTES + LOG_START_PAYLOAD_BYTES,
-            Self::NoOp | Self::Membership | Self::CoordinatorCommand | Self::QueueChange => BASE_OFFSET_BYTES,
+            Self::NoOp | Self::Membership | Self::CoordinatorCommand | Self::QueueChange | Self::Transaction => {
+                BASE_OFFSET_BYTES
+            }
         }
     }
 }

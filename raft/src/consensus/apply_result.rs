@@ -6,6 +6,7 @@ use tidelog_proto::frame::Frame;
 use tidelog_proto::ids::{Offset, RaftIndex, RaftTerm};
 use tidelog_state::coordinator::{GroupError, GroupOutcome};
 use tidelog_state::metadata::{MetadataError, MetadataOutcome};
+use tidelog_state::transactions::TransactionError;
 
 /// A committed and applied entry, as reported to its proposer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +24,10 @@ pub(crate) enum Outcome {
     None,
     /// The base offset of an appended batch.
     Batch(Offset),
+    /// A partition's entry is empty, where a batch would have got this offset.
+    Empty(Offset),
+    /// The result of a `Begin` or an `End`, or the rejection of a batch whose transaction is not open.
+    Transaction(Result<(), TransactionError>),
     /// A queue's delivery state has changed.
     QueueChanged,
     /// The resulting log start offset, which may be higher than the proposed one.

@@ -23,7 +23,8 @@ pub(crate) enum Proposal {
     ///
     /// The `Ticket` records when the batch's sequence number was checked. If that check is outdated by the time of the
     /// append, the leader appends an empty entry instead. The `BatchObserver` receives the batch's timings.
-    Batch(RecordBatch, Option<Ticket>, Option<BatchObserver>),
+    /// With an `Offset`, the entry is also empty unless the batch gets that offset.
+    Batch(RecordBatch, Option<Ticket>, Option<BatchObserver>, Option<Offset>),
     LogStart(Offset),
     /// An empty entry that seals the active segment, so that retention and compaction can process that segment.
     Seal,
@@ -34,6 +35,8 @@ pub(crate) enum Proposal {
     /// A change to the delivery state of a queue, and the term in which the leader decided it. If the term has changed
     /// by the time of the append, an empty entry is appended instead.
     QueueChange(Bytes, RaftTerm),
+    /// The begin or the end of a transaction. Valid in any term, because it is checked when it is applied.
+    Transaction(Bytes),
     /// No change. Valid in every kind of group.
     NoOp,
 }
@@ -116,11 +119,14 @@ impl LogEntry {
     }
 
     /// Replaces a new entry with an empty one if its proposal is stale. A batch is stale if, according to `fence`, its
-    /// sequence number check is outdated. A queue change is stale if it was decided in another term.
-    pub(crate) fn unless_fenced(mut self, fence: &Fence) -> Self {
+    /// sequence number check is outdated, or if it expects another offset than `next_offset`. A queue change is stale
+    /// if it was decided in another term.
+    pub(crate) fn unless_fenced(mut self, fence: &Fence, next_offset: Offset) -> Self {
         let term = RaftTerm::new(*self.leader_id);
         let is_fenced = match &self.body {
-            Body::New(Payload::Proposal(Proposal::Batch(_, Some(ticket), _))) => !fence.admits(*ticket, term),
+            Body::New(Payload::Proposal(Proposal::Batch(_, ticket, _, expected))) => {
+                ticket.is_some_and(|ticket| !fence.admits(ticket, term)) || expected.is_some_and(|it| it != next_offset)
+            }
             Body::New(Payload::Proposal(Proposal::QueueChange(_, decided))) => *decided != term,
             _ => false,
         };
@@ -147,7 +153,7 @@ impl LogEntry {
         let append_time_ms = place.now_ms.max(place.last_append_time_ms);
         let stamp = FrameStamp { term: RaftTerm::new(*self.leader_id), index, commit_lag, append_time_ms };
         let (mut body, mut watcher) = (self.body, self.watcher);
-        if let Body::New(Payload::Proposal(Proposal::Batch(_, _, proposed))) = &mut body {
+        if let Body::New(Payload::Proposal(Proposal::Batch(_, _, proposed, _))) = &mut body {
             watcher = proposed.take();
         }
         let (frame, membership) = match body {
@@ -176,10 +182,11 @@ fn frame_new(
         Payload::Proposal(Proposal::Trim(trim)) => (internal(FrameType::NoOp, &trim.encode())?, None),
         Payload::Proposal(Proposal::Command(bytes)) => (internal(FrameType::CoordinatorCommand, &bytes)?, None),
         Payload::Proposal(Proposal::QueueChange(bytes, _)) => (internal(FrameType::QueueChange, &bytes)?, None),
+        Payload::Proposal(Proposal::Transaction(bytes)) => (internal(FrameType::Transaction, &bytes)?, None),
         Payload::Proposal(Proposal::LogStart(offset)) => {
             (Frame::log_start(seed, stamp, next_offset, offset).map_err(PlaceError::Frame)?, None)
         }
-        Payload::Proposal(Proposal::Batch(batch, _, _)) => {
+        Payload::Proposal(Proposal::Batch(batch, ..)) => {
             let epoch = u32::try_from(stamp.term.get()).map_err(|_| PlaceError::Term(stamp.term))?;
             let mut batch = batch.assigned(next_offset, LeaderEpoch::new(epoch)).map_err(PlaceError::Batch)?;
             if batch.header().attributes().timestamp_type() == TimestampType::LogAppendTime {
@@ -271,12 +278,13 @@ impl fmt::Display for Payload {
 impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Batch(batch, _, _) => write!(f, "batch of {} bytes", batch.bytes().len()),
+            Self::Batch(batch, ..) => write!(f, "batch of {} bytes", batch.bytes().len()),
             Self::LogStart(offset) => write!(f, "log start {offset}"),
             Self::Seal => f.write_str("seal"),
             Self::Trim(trim) => write!(f, "trim to {} producers", trim.producers_kept),
             Self::Command(bytes) => write!(f, "command of {} bytes", bytes.len()),
             Self::QueueChange(bytes, _) => write!(f, "queue change of {} bytes", bytes.len()),
+            Self::Transaction(bytes) => write!(f, "transaction entry of {} bytes", bytes.len()),
             Self::NoOp => f.write_str("no-op"),
         }
     }

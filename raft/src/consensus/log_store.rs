@@ -142,7 +142,7 @@ impl LogStore {
             now_ms,
             safe_end: RaftIndex::new(safe_end),
         };
-        let entry = entry.unless_fenced(&self.shared.log.fence);
+        let entry = entry.unless_fenced(&self.shared.log.fence, place.next_offset);
         let entry = entry.placed(self.shared.log.identity.seed(), place).map_err(io::Error::other)?;
         self.end.note(&entry);
         Ok(entry)

@@ -45,7 +45,7 @@ pub(crate) struct ReplicaLog {
     pub(crate) installing: Arc<tokio::sync::Mutex<()>>,
     /// The high watermark of an installed snapshot. It is held back here until the log has dropped the entries that the
     /// snapshot replaces.
-    installed: Mutex<Option<(Offset, watch::Sender<Offset>)>>,
+    installed: Mutex<Option<PublishedEnds>>,
     /// How far the log is appended and flushed. Updated by the log store.
     flushing: watch::Sender<Flushing>,
     /// The newest term whose first entry has been applied. The state machine updates it.
@@ -123,17 +123,17 @@ impl ReplicaLog {
         noted.filter(|(noted, _)| noted.get() == index).map(|(_, offset)| offset)
     }
 
-    /// Publishes the high watermark of an installed snapshot, but only after [`ReplicaLog::note_replaced`]. Until then
+    /// Publishes the ends of an installed snapshot, but only after [`ReplicaLog::note_replaced`]. Until then
     /// the log may end with entries that were never committed, and a higher watermark would expose them to readers.
-    pub(crate) fn publish_when_replaced(&self, high_watermark: Offset, published: watch::Sender<Offset>) {
-        *self.installed.lock() = Some((high_watermark, published));
+    pub(crate) fn publish_when_replaced(&self, ends: PublishedEnds) {
+        *self.installed.lock() = Some(ends);
     }
 
     /// Records that the log now agrees with the installed snapshot. Either the log was reset to start after the
     /// snapshot, or it already had the snapshot's entries.
     pub(crate) fn note_replaced(&self) {
         let installed = self.installed.lock().take();
-        if let Some((installed, published)) = installed {
+        for (installed, published) in installed.into_iter().flatten() {
             raise_high_watermark(&published, installed);
         }
     }
@@ -261,6 +261,9 @@ impl ReplicaLog {
         }
     }
 }
+
+/// The high watermark and the last stable offset, in the order in which they rise, each with its channel.
+pub(crate) type PublishedEnds = [(Offset, watch::Sender<Offset>); 2];
 
 /// Raises a high watermark to `to`. Never lowers it.
 pub(crate) fn raise_high_watermark(published: &watch::Sender<Offset>, to: Offset) {

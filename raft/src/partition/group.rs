@@ -12,15 +12,16 @@ use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::ClientWriteResult;
 use tidelog_log::storage::{Durability, Request};
-use tidelog_log::{LogConfig, LogIdentity, LogReader};
+use tidelog_log::{LogConfig, LogIdentity, LogReader, ReadBatches, ReadError, ReadPlace};
 use tidelog_proto::batch::RecordBatch;
-use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, RaftTerm};
+use tidelog_proto::group::TransactionalId;
+use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset};
 use tidelog_state::ReplicaId;
 use tidelog_state::coordinator::CoordinatorState;
-use tokio::sync::{mpsc, oneshot, watch};
+use tidelog_state::transactions::{Begin, ProducerIdAndEpoch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use crate::consensus::apply_result::Outcome;
 use crate::consensus::entry::Proposal;
 use crate::consensus::repair_state::Health;
 use crate::consensus::replica_log::ReplicaLog;
@@ -32,20 +33,21 @@ use crate::partition::coordinator::Coordinator;
 use crate::replica::health::GroupHealth;
 use crate::replica::leadership_transfer::TransferError;
 use crate::replica::reconfiguration::{MembershipChangeError, Reconfiguration};
-use crate::replica::{OpenGroupError, Replica, ReplicaParts, applied};
+use crate::replica::{OpenGroupError, Replica, ReplicaParts};
 use crate::replicated_log::batch_observer::BatchObserver;
-use crate::replicated_log::{AppendedBatch, Leadership, Pending, ProduceError, ReplicatedLog};
+use crate::replicated_log::{AppendCondition, Leadership, Pending, ProduceError, ReplicatedLog};
 use crate::snapshot::format::{DataContent, StateContent};
 use crate::state_machine::RaftHandle;
 use crate::state_machine::coordinator::{CoordinatorMachine, SharedGroups};
 use crate::state_machine::data::DataMachine;
 use crate::state_machine::high_watermark::Partition;
 use crate::state_machine::kind::Machine;
-use crate::state_machine::sequencer::{Decision, Sequenced};
 use crate::tasks::spawn;
 
+mod append;
 mod clean_up;
 mod delivery_state;
+mod transactions;
 
 pub use clean_up::CleanUpError;
 pub use delivery_state::Hold;
@@ -244,38 +246,6 @@ impl Group {
         }
         .boxed()
     }
-
-    /// Creates the responder that reports the outcome of a batch.
-    fn answer(
-        &self,
-        batch: Option<Sequenced>,
-        waiter: oneshot::Sender<Result<AppendedBatch, ProduceError>>,
-    ) -> WriteResponder<ClientWriteResult<TypeConfig>> {
-        let (partition, leadership) = (Arc::clone(&self.partition), self.replica.leadership.clone());
-        let log = Arc::clone(&self.replica.log);
-        WriteResponder::new(move |outcome| {
-            let outcome = applied(outcome, &leadership).and_then(|applied| match applied.outcome {
-                Outcome::Batch(base_offset) => Ok(AppendedBatch { base_offset, is_duplicate: false }),
-                // The term changed or an earlier proposal was rejected, so an empty entry was appended.
-                Outcome::None => Err(ProduceError::Behind),
-                Outcome::QueueChanged | Outcome::LogStart(_) | Outcome::Metadata(_) | Outcome::Groups(_) => {
-                    Err(ProduceError::Stopped)
-                }
-            });
-            if let Some(batch) = batch {
-                let mut sequencer = partition.sequencer();
-                if outcome.is_err() {
-                    log.fence.refuse();
-                }
-                let repeats = sequencer.answered(batch, outcome.is_ok());
-                drop(sequencer);
-                let repeated = outcome.clone().map(|appended| AppendedBatch { is_duplicate: true, ..appended });
-                // A send fails only if the caller has stopped waiting, so the results are ignored.
-                repeats.into_iter().for_each(|repeat| drop(repeat.send(repeated.clone())));
-            }
-            drop(waiter.send(outcome));
-        })
-    }
 }
 
 impl ReplicatedLog for Group {
@@ -289,6 +259,19 @@ impl ReplicatedLog for Group {
 
     fn high_watermark(&self) -> watch::Receiver<Offset> {
         self.partition.high_watermark.subscribe()
+    }
+
+    fn last_stable_offset(&self) -> watch::Receiver<Offset> {
+        self.partition.last_stable_offset.subscribe()
+    }
+
+    fn read_committed(
+        &self,
+        place: &mut ReadPlace,
+        limit: Offset,
+        max_bytes: u64,
+    ) -> Result<(ReadBatches, bool), ReadError> {
+        self.read_stable(place, limit, max_bytes)
     }
 
     fn leadership(&self) -> watch::Receiver<Leadership> {
@@ -322,33 +305,24 @@ impl ReplicatedLog for Group {
         batch: RecordBatch,
         watcher: Option<BatchObserver>,
     ) -> BoxFuture<'_, Result<Pending, ProduceError>> {
-        async move {
-            self.check_records()?;
-            let permit = self.proposals.reserve().await.map_err(|_| ProduceError::Stopped)?;
-            let leadership = self.replica.accepting()?;
-            let (waiter, pending) = oneshot::channel();
-            let Some(sequenced) = Sequenced::of(&batch) else {
-                let proposal = Proposal::Batch(batch, None, watcher);
-                permit.send(Proposed { proposal, answer: self.answer(None, waiter) });
-                return Ok(Pending(pending));
-            };
-            // Hold the lock until the batch is queued, so that batches are queued in the order of their checks.
-            let mut sequencer = self.partition.sequencer();
-            match sequencer.judge(sequenced, waiter) {
-                Decision::Propose(waiter) => {
-                    let ticket = self.replica.log.fence.ticket(RaftTerm::new(leadership.epoch.get().into()));
-                    let answer = self.answer(Some(sequenced), waiter);
-                    permit.send(Proposed { proposal: Proposal::Batch(batch, Some(ticket), watcher), answer });
-                    Ok(Pending(pending))
-                }
-                Decision::Wait => Ok(Pending(pending)),
-                Decision::Repeat(known) => {
-                    Ok(Pending::done(Ok(AppendedBatch { base_offset: known.base_offset, is_duplicate: true })))
-                }
-                Decision::Refuse(error) => Err(error),
-            }
-        }
-        .boxed()
+        self.propose_batch(batch, None, watcher).boxed()
+    }
+
+    fn append_if(
+        &self,
+        batch: RecordBatch,
+        condition: AppendCondition,
+        watcher: Option<BatchObserver>,
+    ) -> BoxFuture<'_, Result<Pending, ProduceError>> {
+        self.propose_batch(batch, Some(condition), watcher).boxed()
+    }
+
+    fn has_open_transaction(&self, id: &TransactionalId, producer: ProducerIdAndEpoch) -> bool {
+        self.partition.ledger().is_open(id, producer)
+    }
+
+    fn begin_transaction(&self, begin: Begin) -> BoxFuture<'_, Result<(), ProduceError>> {
+        self.propose_begin(begin)
     }
 
     fn delete_records(&self, offset: Offset) -> BoxFuture<'_, Result<Offset, ProduceError>> {

@@ -44,7 +44,7 @@ async fn snapshot_is_visible_only_after_the_log_restarts() {
     let mut state = GroupState::new(None, Machine::Data(machine), Arc::clone(&log), files, Arc::default());
 
     let uncommitted = (0..3).map(|index| {
-        let batch = Proposal::Batch(batch(&["uncommitted"], None), None, None);
+        let batch = Proposal::Batch(batch(&["uncommitted"], None), None, None, None);
         LogEntry::new(log_id(1, index), Payload::Proposal(batch))
     });
     store.append(uncommitted, IOFlushed::noop()).await.expect("there is space");

@@ -50,7 +50,11 @@ impl Peers {
         state: &DataContent,
     ) -> Result<(), SegmentRepairError> {
         if log.has(applied).await {
-            return Ok(());
+            // The log stays, so it may have aborted batches whose ranges the leader dropped after its own compaction.
+            // The leader finds the matching entries when it tries again, and this replica applies them itself.
+            let lacks_ranges = state.ledger.aborted.compacted_to() > log.reader.log_start_offset()
+                && log.reader.committed_end().get() <= applied.index();
+            return if lacks_ranges { Err(SegmentRepairError::HasEntries) } else { Ok(()) };
         }
         let behind = RaftIndex::new(applied.index() + 1);
         let log_start_offset = state.log_start_offset;
@@ -140,6 +144,9 @@ pub(crate) enum SegmentRepairError {
     /// No reachable replica has all the missing entries.
     #[error("no reachable replica has the missing entries")]
     Unavailable,
+    /// The replica has the entries of a snapshot, and needs to apply them.
+    #[error("the replica has the entries of the snapshot already")]
+    HasEntries,
     /// The local log rejected the repair.
     #[error("{0}")]
     Repair(#[from] RepairError),

@@ -8,6 +8,7 @@ use tidelog_state::metadata::{MetadataState, SnapshotError, StoredError};
 use tidelog_state::queues::{PartitionQueues, StoredQueueError};
 use tidelog_state::snapshot as messages;
 use tidelog_state::snapshot::state::Content;
+use tidelog_state::transactions::{Ledger, StoredLedgerError};
 
 use crate::consensus::membership::{MembershipError, decode_membership, encode_membership};
 use crate::consensus::type_config::{CommittedLeaderId, LogId, StoredMembership};
@@ -43,6 +44,13 @@ pub(crate) struct DataContent {
     pub(crate) producers: Producers,
     /// Delivery state of the queues.
     pub(crate) queues: PartitionQueues,
+    /// Open and aborted transactions.
+    pub(crate) ledger: Ledger,
+}
+
+/// Returns the offset at which committed reads stop. Records of an open transaction may have been deleted.
+pub(crate) fn last_stable_offset(first_unstable: Option<Offset>, log_start: Offset, high_watermark: Offset) -> Offset {
+    first_unstable.map_or(high_watermark, |first| first.max(log_start).min(high_watermark))
 }
 
 impl StateContent {
@@ -59,8 +67,12 @@ impl DataContent {
     /// Creates the state of an empty partition.
     pub(crate) fn empty() -> Self {
         let producers = Producers::new(ProducersConfig::default());
-        let queues = PartitionQueues::default();
-        Self { high_watermark: Offset::ZERO, log_start_offset: Offset::ZERO, producers, queues }
+        let (queues, ledger) = (PartitionQueues::default(), Ledger::default());
+        Self { high_watermark: Offset::ZERO, log_start_offset: Offset::ZERO, producers, queues, ledger }
+    }
+
+    pub(crate) fn last_stable_offset(&self) -> Offset {
+        last_stable_offset(self.ledger.first_unstable_offset(), self.log_start_offset, self.high_watermark)
     }
 }
 
@@ -131,6 +143,7 @@ impl DataContent {
             log_start_offset: self.log_start_offset.get(),
             producers: producers.collect(),
             queues: self.queues.encode(),
+            ledger: self.ledger.encode(),
         }
     }
 
@@ -139,6 +152,8 @@ impl DataContent {
         content.high_watermark = offset(stored.high_watermark)?;
         content.log_start_offset = offset(stored.log_start_offset)?;
         content.queues = PartitionQueues::decode(&stored.queues)?;
+        content.ledger = Ledger::decode(&stored.ledger)?;
+        content.ledger.all_open().for_each(|(id, _)| content.producers.set_in_transaction(*id, true));
         for stored in stored.producers {
             content.producers.restore(ProducerId::new(stored.id), producer(stored)?);
         }
@@ -191,6 +206,9 @@ pub enum StateError {
     /// The delivery state of the queues is from a later release.
     #[error(transparent)]
     Queues(#[from] StoredQueueError),
+    /// The transactions are from a later release.
+    #[error(transparent)]
+    Transactions(#[from] StoredLedgerError),
     /// An offset is out of bounds.
     #[error("offset {0} in group snapshot is above {max}", max = Offset::MAX)]
     Offset(u64),
@@ -211,6 +229,7 @@ impl StateError {
             | Self::Membership(MembershipError::NotOurs)
             | Self::Coordinator(StoredGroupError::NotOurs)
             | Self::Queues(_)
+            | Self::Transactions(_)
             | Self::Metadata(
                 SnapshotError::Format { .. }
                 | SnapshotError::ClusterVersion { .. }

@@ -1,8 +1,11 @@
-//! The state that a partition's handles share with its state machine: the high watermark, the sequencer and the queues.
+//! The state that a partition's handles share with its state machine: its ends, producers, queues and transactions.
+
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use tidelog_proto::ids::Offset;
 use tidelog_state::queues::PartitionQueues;
+use tidelog_state::transactions::{AbortedRanges, Ledger};
 use tokio::sync::watch;
 
 use crate::snapshot::format::DataContent;
@@ -13,6 +16,13 @@ use crate::state_machine::sequencer::Sequencer;
 pub(crate) struct Partition {
     /// The first uncommitted offset. The state machine raises it, and it never decreases.
     pub(crate) high_watermark: watch::Sender<Offset>,
+    /// The first offset of an open transaction, or else the high watermark. It rises after that, and never decreases.
+    pub(crate) last_stable_offset: watch::Sender<Offset>,
+    /// The transactions. They are applied before either end rises. Take this lock before that of the sequencer.
+    ledger: Mutex<Ledger>,
+    /// Counts how often aborted ranges were dropped, under the lock of the ledger. A read that overlaps a drop may hold
+    /// batches that no range covers any more.
+    pub(crate) range_drops: AtomicU64,
     /// Checks the sequence numbers of idempotent producers. The lock is held to check or apply one batch at a time.
     sequencer: Mutex<Sequencer>,
     /// The delivery state of the partition's queues. The lock is held for one read or one change at a time.
@@ -23,6 +33,9 @@ impl Partition {
     pub(crate) fn new(content: &DataContent) -> Self {
         Self {
             high_watermark: watch::Sender::new(content.high_watermark),
+            last_stable_offset: watch::Sender::new(content.last_stable_offset()),
+            ledger: Mutex::new(content.ledger.clone()),
+            range_drops: AtomicU64::new(0),
             sequencer: Mutex::new(Sequencer::new(content.producers.clone())),
             queues: Mutex::new(content.queues.clone()),
         }
@@ -30,6 +43,18 @@ impl Partition {
 
     pub(crate) fn sequencer(&self) -> MutexGuard<'_, Sequencer> {
         self.sequencer.lock()
+    }
+
+    pub(crate) fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.ledger.lock()
+    }
+
+    /// Drops aborted ranges whose batches are gone from the log. `drop` returns whether there were any.
+    pub(crate) fn drop_ranges(&self, drop: impl FnOnce(&mut AbortedRanges) -> bool) {
+        let mut ledger = self.ledger();
+        if drop(&mut ledger.aborted) {
+            self.range_drops.fetch_add(1, Ordering::AcqRel);
+        }
     }
 
     pub(crate) fn queues(&self) -> MutexGuard<'_, PartitionQueues> {

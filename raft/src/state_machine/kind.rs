@@ -108,7 +108,11 @@ impl MachineKind {
     pub(crate) const fn applies(self, proposal: &Proposal) -> bool {
         match proposal {
             Proposal::NoOp | Proposal::Seal => true,
-            Proposal::Batch(..) | Proposal::LogStart(_) | Proposal::QueueChange(..) | Proposal::Trim(_) => {
+            Proposal::Batch(..)
+            | Proposal::LogStart(_)
+            | Proposal::QueueChange(..)
+            | Proposal::Trim(_)
+            | Proposal::Transaction(_) => {
                 matches!(self, Self::Data)
             }
             Proposal::Command(_) => matches!(self, Self::Metadata | Self::Coordinator),

@@ -96,8 +96,7 @@ impl Sequencer {
         }
         let Sequenced { stamp, base_sequence, offset_count } = batch;
         if let Some((epoch, first)) = self.refused.get(&stamp.id).copied() {
-            let is_known = self.committed.get(stamp.id).is_some() || self.in_flight.contains_key(&stamp.id);
-            if !is_known && epoch == stamp.epoch && first != base_sequence {
+            if !self.knows(stamp.id) && epoch == stamp.epoch && first != base_sequence {
                 return Decision::Refuse(ProduceError::Behind);
             }
             self.refused.remove(&stamp.id);
@@ -143,6 +142,16 @@ impl Sequencer {
     /// Records a committed batch. Must precede the answer to its proposer.
     pub(crate) fn apply(&mut self, stamp: &ProducerStamp, batch: ProducedBatch, index: RaftIndex, append_time_ms: i64) {
         self.committed.apply(stamp, batch, index, append_time_ms);
+    }
+
+    /// Keeps the state of a producer while its transaction is open.
+    pub(crate) fn set_in_transaction(&mut self, id: ProducerId, is_open: bool) {
+        self.committed.set_in_transaction(id, is_open);
+    }
+
+    /// Checks whether a producer has a batch that is committed or in flight.
+    pub(crate) fn knows(&self, id: ProducerId) -> bool {
+        self.committed.get(id).is_some() || self.in_flight.contains_key(&id)
     }
 
     /// Applies a committed [`Trim`].

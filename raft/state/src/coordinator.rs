@@ -1,4 +1,5 @@
-//! State of consumer groups: their members, partition assignments and committed offsets.
+//! State of consumer groups: their members, partition assignments and committed offsets. A coordinator also holds
+//! [transactional ids](crate::transactions), and the offsets of open transactions.
 //!
 //! A pure state machine, like [`crate::metadata`]: every replica of a coordinator applies the same commands and reaches
 //! the same [`CoordinatorState`]. It enforces what must hold under any leader: a partition has one owner, only the
@@ -41,6 +42,7 @@ mod classic;
 mod command;
 mod error;
 mod group;
+mod staged;
 mod state;
 mod stored;
 
@@ -48,7 +50,7 @@ mod stored;
 mod tests;
 
 pub use classic::{ClassicMember, EndedGeneration, Generation};
-pub use command::{Committer, CoordinatorCommand, GroupChange, GroupOutcome, Transfer};
+pub use command::{Committer, CoordinatorCommand, GroupChange, GroupOutcome, StagedBy, Transfer};
 pub use error::{GroupError, GroupLimit};
 pub use group::{CommittedOffset, ConsumerGroup, GroupEpoch, Member, Owner};
 pub use state::CoordinatorState;

@@ -3,6 +3,7 @@
 //!
 //! - [`metadata`]: topics, brokers, configs, users and their rules
 //! - [`coordinator`]: consumer groups: members, assignments, committed offsets
+//! - [`transactions`]: transactional ids at their coordinator, and the open and aborted transactions of a partition
 //! - [`queues`]: the delivery state of queues
 //! - [`ReplicaId`]: the identity of a voter or learner
 //!
@@ -15,6 +16,7 @@ pub mod metadata;
 pub mod queues;
 mod replica_id;
 mod stored;
+pub mod transactions;
 
 /// The messages of `raft/state/proto/snapshot.proto`, which wrap the state of any kind of Raft group.
 #[allow(missing_docs, reason = "generated code")]

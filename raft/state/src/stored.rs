@@ -6,8 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use tidelog_proto::group::{GroupId, InstanceId, MemberId};
-use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, ProducerId, RaftIndex, TopicId, TopicName};
+use tidelog_proto::group::{GroupId, InstanceId, MemberId, TransactionalId};
+use tidelog_proto::ids::{
+    BrokerId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, RaftIndex, TopicId, TopicName,
+};
 use tidelog_proto::sorted_map::{SortedMap, filled};
 
 use crate::replica_id::ReplicaId;
@@ -130,10 +132,11 @@ stored_field!(u64 = u64: |value| *value, |stored| Some(stored));
 stored_field!(String = String: |value| value.clone(), |stored| Some(stored));
 stored_field!(BrokerId, LeaderEpoch, PartitionId = u32: |id| id.get(), |id| Some(Self::new(id)));
 stored_field!(Offset, ProducerId, RaftIndex = u64: |number| number.get(), |number| Some(Self::new(number)));
+stored_field!(ProducerEpoch = u32: |epoch| epoch.get().into(), |epoch| u16::try_from(epoch).ok().map(Self::new));
 stored_field!(ReplicaId = u64: |id| id.get(), |id| Some(Self::from_number(id)));
 stored_field!(TopicId = Bytes: |id| Bytes::copy_from_slice(&id.get()),
     |stored| stored.as_ref().try_into().ok().map(Self::new));
-stored_field!(GroupId, InstanceId, MemberId, TopicName = String: |text| text.to_string(),
+stored_field!(GroupId, InstanceId, MemberId, TopicName, TransactionalId = String: |text| text.to_string(),
     |stored| Self::new(stored).ok());
 
 impl<T: Stored<S>, S> Stored<Option<S>> for Option<T> {

@@ -1,10 +1,12 @@
 //! The state shared by all calls that produce and fetch records.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
+use tidelog_proto::api::v1;
+use tidelog_proto::error_code::ErrorCode;
 use tidelog_raft::metadata::ClusterVersion;
 use tokio::sync::{Semaphore, watch};
 
@@ -17,7 +19,7 @@ use crate::extensions::Extensions;
 use crate::metrics::Metrics;
 use crate::open_files;
 use crate::partitions::table::PartitionTable;
-use crate::remote::OtherBrokers;
+use crate::remote::{Coordinators, OtherBrokers};
 use crate::trace::SpanQueue;
 
 /// The state of a disk whose free space has fallen below the configured reserve.
@@ -61,8 +63,10 @@ pub struct DataPlane {
     pub listeners: Listeners,
     /// The state of features.
     pub extensions: Extensions,
-    /// Whether the cluster version is at least 2.
-    has_second_version: AtomicBool,
+    /// Set when the broker has joined its cluster.
+    pub(crate) coordinators: OnceLock<Box<dyn Coordinators>>,
+    /// The cluster version, or 0 while it is unknown.
+    cluster_version: AtomicU32,
     /// The number of open replicas, whose file descriptors connections must not take.
     replica_count: AtomicU64,
     /// Becomes `true` once all streams must end.
@@ -86,7 +90,8 @@ impl DataPlane {
             other_brokers: OnceLock::new(),
             listeners: Listeners::default(),
             extensions: Extensions::default(),
-            has_second_version: AtomicBool::new(false),
+            coordinators: OnceLock::new(),
+            cluster_version: AtomicU32::new(0),
             replica_count: AtomicU64::new(0),
             ending: watch::Sender::new(false),
         }
@@ -116,12 +121,26 @@ impl DataPlane {
     }
 
     pub(crate) fn set_cluster_version(&self, version: Option<ClusterVersion>) {
-        self.has_second_version.store(version >= Some(ClusterVersion::SECOND), Ordering::Relaxed);
+        self.cluster_version.store(version.map_or(0, ClusterVersion::get), Ordering::Relaxed);
     }
 
     /// Checks whether all brokers can read snappy and zstd, and the groups of Kafka clients.
     pub fn has_second_version(&self) -> bool {
-        self.has_second_version.load(Ordering::Relaxed)
+        self.cluster_version.load(Ordering::Relaxed) >= ClusterVersion::SECOND.get()
+    }
+
+    /// Checks whether all brokers know transactions.
+    pub fn has_third_version(&self) -> bool {
+        self.cluster_version.load(Ordering::Relaxed) >= ClusterVersion::THIRD.get()
+    }
+
+    /// Rejects `feature` below cluster version 3.
+    pub(crate) fn check_third_version(&self, feature: &str) -> Result<(), v1::Error> {
+        if self.has_third_version() {
+            return Ok(());
+        }
+        let message = format!("{feature} needs cluster version 3; to raise it, run: tidelog cluster upgrade");
+        Err(v1::Error::new(ErrorCode::InvalidRequest, message))
     }
 
     pub(crate) fn set_replica_count(&self, count: usize) {

@@ -5,9 +5,11 @@
 //!
 //! ```text
 //! lifecycle, gauges, metadata_calls      start and stop; what concerns all features
+//! transactions                           ends transactions in partitions, groups and queues
 //! consumer_groups, queues                features, which own their state
 //! cluster, replicas                      the metadata, and the replicas that it assigns to this broker
 //! produce, fetch                         sessions that write and read records
+//! participation                          how a partition joins a transaction
 //! data_plane, connections, remote        what sessions share; listeners; calls to other brokers
 //! access, partitions                     what callers may do; the table of partitions
 //! config, metrics, trace, reply_error
@@ -35,6 +37,7 @@ pub mod limits;
 pub mod metadata_calls;
 pub mod metrics;
 pub mod open_files;
+pub mod participation;
 pub mod partitions;
 pub mod produce;
 pub mod queues;

@@ -4,10 +4,12 @@ use std::fmt;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
-use tidelog_proto::group::GroupId;
+use tidelog_proto::group::{GroupId, TransactionalId};
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::peers::Peers;
+use tidelog_raft::transactions::{ProducerIdAndEpoch, TransactionNumber};
 use tokio::time::Instant;
 
 /// The result of a call. The error says why it failed.
@@ -41,4 +43,31 @@ pub trait OtherBrokers: fmt::Debug + Send + Sync {
 
     /// Asks a coordinator whether a consumer group exists.
     fn has_group<'a>(&self, peers: &'a Peers, coordinator: BrokerId, group_id: &'a GroupId) -> Answer<'a, bool>;
+}
+
+/// One transaction, as its producer names it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transaction {
+    pub id: TransactionalId,
+    pub producer: ProducerIdAndEpoch,
+}
+
+/// Who makes a partition a participant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Joining {
+    /// The partition adds itself.
+    Add,
+    /// The producer must have added it, as in version 1 of Kafka's transactions.
+    Verify,
+}
+
+/// Reaches the coordinators of transactional ids, on this broker or another.
+pub(crate) trait Coordinators: fmt::Debug + Send + Sync {
+    /// Makes one attempt to get the number of a transaction that has `participant`.
+    fn join<'a>(
+        &'a self,
+        transaction: &'a Transaction,
+        participant: LogIdentity,
+        joining: Joining,
+    ) -> BoxFuture<'a, Result<TransactionNumber, v1::Error>>;
 }

@@ -6,7 +6,7 @@ use futures_util::stream::BoxStream;
 use tidelog_log::ReadError;
 use tidelog_proto::api::{FieldError, v1};
 use tidelog_proto::batch;
-use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::ids::{Offset, ProducerEpoch};
 use tidelog_raft::{Leadership, ProduceError, SequenceError};
 
@@ -73,6 +73,11 @@ pub(crate) fn produce_error(
         ProduceError::OffsetOutOfRange { log_start_offset, high_watermark, .. } => {
             reply.offset_range = Some(offset_range(*log_start_offset, *high_watermark));
         }
+        ProduceError::OffsetMismatch { end, .. } => {
+            let mismatch = v1::Error::extended(ExtendedErrorCode::OffsetMismatch, error.to_string());
+            return v1::Error { offset_range: Some(offset_range(Offset::ZERO, *end)), ..mismatch };
+        }
+        ProduceError::Transaction(error) => return error.to_error(),
         ProduceError::DiskFull => return disk_full(error.to_string()),
         ProduceError::Shortage(_) => reply.retry_after_ms = Some(DISK_FULL_RETRY_MS),
         ProduceError::NoRecords | ProduceError::Stopped => {}

@@ -236,7 +236,7 @@ async fn deleted(
     let change = GroupChange::DeleteOffsets { partitions: asked.iter().flatten().copied().collect() };
     let refused = match groups.change(&group_id, change).await.map_err(|error| failure(&error))? {
         GroupOutcome::Committed { refused } => SortedSet::from_iter(refused),
-        GroupOutcome::Changed(_) | GroupOutcome::Unchanged => SortedSet::new(),
+        _ => SortedSet::new(),
     };
     let mut asked = asked.into_iter();
     let topics = request.topics.into_iter().map(|topic| {

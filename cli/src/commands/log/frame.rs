@@ -92,6 +92,7 @@ fn type_name(frame_type: FrameType) -> &'static str {
         FrameType::LogStart => "log start",
         FrameType::CoordinatorCommand => "command",
         FrameType::QueueChange => "queue change",
+        FrameType::Transaction => "transaction",
     }
 }
 

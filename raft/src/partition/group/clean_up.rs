@@ -14,7 +14,7 @@ use tidelog_proto::ids::Offset;
 use super::{Group, Hold};
 use crate::consensus::apply_result::Outcome;
 use crate::consensus::entry::Proposal;
-use crate::consensus::storage_requests::{ask_writer, with_writer};
+use crate::consensus::storage_requests::ask_writer;
 use crate::producers::Trim;
 use crate::replica::Release;
 use crate::replicated_log::ProduceError;
@@ -82,8 +82,11 @@ impl Group {
                 return Ok(());
             }
             let start = reader.log_start_offset();
-            let plan = ask_writer(handle, move |writer| writer.plan_compaction(now_ms, limits)).await;
+            let stable = *self.partition.last_stable_offset.borrow();
+            let plan = ask_writer(handle, move |writer| writer.plan_compaction_below(stable, now_ms, limits)).await;
             let Some(plan) = plan.map_err(CleanUpError::Io)? else { return Ok(()) };
+            let aborted = self.partition.ledger().aborted.clone();
+            let plan = plan.without(move |header| aborted.has_batch(header));
             let compaction = match blocking(move || plan.run()).await.map_err(CleanUpError::Io)? {
                 Ok(compaction) => compaction,
                 // Retention has deleted a segment of the plan meanwhile. The next round plans without it.
@@ -99,8 +102,14 @@ impl Group {
                     return Err(CleanUpError::Compaction(error));
                 }
             };
-            let install = move |writer: &mut LogWriter| writer.install_compaction(compaction).map(drop);
-            with_writer(handle, install).await.map_err(CleanUpError::Io)
+            let install =
+                move |writer: &mut LogWriter| writer.install_compaction(compaction).map(|_| writer.compacted_to());
+            let compacted_to = ask_writer(handle, install)
+                .await
+                .and_then(|it| it.map_err(io::Error::other))
+                .map_err(CleanUpError::Io)?;
+            self.partition.drop_ranges(|ranges| ranges.drop_compacted(compacted_to));
+            Ok(())
         }
         .boxed()
     }
@@ -155,7 +164,7 @@ impl Group {
         let look = move || (reader.retention_start(&retained, now_ms), reader.active_segment(now_ms));
         let (start, active) = blocking(look).await.map_err(CleanUpError::Io)?;
         let start =
-            start.map(|start| start.min(*self.partition.high_watermark.borrow()).min(hold.offset.unwrap_or(start)));
+            start.map(|start| start.min(*self.partition.last_stable_offset.borrow()).min(hold.offset.unwrap_or(start)));
         if let Some(start) = start.filter(|start| *start > self.replica.log.reader.log_start_offset()) {
             self.move_start(start).await.map_err(CleanUpError::Retention)?;
         }

@@ -24,6 +24,13 @@ impl CoordinatorState {
     /// Fails if the command is rejected. The state is then unchanged. Every broker returns the same error.
     pub fn apply(&mut self, index: RaftIndex, command: &CoordinatorCommand) -> Result<GroupOutcome, GroupError> {
         let (epoch, group_id) = (GroupEpoch::new(index), &command.group_id);
+        match &command.change {
+            GroupChange::Transaction(transaction) => return self.apply_transaction(epoch, group_id, transaction),
+            GroupChange::StageOffsets { begin, by, offsets, time_ms } => {
+                return self.stage(epoch, group_id, (begin, *time_ms), by, offsets);
+            }
+            change => self.check_stable(group_id, change)?,
+        }
         let begins = matches!(
             command.change,
             GroupChange::Join { .. }
@@ -53,6 +60,11 @@ impl ConsumerGroup {
     /// Checks whether the group has nothing left to keep, and can be removed.
     pub(super) fn is_over(&self) -> bool {
         self.member_count() == 0 && self.offsets().len() == 0 && self.ended().is_none()
+    }
+
+    /// Checks whether a member has owned a partition since it read the records that it commits.
+    pub(super) fn may_commit(&self, by: &Committer, partition: LogIdentity) -> bool {
+        self.owner(partition).is_some_and(|owner| owner.member_id == by.member_id && owner.since <= by.epoch)
     }
 
     /// Checks that adding `more` bytes and removing `less` keeps the coordinator's state within its size limit.
@@ -86,6 +98,7 @@ impl ConsumerGroup {
             },
             GroupChange::DeleteOffsets { partitions } => Ok(self.delete_offsets(partitions)),
             GroupChange::Delete { inactive_since_ms } => self.delete(epoch, *inactive_since_ms),
+            GroupChange::StageOffsets { .. } | GroupChange::Transaction(_) => Ok(GroupOutcome::Unchanged),
         }
     }
 
@@ -206,10 +219,7 @@ impl ConsumerGroup {
         if let Some(by) = by.filter(|by| self.member(&by.member_id).is_none()) {
             return Err(GroupError::UnknownMember { member_id: by.member_id.clone() });
         }
-        let is_taken = |partition: LogIdentity| {
-            let owner = self.owner(partition);
-            by.is_none_or(|by| owner.is_some_and(|owner| owner.member_id == by.member_id && owner.since <= by.epoch))
-        };
+        let is_taken = |partition: LogIdentity| by.is_none_or(|by| self.may_commit(by, partition));
         let (taken, refused): (Vec<_>, Vec<_>) = offsets.iter().partition(|(partition, _)| is_taken(**partition));
         let (mut more, mut less) = (0, 0);
         for (partition, offset) in &taken {

@@ -7,11 +7,13 @@ use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::TopicId;
 
 use super::{CommittedOffset, Generation, GroupEpoch, Member};
+use crate::transactions::{Begin, TransactionCommand, TransactionReply};
 
 /// A change to one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CoordinatorCommand {
     /// The group to change. A group exists for as long as it has a member, a committed offset or an ended generation.
+    /// For [`GroupChange::Transaction`], this is the transactional id.
     pub group_id: GroupId,
     /// The change to apply to the group.
     pub change: GroupChange,
@@ -87,6 +89,32 @@ pub enum GroupChange {
         /// Offsets by partition.
         offsets: BTreeMap<LogIdentity, CommittedOffset>,
     },
+    /// Adds offsets to a transaction, all of them or none. They are committed with it. Needs cluster version 3.
+    StageOffsets {
+        /// The transaction, whose coordinator has added this one as a participant.
+        begin: Begin,
+        /// The consumer that has read the records.
+        by: StagedBy,
+        /// Offsets by partition.
+        offsets: BTreeMap<LogIdentity, CommittedOffset>,
+        /// The time of the change, in Unix milliseconds by the coordinator's clock.
+        time_ms: i64,
+    },
+    /// Changes a transactional id instead of a group. Needs cluster version 3.
+    Transaction(TransactionCommand),
+}
+
+/// The consumer whose offsets a transaction commits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StagedBy {
+    /// A client that is no member. The group must have no members.
+    Outsider,
+    /// A member, which must have owned all partitions since its epoch.
+    Member(Committer),
+    /// A Kafka client of the classic protocol, whose generation must be the current one.
+    Generation(u32),
+    /// A Kafka client that names no member. Kafka does not check it either.
+    Unchecked,
 }
 
 /// Reassignment of a partition.
@@ -122,4 +150,6 @@ pub enum GroupOutcome {
         /// since [`Committer::epoch`]. A deletion is refused if the partition has an owner.
         refused: Vec<LogIdentity>,
     },
+    /// A transactional id has changed.
+    Transaction(TransactionReply),
 }

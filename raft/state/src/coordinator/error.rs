@@ -1,9 +1,12 @@
 //! Errors from commands on consumer groups.
 
 use tidelog_log::LogIdentity;
-use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::api::v1;
+use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::text::Counted;
+
+use crate::transactions::TransactionError;
 
 /// Error from a rejected command. The state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,6 +46,12 @@ pub enum GroupError {
     /// The group has rebalanced since the coordinator accepted a commit.
     #[error("the group has rebalanced since the commit was accepted")]
     OtherGeneration,
+    /// An open transaction has an offset that the command would change.
+    #[error("an open transaction has offsets of the group; try again when it has ended")]
+    Unstable,
+    /// A step of a transaction is rejected.
+    #[error("{0}")]
+    Transaction(TransactionError),
     /// A limit is exceeded.
     #[error("limit {} exceeded: {found}, maximum is {}", .limit.name(), .limit.max())]
     Limit {
@@ -92,7 +101,17 @@ impl GroupLimit {
 }
 
 impl GroupError {
-    /// Returns the error code for replies.
+    /// Returns the error for replies.
+    #[must_use]
+    pub fn to_error(&self) -> v1::Error {
+        match self {
+            Self::Unstable => v1::Error::extended(ExtendedErrorCode::UnstableOffsetCommit, self.to_string()),
+            Self::Transaction(error) => error.to_error(),
+            _ => v1::Error::new(self.code(), self.to_string()),
+        }
+    }
+
+    /// Returns the nearest of the closed error codes. [`GroupError::to_error`] has the exact one.
     #[must_use]
     pub const fn code(&self) -> ErrorCode {
         match self {
@@ -102,6 +121,8 @@ impl GroupError {
             Self::NotOwner { .. } | Self::OtherGeneration => ErrorCode::FencedMemberEpoch,
             Self::Limit { limit: GroupLimit::OffsetMetadataBytes, .. } => ErrorCode::OffsetMetadataTooLarge,
             Self::Limit { .. } => ErrorCode::InvalidRequest,
+            Self::Unstable => ErrorCode::CoordinatorLoadInProgress,
+            Self::Transaction(_) => ErrorCode::InvalidTxnState,
         }
     }
 }

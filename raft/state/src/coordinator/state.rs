@@ -3,9 +3,12 @@
 use std::sync::Arc;
 
 use tidelog_proto::group::GroupId;
+use tidelog_proto::ids::ProducerId;
 use tidelog_proto::sorted_map::SortedMap;
 
+use super::staged::StagedOffsets;
 use super::{ConsumerGroup, CoordinatorCommand, GroupChange};
+use crate::transactions::{Ledger, TransactionLimits, TransactionalIds};
 
 /// The consumer groups of one coordinator, as of the last applied command.
 ///
@@ -14,11 +17,38 @@ use super::{ConsumerGroup, CoordinatorCommand, GroupChange};
 pub struct CoordinatorState {
     /// The consumer groups by ID. A group without members, offsets and an ended generation is removed.
     pub(super) groups: SortedMap<GroupId, Arc<ConsumerGroup>>,
-    /// Estimated encoded size of all groups, including their names.
+    /// Estimated encoded size of all groups, including their names and staged offsets.
     pub(super) bytes: usize,
+    pub(super) transactions: TransactionalIds,
+    /// The transactions of `staged`.
+    pub(super) ledger: Ledger,
+    /// The offsets of open transactions, by group and producer. The group need not exist.
+    pub(super) staged: SortedMap<GroupId, SortedMap<ProducerId, StagedOffsets>>,
 }
 
 impl CoordinatorState {
+    /// Creates an empty state with other limits than those of a broker.
+    #[must_use]
+    pub fn with_limits(limits: TransactionLimits) -> Self {
+        Self {
+            transactions: TransactionalIds::with_limits(limits),
+            ledger: Ledger::with_limits(limits),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the transactional ids that this coordinator decides.
+    #[must_use]
+    pub fn transactions(&self) -> &TransactionalIds {
+        &self.transactions
+    }
+
+    /// Returns the transactions that have staged offsets here.
+    #[must_use]
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
     /// Returns a group.
     #[must_use]
     pub fn group(&self, group_id: &GroupId) -> Option<&ConsumerGroup> {

@@ -2,6 +2,8 @@
 //!
 //! Decoding is strict, like the decoding of metadata: encoding the decoded value again must reproduce the input bytes.
 
+mod transactions;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -92,7 +94,7 @@ impl CoordinatorState {
     /// Encodes the state. Equal states have equal encodings.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        messages::Groups { groups: self.groups.stored() }.encode_to_vec().into()
+        messages::Groups { groups: self.groups.stored(), ..self.stored_transactions() }.encode_to_vec().into()
     }
 
     /// Decodes a state made by [`CoordinatorState::encode`]. Safe for arbitrary bytes.
@@ -100,12 +102,12 @@ impl CoordinatorState {
     /// # Errors
     /// Fails if the bytes are not exactly what this release writes, or if no sequence of commands leads to the state.
     pub fn decode(bytes: &Bytes) -> Result<Self, StoredGroupError> {
-        let stored: messages::Groups = decode(bytes)?;
-        let groups: SortedMap<GroupId, Arc<ConsumerGroup>> = Stored::restored(stored.groups, "groups")?;
-        let state = Self {
-            bytes: groups.iter().map(|(group_id, group)| group_id.as_str().len() + group.bytes()).sum(),
-            groups,
-        };
+        let mut stored: messages::Groups = decode(bytes)?;
+        let groups: SortedMap<GroupId, Arc<ConsumerGroup>> =
+            Stored::restored(std::mem::take(&mut stored.groups), "groups")?;
+        let mut state = Self::restored_transactions(stored)?;
+        state.bytes += groups.iter().map(|(group_id, group)| group_id.as_str().len() + group.bytes()).sum::<usize>();
+        state.groups = groups;
         if state.encode() == *bytes { Ok(state) } else { Err(StoredGroupError::NotOurs) }
     }
 }
@@ -168,7 +170,10 @@ stored_variants! {
         SetGeneration { generation, time_ms }
         EndGeneration { number, protocol_type, time_ms }
         CommitInGeneration { generation, offsets }
+        StageOffsets { begin, by, offsets, time_ms }
     }
+    Self::Transaction(command) => Change::Transaction(command.stored()),
+    Change::Transaction(stored) => Self::Transaction(Stored::restored(stored, "transaction")?);
     Self::Join { member_id, member } => Change::Join(member.stored_entry(member_id)),
     Change::Join(stored) => {
         let (member_id, member) = Member::restored_entry(stored)?;

@@ -7,9 +7,10 @@ pub struct Entry {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
+    /// with `transaction`: the transactional id
     #[prost(string, tag = "1")]
     pub group_id: ::prost::alloc::string::String,
-    #[prost(oneof = "command::Change", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "command::Change", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub change: ::core::option::Option<command::Change>,
 }
 /// Nested message and enum types in `Command`.
@@ -34,9 +35,13 @@ pub mod command {
         /// cluster version 2
         #[prost(message, tag = "9")]
         CommitInGeneration(super::CommitInGeneration),
-        /// cluster version 3
+        /// cluster version 3, like all that follow
         #[prost(message, tag = "10")]
         EndGeneration(super::EndGeneration),
+        #[prost(message, tag = "11")]
+        StageOffsets(super::StageOffsets),
+        #[prost(message, tag = "12")]
+        Transaction(super::Transaction),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -193,11 +198,206 @@ pub struct ClassicMember {
     #[prost(bytes = "bytes", tag = "8")]
     pub assignment: ::prost::bytes::Bytes,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StageOffsets {
+    /// Entry in transactions.proto
+    #[prost(bytes = "bytes", tag = "1")]
+    pub begin: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "5")]
+    pub offsets: ::prost::alloc::vec::Vec<Offset>,
+    #[prost(int64, tag = "6")]
+    pub time_ms: i64,
+    /// absent: a client that is no member, in a group without members
+    #[prost(oneof = "stage_offsets::By", tags = "2, 3, 4")]
+    pub by: ::core::option::Option<stage_offsets::By>,
+}
+/// Nested message and enum types in `StageOffsets`.
+pub mod stage_offsets {
+    /// absent: a client that is no member, in a group without members
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum By {
+        #[prost(message, tag = "2")]
+        Member(super::Committer),
+        #[prost(uint32, tag = "3")]
+        Generation(u32),
+        /// always true
+        #[prost(bool, tag = "4")]
+        Unchecked(bool),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Committer {
+    #[prost(string, tag = "1")]
+    pub member_id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Transaction {
+    #[prost(int64, tag = "1")]
+    pub time_ms: i64,
+    /// taken by a new id, or after the last epoch
+    #[prost(uint64, optional, tag = "2")]
+    pub spare_producer_id: ::core::option::Option<u64>,
+    #[prost(oneof = "transaction::Step", tags = "3, 4, 5, 6, 7, 8, 9")]
+    pub step: ::core::option::Option<transaction::Step>,
+}
+/// Nested message and enum types in `Transaction`.
+pub mod transaction {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(message, tag = "3")]
+        Init(super::Init),
+        #[prost(message, tag = "4")]
+        Add(super::Add),
+        #[prost(message, tag = "5")]
+        Decide(super::Decide),
+        #[prost(message, tag = "6")]
+        Abort(super::Abort),
+        #[prost(message, tag = "7")]
+        Finish(super::Finish),
+        #[prost(message, tag = "8")]
+        Remove(super::Remove),
+        /// ends staged offsets
+        #[prost(message, tag = "9")]
+        Apply(super::Apply),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Producer {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(uint32, tag = "2")]
+    pub epoch: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Init {
+    #[prost(uint32, tag = "1")]
+    pub timeout_ms: u32,
+    #[prost(uint64, tag = "2")]
+    pub nonce: u64,
+    #[prost(message, optional, tag = "3")]
+    pub resume: ::core::option::Option<Producer>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Add {
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<Producer>,
+    #[prost(message, repeated, tag = "2")]
+    pub participants: ::prost::alloc::vec::Vec<Partition>,
+    #[prost(uint64, tag = "3")]
+    pub metadata_version: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Decide {
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<Producer>,
+    #[prost(bool, tag = "2")]
+    pub commit: bool,
+    #[prost(uint64, optional, tag = "3")]
+    pub number: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Abort {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(uint32, tag = "2")]
+    pub cause: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Finish {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Remove {
+    #[prost(int64, optional, tag = "1")]
+    pub idle_since_ms: ::core::option::Option<i64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Apply {
+    #[prost(uint64, tag = "1")]
+    pub producer_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    #[prost(bool, tag = "3")]
+    pub commit: bool,
+}
 /// The snapshot.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Groups {
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<Group>,
+    /// cluster version 3, like all that follow
+    #[prost(message, repeated, tag = "2")]
+    pub transactions: ::prost::alloc::vec::Vec<TransactionalProducer>,
+    /// Ledger in transactions.proto, for the staged offsets
+    #[prost(bytes = "bytes", tag = "3")]
+    pub ledger: ::prost::bytes::Bytes,
+    /// ordered by group, then producer
+    #[prost(message, repeated, tag = "4")]
+    pub staged: ::prost::alloc::vec::Vec<Staged>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TransactionalProducer {
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub producer: ::core::option::Option<Producer>,
+    #[prost(message, optional, tag = "3")]
+    pub resumable: ::core::option::Option<Producer>,
+    #[prost(uint32, tag = "4")]
+    pub timeout_ms: u32,
+    #[prost(uint64, tag = "5")]
+    pub nonce: u64,
+    /// its transactions have numbers above this one, up to `number`
+    #[prost(uint64, tag = "6")]
+    pub created: u64,
+    #[prost(uint64, tag = "7")]
+    pub number: u64,
+    #[prost(message, optional, tag = "8")]
+    pub active: ::core::option::Option<Active>,
+    #[prost(message, optional, tag = "9")]
+    pub last: ::core::option::Option<Decision>,
+    #[prost(int64, tag = "10")]
+    pub updated_ms: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Active {
+    #[prost(uint64, tag = "1")]
+    pub producer_id: u64,
+    #[prost(int64, tag = "2")]
+    pub began_ms: i64,
+    #[prost(message, repeated, tag = "3")]
+    pub participants: ::prost::alloc::vec::Vec<Partition>,
+    #[prost(uint64, tag = "4")]
+    pub metadata_version: u64,
+    /// absent: open
+    #[prost(bool, optional, tag = "5")]
+    pub commit: ::core::option::Option<bool>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Decision {
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<Producer>,
+    #[prost(message, optional, tag = "2")]
+    pub next: ::core::option::Option<Producer>,
+    #[prost(bool, tag = "3")]
+    pub commit: bool,
+    #[prost(uint32, tag = "4")]
+    pub cause: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Staged {
+    #[prost(string, tag = "1")]
+    pub group_id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub producer_id: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub offsets: ::prost::alloc::vec::Vec<Offset>,
+    /// for each offset, the index of the entry that staged it
+    #[prost(uint64, repeated, tag = "4")]
+    pub epochs: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Group {

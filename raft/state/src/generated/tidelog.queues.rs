@@ -77,7 +77,7 @@ pub struct Records {
     #[prost(uint64, optional, tag = "7")]
     pub last_failure: ::core::option::Option<u64>,
     /// absent: available
-    #[prost(oneof = "records::Phase", tags = "8, 9, 10, 11, 12")]
+    #[prost(oneof = "records::Phase", tags = "8, 9, 10, 11, 12, 13")]
     pub phase: ::core::option::Option<records::Phase>,
 }
 /// Nested message and enum types in `Records`.
@@ -97,7 +97,17 @@ pub mod records {
         /// always true
         #[prost(bool, tag = "12")]
         Blocking(bool),
+        /// since cluster version 3
+        #[prost(message, tag = "13")]
+        InTransaction(super::InTransaction),
     }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InTransaction {
+    #[prost(uint64, tag = "1")]
+    pub producer_id: u64,
+    #[prost(bool, tag = "2")]
+    pub cancelled: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Dead {
@@ -107,7 +117,7 @@ pub struct Dead {
     pub cause: u32,
 }
 /// Causes: 1 retry, 2 rejected, 3 timeout, 4 member lost, 5 undecodable, 6 invalid header, 7 expired, 8 retention,
-/// 9 overflow (since cluster version 3).
+/// and since cluster version 3: 9 overflow, 10 aborted.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Failure {
     #[prost(uint64, tag = "1")]

@@ -44,6 +44,9 @@ pub struct Data {
     /// Queues in queues.proto, since cluster version 2
     #[prost(bytes = "bytes", tag = "4")]
     pub queues: ::prost::bytes::Bytes,
+    /// Ledger in transactions.proto, since cluster version 3
+    #[prost(bytes = "bytes", tag = "5")]
+    pub ledger: ::prost::bytes::Bytes,
 }
 /// Ordered by last append, oldest first, like its batches.
 #[derive(Clone, PartialEq, ::prost::Message)]

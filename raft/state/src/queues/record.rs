@@ -3,7 +3,7 @@
 use std::fmt;
 use std::num::NonZeroU64;
 
-use tidelog_proto::ids::RaftIndex;
+use tidelog_proto::ids::{ProducerId, RaftIndex};
 use tidelog_proto::queue::PRIORITY_MAX;
 
 use super::OffsetMap;
@@ -54,6 +54,13 @@ pub enum RecordPhase {
     /// The record was copied to the dead-letter topic. It holds back later records with the same key until it is
     /// redriven (sent back to the queue) or settled.
     Blocking,
+    /// A member has accepted the record in a transaction, whose outcome settles it or counts as a failed attempt.
+    InTransaction {
+        /// The producer of the transaction. It begins no other one until the record has left this phase.
+        producer_id: ProducerId,
+        /// Whether the record was cancelled during the delivery.
+        is_cancelled: bool,
+    },
 }
 
 /// The key hash and priority of a record, which determine the order of delivery. They are packed into 48 bits, so that
@@ -225,11 +232,13 @@ pub enum FailureCause {
     Retention = 8,
     /// The queue is longer than its `length_max`.
     Overflow = 9,
+    /// The transaction in which a member accepted the record was aborted.
+    Aborted = 10,
 }
 
 impl FailureCause {
     /// All causes, ordered by number.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Retry,
         Self::Rejected,
         Self::Timeout,
@@ -239,6 +248,7 @@ impl FailureCause {
         Self::Expired,
         Self::Retention,
         Self::Overflow,
+        Self::Aborted,
     ];
 
     /// Returns the name used in headers of dead letters and in metrics.
@@ -254,6 +264,7 @@ impl FailureCause {
             Self::Expired => "expired",
             Self::Retention => "retention",
             Self::Overflow => "overflow",
+            Self::Aborted => "aborted",
         }
     }
 }

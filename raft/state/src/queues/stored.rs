@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use tidelog_proto::ids::Offset;
+use tidelog_proto::ids::{Offset, ProducerId};
 use tidelog_proto::sorted_map::{SortedMap, filled};
 
 use self::messages::records::Phase;
@@ -171,6 +171,9 @@ impl Stored<messages::Records> for RecordRun {
             RecordPhase::Waiting { due_ms } => Some(Phase::DueMs(due_ms)),
             RecordPhase::Dead { number, cause } => Some(Phase::Dead(messages::Dead { number, cause: cause.stored() })),
             RecordPhase::Blocking => Some(Phase::Blocking(true)),
+            RecordPhase::InTransaction { producer_id, is_cancelled: cancelled } => {
+                Some(Phase::InTransaction(messages::InTransaction { producer_id: producer_id.get(), cancelled }))
+            }
         };
         let (start, order, last_failure) = (self.start.get(), order.bits(), last_failure.stored());
         messages::Records { start, count: self.count, attempts, releases, lock_id, order, last_failure, phase }
@@ -187,6 +190,10 @@ impl Stored<messages::Records> for RecordRun {
                 RecordPhase::Dead { number: dead.number, cause: Stored::restored(dead.cause, field)? }
             }
             Some(Phase::Blocking(_)) => RecordPhase::Blocking,
+            Some(Phase::InTransaction(held)) => RecordPhase::InTransaction {
+                producer_id: ProducerId::new(held.producer_id),
+                is_cancelled: held.cancelled,
+            },
         };
         let (order, last_failure) = (RecordOrder::from_bits(order), Stored::restored(last_failure, field)?);
         let first = UnsettledRecord { phase, attempts, releases, lock_id, order, last_failure };

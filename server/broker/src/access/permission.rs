@@ -1,7 +1,7 @@
 //! The permissions that a handler can hold: each is an operation on a kind of resource.
 
 use tidelog_proto::api::TopicSelector;
-use tidelog_proto::group::GroupId;
+use tidelog_proto::group::{GroupId, TransactionalId};
 use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::{Operation, Resource};
 
@@ -65,6 +65,12 @@ permissions! {
         DescribeGroup = Describe, None;
         AlterGroup = Alter, CHANGE;
         DeleteGroup = Delete, CHANGE;
+    }
+    TransactionalId, |id| Resource::Group(id.as_str()); {
+        WriteTransaction = Write, None;
+        /// Aborts a transaction or deletes its id, without being its producer.
+        EndTransaction = Write, CHANGE;
+        DescribeTransaction = Describe, None;
     }
     (), |()| Resource::Cluster; {
         DescribeCluster = Describe, None;

@@ -9,7 +9,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tidelog_proto::api::{TopicSelector, v1};
-use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
+use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::{AccessMode, Effect, Name, Operation, Resource};
 use tidelog_raft::metadata::security::Security;
@@ -173,6 +174,19 @@ impl Access {
         let resource = P::resource(&target);
         let version = self.check(P::OPERATION, resource, resource)?;
         Ok(self.granted(target, version))
+    }
+
+    /// Authorizes an operation on a transactional id, to which the rules of the group with its name apply.
+    pub fn transaction<P: Permission<Target = TransactionalId>>(
+        &self,
+        id: TransactionalId,
+    ) -> Result<Permit<P>, Denied> {
+        self.permit(id).map_err(|mut denied| {
+            if denied.0.known_code() == Some(ErrorCode::GroupAuthorizationFailed) {
+                denied.0.code = ExtendedErrorCode::TransactionalIdAuthorizationFailed.number().into();
+            }
+            denied
+        })
     }
 
     /// Authorizes an operation on a topic. `name` is the name of the selected topic, if it exists. A topic that is

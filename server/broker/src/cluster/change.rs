@@ -52,6 +52,8 @@ pub fn propose_error(error: &ProposeError) -> v1::Error {
             | ProduceError::Sequence(_)
             | ProduceError::Behind
             | ProduceError::NoRecords
+            | ProduceError::OffsetMismatch { .. }
+            | ProduceError::Transaction(_)
             | ProduceError::OffsetOutOfRange { .. }),
         ) => v1::Error::new(ErrorCode::NotController, error.to_string()),
     }

@@ -119,7 +119,7 @@ pub async fn delete_offsets(
     let outcome = groups.change(&group_id, change).await.map_err(|error| coordinate_error(&error))?;
     let refused = match outcome {
         GroupOutcome::Committed { refused } => topic_partitions(refused),
-        GroupOutcome::Changed(_) | GroupOutcome::Unchanged => Vec::new(),
+        _ => Vec::new(),
     };
     Ok(v1::DeleteOffsetsResponse { refused })
 }

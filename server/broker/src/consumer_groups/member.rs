@@ -292,7 +292,7 @@ impl Membership {
         let by = Some(Committer { member_id: self.subscription.member_id.clone(), epoch });
         match self.change(GroupChange::Commit { by, offsets }).await {
             Ok(GroupOutcome::Committed { refused }) => Ok(answer(topic_partitions(refused), None)),
-            Ok(GroupOutcome::Changed(_) | GroupOutcome::Unchanged) => Ok(answer(Vec::new(), None)),
+            Ok(_) => Ok(answer(Vec::new(), None)),
             Err(error @ (CoordinateError::TooLarge(_) | CoordinateError::Refused(GroupError::Limit { .. }))) => {
                 Ok(answer(Vec::new(), Some(coordinate_error(&error))))
             }
@@ -405,6 +405,7 @@ pub(crate) fn coordinate_error(error: &CoordinateError) -> v1::Error {
             ErrorCode::RequestTimedOut,
             "the coordinator stopped or lost its leadership; whether the change took effect is unknown",
         ),
+        CoordinateError::Refused(error) => error.to_error(),
         error => v1::Error::new(error.code(), error.to_string()),
     }
 }

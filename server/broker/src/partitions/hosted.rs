@@ -83,6 +83,17 @@ impl HostedPartition {
         self.log.reader().read_on(place, readable_end, max_bytes)
     }
 
+    /// Reads like [`HostedPartition::read`], but stops at the last stable offset and skips aborted batches. Also returns
+    /// whether it has skipped any.
+    pub(crate) fn read_committed(
+        &self,
+        place: &mut ReadPlace,
+        limit: Offset,
+        max_bytes: u64,
+    ) -> Result<(ReadBatches, bool), ReadError> {
+        self.log.read_committed(place, limit, max_bytes)
+    }
+
     /// Returns the topic's current configs.
     #[must_use]
     pub fn settings(&self) -> Arc<TopicSettings> {

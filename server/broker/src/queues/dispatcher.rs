@@ -315,7 +315,7 @@ impl Dispatcher {
             RecordPhase::Blocking if record.state.order.key().is_none() && offset < self.position => {
                 return self.end_dead(offset);
             }
-            RecordPhase::Blocking => {}
+            RecordPhase::Blocking | RecordPhase::InTransaction { .. } => {}
         }
         self.timers.extend(record.timer.map(|due| (due, offset)));
     }
@@ -332,7 +332,10 @@ impl Dispatcher {
                 self.loaded.take(offset);
             }
             RecordPhase::Dead { number, .. } => drop(self.dead.remove(&number)),
-            RecordPhase::Locked { .. } | RecordPhase::Waiting { .. } | RecordPhase::Blocking => {}
+            RecordPhase::Locked { .. }
+            | RecordPhase::Waiting { .. }
+            | RecordPhase::Blocking
+            | RecordPhase::InTransaction { .. } => {}
         }
         if let Some(due) = record.timer.take() {
             self.timers.remove(&(due, offset));

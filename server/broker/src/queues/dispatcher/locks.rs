@@ -246,7 +246,7 @@ impl Dispatcher {
         let is_cancelled = match self.records.get(&offset) {
             Some(record) if record.is_pending || record.state.lock_id >= lock_id => return,
             Some(record) => match record.state.phase {
-                RecordPhase::Dead { .. } | RecordPhase::Blocking => return,
+                RecordPhase::Dead { .. } | RecordPhase::Blocking | RecordPhase::InTransaction { .. } => return,
                 RecordPhase::Locked { is_cancelled, .. } => is_cancelled,
                 RecordPhase::Available | RecordPhase::Waiting { .. } => false,
             },

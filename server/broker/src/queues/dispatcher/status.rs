@@ -45,7 +45,10 @@ impl Dispatcher {
                 RecordPhase::Locked { since_ms, .. } => status.held_ms = Some(now.ms_since(since_ms)),
                 RecordPhase::Waiting { due_ms } => status.due_ms = Some(due_ms),
                 RecordPhase::Available if !record.state.order.is_reset() => status.due_ms = future_ms,
-                RecordPhase::Available | RecordPhase::Dead { .. } | RecordPhase::Blocking => {}
+                RecordPhase::Available
+                | RecordPhase::Dead { .. }
+                | RecordPhase::Blocking
+                | RecordPhase::InTransaction { .. } => {}
             }
             state_of(record)
         } else if let Some(delay) = self.committed.delayed.get(offset) {
@@ -171,7 +174,7 @@ impl Dispatcher {
             match record.state.phase {
                 RecordPhase::Available if record.state.lock_id == 0 => counts.undelivered += 1,
                 RecordPhase::Available => counts.available += 1,
-                RecordPhase::Locked { .. } => counts.acquired += 1,
+                RecordPhase::Locked { .. } | RecordPhase::InTransaction { .. } => counts.acquired += 1,
                 RecordPhase::Waiting { due_ms } if record.state.attempts == 0 => {
                     counts.delayed += 1;
                     counts.next_due_ms = Some(counts.next_due_ms.map_or(due_ms, |next_ms| next_ms.min(due_ms)));
@@ -198,7 +201,7 @@ impl Dispatcher {
 fn state_of(record: &Tracked) -> RecordState {
     match record.state.phase {
         RecordPhase::Available => RecordState::Available,
-        RecordPhase::Locked { .. } => RecordState::Acquired,
+        RecordPhase::Locked { .. } | RecordPhase::InTransaction { .. } => RecordState::Acquired,
         RecordPhase::Waiting { .. } if record.state.attempts == 0 => RecordState::Delayed,
         RecordPhase::Waiting { .. } => RecordState::Backoff,
         RecordPhase::Dead { .. } | RecordPhase::Blocking => RecordState::Dead,

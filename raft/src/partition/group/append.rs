@@ -1,0 +1,116 @@
+//! Proposes a producer's batch, after the check of its sequence.
+
+use std::sync::Arc;
+
+use openraft::raft::ClientWriteResult;
+use tidelog_proto::batch::RecordBatch;
+use tidelog_proto::ids::{Offset, RaftTerm, Sequence};
+use tokio::sync::oneshot;
+
+use super::{Group, Proposed};
+use crate::consensus::apply_result::Outcome;
+use crate::consensus::entry::Proposal;
+use crate::consensus::responder::WriteResponder;
+use crate::consensus::type_config::TypeConfig;
+use crate::producers::{SequenceError, Verdict};
+use crate::replica::applied;
+use crate::replicated_log::batch_observer::BatchObserver;
+use crate::replicated_log::{AppendCondition, AppendedBatch, Pending, ProduceError};
+use crate::state_machine::sequencer::{Decision, Sequenced, Sequencer};
+
+impl Group {
+    pub(super) async fn propose_batch(
+        &self,
+        batch: RecordBatch,
+        condition: Option<AppendCondition>,
+        watcher: Option<BatchObserver>,
+    ) -> Result<Pending, ProduceError> {
+        self.check_records()?;
+        let permit = self.proposals.reserve().await.map_err(|_| ProduceError::Stopped)?;
+        let leadership = self.replica.accepting()?;
+        let (waiter, pending) = oneshot::channel();
+        let expected = if let Some(AppendCondition::AtOffset(offset)) = condition { Some(offset) } else { None };
+        let Some(sequenced) = Sequenced::of(&batch) else {
+            let proposal = Proposal::Batch(batch, None, watcher, expected);
+            permit.send(Proposed { proposal, answer: self.answer(None, expected, waiter) });
+            return Ok(Pending(pending));
+        };
+        // Hold the lock until the batch is queued, so that batches are queued in the order of their checks.
+        let mut sequencer = self.partition.sequencer();
+        if let Some(condition) = condition {
+            self.check_condition(&sequencer, sequenced, condition)?;
+        }
+        match sequencer.judge(sequenced, waiter) {
+            Decision::Propose(waiter) => {
+                let ticket = self.replica.log.fence.ticket(RaftTerm::new(leadership.epoch.get().into()));
+                let answer = self.answer(Some(sequenced), expected, waiter);
+                permit.send(Proposed { proposal: Proposal::Batch(batch, Some(ticket), watcher, expected), answer });
+                Ok(Pending(pending))
+            }
+            Decision::Wait => Ok(Pending(pending)),
+            Decision::Repeat(known) => {
+                Ok(Pending::done(Ok(AppendedBatch { base_offset: known.base_offset, is_duplicate: true })))
+            }
+            Decision::Refuse(error) => Err(error),
+        }
+    }
+
+    /// Rejects an idempotent batch that is known to miss its condition. A rejection after the proposal would also fail
+    /// the batches that other producers have in flight.
+    fn check_condition(
+        &self,
+        sequencer: &Sequencer,
+        batch: Sequenced,
+        condition: AppendCondition,
+    ) -> Result<(), ProduceError> {
+        match condition {
+            AppendCondition::StartsAtZero if batch.base_sequence.get() > 0 && !sequencer.knows(batch.stamp.id) => {
+                Err(ProduceError::Sequence(SequenceError::Gap {
+                    expected: Sequence::new(0),
+                    found: batch.base_sequence,
+                }))
+            }
+            AppendCondition::StartsAtZero => Ok(()),
+            AppendCondition::AtOffset(expected) => {
+                let end = *self.partition.high_watermark.borrow();
+                let is_new = sequencer.committed().check(&batch.stamp, batch.offset_count) == Ok(Verdict::Next);
+                if is_new && expected < end { Err(ProduceError::OffsetMismatch { expected, end }) } else { Ok(()) }
+            }
+        }
+    }
+
+    /// Creates the responder that reports the outcome of a batch.
+    fn answer(
+        &self,
+        batch: Option<Sequenced>,
+        expected: Option<Offset>,
+        waiter: oneshot::Sender<Result<AppendedBatch, ProduceError>>,
+    ) -> WriteResponder<ClientWriteResult<TypeConfig>> {
+        let (partition, leadership) = (Arc::clone(&self.partition), self.replica.leadership.clone());
+        let log = Arc::clone(&self.replica.log);
+        WriteResponder::new(move |outcome| {
+            let outcome = applied(outcome, &leadership).and_then(|applied| match applied.outcome {
+                Outcome::Batch(base_offset) => Ok(AppendedBatch { base_offset, is_duplicate: false }),
+                Outcome::Empty(end) => Err(match expected.filter(|expected| *expected != end) {
+                    Some(expected) => ProduceError::OffsetMismatch { expected, end },
+                    // The term changed, or an earlier proposal was rejected.
+                    None => ProduceError::Behind,
+                }),
+                Outcome::Transaction(Err(error)) => Err(ProduceError::Transaction(error)),
+                _ => Err(ProduceError::Stopped),
+            });
+            if let Some(batch) = batch {
+                let mut sequencer = partition.sequencer();
+                if outcome.is_err() {
+                    log.fence.refuse();
+                }
+                let repeats = sequencer.answered(batch, outcome.is_ok());
+                drop(sequencer);
+                let repeated = outcome.clone().map(|appended| AppendedBatch { is_duplicate: true, ..appended });
+                // A send fails only if the caller has stopped waiting, so the results are ignored.
+                repeats.into_iter().for_each(|repeat| drop(repeat.send(repeated.clone())));
+            }
+            drop(waiter.send(outcome));
+        })
+    }
+}
