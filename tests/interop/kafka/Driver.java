@@ -1,5 +1,6 @@
 // The driver of clients.py for Kafka's own client: java Driver.java produce|consume BOOTSTRAP TOPIC
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
@@ -12,9 +13,12 @@ public class Driver {
     public static void main(String[] arguments) throws Exception {
         String bootstrap = arguments[1], topic = arguments[2];
         if (arguments[0].equals("consume")) {
-            Map<String, Object> settings = Map.of("bootstrap.servers", bootstrap, "group.id", topic,
-                "auto.offset.reset", "earliest", "isolation.level", "read_committed",
-                "session.timeout.ms", System.getenv().getOrDefault("DRIVER_SESSION_MS", "6000"));
+            String protocol = System.getenv().getOrDefault("DRIVER_PROTOCOL", "classic");
+            var settings = new HashMap<String, Object>(Map.of("bootstrap.servers", bootstrap, "group.id", topic,
+                "auto.offset.reset", "earliest", "isolation.level", "read_committed", "group.protocol", protocol));
+            if (protocol.equals("classic")) {
+                settings.put("session.timeout.ms", System.getenv().getOrDefault("DRIVER_SESSION_MS", "6000"));
+            }
             var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer());
             consumer.subscribe(List.of(topic));
             while (true) {

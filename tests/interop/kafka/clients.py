@@ -3,7 +3,8 @@
 Each client has a driver with two commands. `produce BOOTSTRAP TOPIC` sends the numbers from 0 until it is killed, each
 to the partition `number % 3`, and prints those that are acknowledged. `consume BOOTSTRAP TOPIC` prints what it reads as
 a member of the group TOPIC. Errors that reach a driver go to its log, for rolling.py. DRIVER_PAUSE_MS is the time
-between two records, and DRIVER_SESSION_MS the session timeout.
+between two records, and DRIVER_SESSION_MS the session timeout. With DRIVER_PROTOCOL=consumer, Java, confluent-kafka and
+franz-go use the group protocol of KIP-848.
 """
 
 import sys

@@ -170,6 +170,10 @@ class Brokers(Cluster):
         self.serve(broker)
         self.wait_until_healthy()
 
+    def kill(self, broker):
+        self.brokers[broker].kill()
+        self.brokers[broker].wait()
+
     def stop(self):
         """Does nothing, as the brokers end with the other programs."""
 

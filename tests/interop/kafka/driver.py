@@ -1,14 +1,19 @@
-"""The driver of clients.py for the clients in Python: driver.py CLIENT produce|consume BOOTSTRAP TOPIC"""
+"""The driver of clients.py for the clients in Python: driver.py CLIENT produce|consume BOOTSTRAP TOPIC
+
+For transactions.py, confluent-kafka also has `copy`, and `read`, which prints the committed records without a group.
+"""
 
 import asyncio
 import itertools
 import os
+import random
 import sys
 import time
 
 client, command, bootstrap, topic = sys.argv[1:]
 SESSION = {"session_timeout_ms": int(os.environ.get("DRIVER_SESSION_MS", 6000)), "heartbeat_interval_ms": 1000}
 GROUP = {"group_id": topic, "auto_offset_reset": "earliest", **SESSION}
+COMMITTED = {"isolation_level": "read_committed"}
 
 
 def show(value):
@@ -29,7 +34,7 @@ def kafka_python():
     from kafka import KafkaConsumer, KafkaProducer
 
     if command == "consume":
-        for record in KafkaConsumer(topic, bootstrap_servers=bootstrap.split(","), **GROUP):
+        for record in KafkaConsumer(topic, bootstrap_servers=bootstrap.split(","), **GROUP, **COMMITTED):
             show(record.value)
     producer = KafkaProducer(bootstrap_servers=bootstrap.split(","), compression_type="lz4", enable_idempotence=True)
     for number in numbers():
@@ -37,18 +42,57 @@ def kafka_python():
         sent.add_callback(lambda _, number=number: show(number)).add_errback(fail)
 
 
+def confluent_member(**more):
+    from confluent_kafka import Consumer
+
+    settings = {**GROUP, "partition_assignment_strategy": "cooperative-sticky"}
+    if os.environ.get("DRIVER_PROTOCOL") == "consumer":
+        settings = {key: value for key, value in GROUP.items() if key not in SESSION} | {"group_protocol": "consumer"}
+    settings |= {"bootstrap_servers": bootstrap, **more}
+    consumer = Consumer({key.replace("_", "."): value for key, value in settings.items()})
+    consumer.subscribe([topic])
+    return consumer
+
+
+def confluent_copier():
+    from confluent_kafka import OFFSET_BEGINNING, Producer
+
+    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": os.environ["DRIVER_ID"]})
+    producer.init_transactions()
+    consumer = confluent_member(enable_auto_commit=False)
+    while True:
+        if not (records := [record for record in consumer.consume(20, 0.1) if not record.error()]):
+            continue
+        producer.begin_transaction()
+        for record in records:
+            producer.produce("out", record.value())
+        producer.send_offsets_to_transaction(consumer.position(consumer.assignment()), consumer.consumer_group_metadata())
+        producer.flush()
+        if random.random() < 0.7:
+            producer.commit_transaction()
+            continue
+        producer.abort_transaction()
+        for partition in consumer.committed(consumer.assignment()):
+            partition.offset = partition.offset if partition.offset >= 0 else OFFSET_BEGINNING
+            consumer.seek(partition)
+
+
 def confluent_kafka():
-    from confluent_kafka import Consumer, Producer
+    from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 
     def report(error, record):
         fail(error) if error else show(record.value())
 
+    if command == "copy":
+        confluent_copier()
+    if command == "read":
+        consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "unused", "enable.auto.commit": False})
+        consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in range(3)])
+        while True:
+            if (record := consumer.poll(1)) is not None:
+                fail(record.error()) if record.error() else os.write(1, record.value() + b"\n")
     if command == "consume":
-        settings = {key.replace("_", "."): value for key, value in GROUP.items()}
-        consumer = Consumer(
-            {"bootstrap.servers": bootstrap, "partition.assignment.strategy": "cooperative-sticky", **settings}
-        )
-        consumer.subscribe([topic])
+        consumer = confluent_member()
         while True:
             if (record := consumer.poll(1)) is not None:
                 report(record.error(), record)
@@ -62,7 +106,7 @@ async def aiokafka():
     from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
 
     if command == "consume":
-        async with AIOKafkaConsumer(topic, bootstrap_servers=bootstrap, **GROUP) as consumer:
+        async with AIOKafkaConsumer(topic, bootstrap_servers=bootstrap, **GROUP, **COMMITTED) as consumer:
             async for record in consumer:
                 show(record.value)
     async with AIOKafkaProducer(

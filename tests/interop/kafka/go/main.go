@@ -1,4 +1,5 @@
 // The driver of clients.py for the clients in Go: driver franz-go|sarama produce|consume BOOTSTRAP TOPIC
+// For transactions.py, franz-go also has `copy`.
 package main
 
 import (
@@ -6,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"math/rand"
 	"os"
 	"strconv"
 	"strings"
@@ -42,10 +44,35 @@ func produce(send func(value string, partition int32)) {
 	}
 }
 
+func franzMember() []kgo.Opt {
+	options := []kgo.Opt{kgo.SeedBrokers(brokers...), kgo.ConsumerGroup(topic), kgo.ConsumeTopics(topic),
+		kgo.SessionTimeout(duration("DRIVER_SESSION_MS", "6000")), kgo.HeartbeatInterval(time.Second),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted())}
+	if os.Getenv("DRIVER_PROTOCOL") == "consumer" {
+		return append(options, kgo.ServerSideBalancer())
+	}
+	return options
+}
+
+func franzCopier() {
+	session := must(kgo.NewGroupTransactSession(append(franzMember(), kgo.TransactionalID(os.Getenv("DRIVER_ID")))...))
+	for background := context.Background(); ; {
+		var copies []*kgo.Record
+		for _, record := range session.PollRecords(background, 20).Records() {
+			copies = append(copies, &kgo.Record{Topic: "out", Key: record.Value, Value: record.Value})
+		}
+		must(0, session.Begin())
+		err := session.ProduceSync(background, copies...).FirstErr()
+		must(session.End(background, kgo.TransactionEndTry(err == nil && rand.Float32() < 0.7)))
+	}
+}
+
 func franz() {
+	if os.Args[2] == "copy" {
+		franzCopier()
+	}
 	if consumes {
-		client := must(kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.ConsumerGroup(topic), kgo.ConsumeTopics(topic),
-			kgo.SessionTimeout(duration("DRIVER_SESSION_MS", "6000")), kgo.HeartbeatInterval(time.Second)))
+		client := must(kgo.NewClient(franzMember()...))
 		for {
 			fetches := client.PollFetches(context.Background())
 			fail(fetches.Err())
@@ -77,7 +104,7 @@ func (printer) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama.Co
 
 func withSarama() {
 	config := sarama.NewConfig()
-	config.Consumer.Offsets.Initial = sarama.OffsetOldest
+	config.Consumer.Offsets.Initial, config.Consumer.IsolationLevel = sarama.OffsetOldest, sarama.ReadCommitted
 	config.Producer.Return.Successes, config.Producer.Return.Errors = true, true
 	config.Producer.Compression, config.Producer.Partitioner = sarama.CompressionZSTD, sarama.NewManualPartitioner
 	config.Producer.RequiredAcks, config.Producer.Retry.Max = sarama.WaitForAll, 50
