@@ -1,7 +1,8 @@
 """Runs one group with the protocol of KIP-848 on three brokers: consumers.py TIDELOG
 
-Its members are Java, confluent-kafka, franz-go, and `tidelog consume`, which uses gRPC. They join one by one, each broker
-is killed, and then members are stopped and killed. The group must read every record, and no partition with two members.
+Its members are Java, confluent-kafka, franz-go, and `tidelog consume`, which uses gRPC. They join one by one, each
+broker is killed, and then members are stopped and killed. The group must read every record, and no partition with two
+members.
 """
 
 import sys
@@ -25,7 +26,8 @@ with Brokers(sys.argv[1], 3) as cluster:
     def check_balanced():
         """Waits for equal shares, and checks that each member reads exactly its share of new records."""
         share = PARTITIONS // len(members)
-        until("the group is balanced", lambda: list(Counter(filter(None, owners())).values()) == [share] * len(members))
+        shares = [share] * len(members)
+        until("the group is balanced", lambda: list(Counter(filter(None, owners())).values()) == shares)
         new = set(range(len(sent), len(sent) + PARTITIONS))
         for number in sorted(new):
             cluster.tidelog("produce", "t", "-p", number % PARTITIONS, input=f"{number}\n")
@@ -35,7 +37,7 @@ with Brokers(sys.argv[1], 3) as cluster:
             return [new & {int(line) for line in cluster.lines(name)} for name in members]
 
         until("the new records are read", lambda: set().union(*read()) == new)
-        assert [len(it) for it in read()] == [share] * len(members), read()
+        assert [len(it) for it in read()] == shares, read()
 
     cluster.tidelog("topic", "create", "t", "-p", PARTITIONS, "-r", 3)
     for name in ("java", "confluent-kafka", "franz-go"):

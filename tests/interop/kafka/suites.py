@@ -47,13 +47,13 @@ def kafka_python(cluster):
     return pytest("dpkp/kafka-python", packages, files, **variables)
 
 
-def confluent_kafka(cluster):
+def confluent_kafka(cluster, parts=("admin", "consumer", "producer"), **variables):
     # The other folders need a schema registry or share groups.
-    files = [f"tests/integration/{part}" for part in ("admin", "consumer", "producer")]
+    files = [f"tests/integration/{part}" for part in parts]
     # This test downloads and starts a Kafka of its own.
     files.append("--ignore=tests/integration/admin/test_describe_operations.py")
     packages = ["trivup", "confluent-kafka[avro,json,protobuf,schemaregistry]==2.16.2", "pytest-asyncio"]
-    return pytest("confluentinc/confluent-kafka-python", packages, files, BROKERS=cluster.bootstrap)
+    return pytest("confluentinc/confluent-kafka-python", packages, files, BROKERS=cluster.bootstrap, **variables)
 
 
 def franz_go(cluster):
@@ -123,6 +123,7 @@ def check(name, suite):
 SUITES = {
     "kafka-python": kafka_python,
     "confluent-kafka": confluent_kafka,
+    "confluent-kafka-848": partial(confluent_kafka, parts=["consumer"], TEST_CONSUMER_GROUP_PROTOCOL="consumer"),
     "franz-go": franz_go,
     "verifiable": verifiable,
 }
