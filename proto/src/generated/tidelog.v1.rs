@@ -4321,7 +4321,7 @@ pub struct QueuePartition {
     /// The lowest offset that may be unsettled.
     #[prost(uint64, tag = "17")]
     pub first_unsettled_offset: u64,
-    /// The partition's high watermark.
+    /// The partition's last stable offset.
     #[prost(uint64, tag = "18")]
     pub end_offset: u64,
     /// The time since the oldest unsettled record was appended, in milliseconds, without delayed records. Absent: none.
@@ -4374,7 +4374,7 @@ pub struct RecordStatus {
     #[prost(int64, optional, tag = "5")]
     pub due_ms: ::core::option::Option<i64>,
     /// The cause of the last failure: retry, rejected, timeout, member_lost, undecodable, invalid_header, expired,
-    /// retention or overflow. For a dropped record: expired, duplicate, missed or compacted.
+    /// retention, overflow or aborted. For a dropped record: expired, duplicate, missed, compacted or aborted.
     #[prost(string, optional, tag = "6")]
     pub cause: ::core::option::Option<::prost::alloc::string::String>,
     /// The reason of the last failure, for people.
@@ -4396,7 +4396,7 @@ pub struct ListRecordsRequest {
     /// The first offset to consider.
     #[prost(uint64, tag = "3")]
     pub from_offset: u64,
-    /// The offset at which the listing ends, exclusive. Absent: the high watermark.
+    /// The offset at which the listing ends, exclusive. Absent: the last stable offset.
     #[prost(uint64, optional, tag = "4")]
     pub to_offset: ::core::option::Option<u64>,
     /// The states to list. Empty: all states that are not final, and dead records that block their key.

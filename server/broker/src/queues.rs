@@ -9,6 +9,7 @@
 //! - `record`, `reader`, `history`: records, failures and results, as read from the log
 //! - `budget`, `retention`, `overdue`: the limits of memory, and of how long records are held
 //! - `owner`, `holds`: the permissions with which a queue writes dead letters and holds records
+//! - `transactions`: passes the end of a transaction to the queues whose records it has accepted
 //! - `monitor`: collects reports for metrics and alerts
 //! - `calls`: the calls of members and administrators
 
@@ -27,6 +28,8 @@ mod reader;
 mod record;
 pub mod retention;
 mod task;
+mod transactions;
 
 pub(crate) use commands::Report;
 pub(crate) use task::supervisor;
+pub(crate) use transactions::end_transaction;

@@ -1,6 +1,7 @@
 //! The calls of the members of queues, and of their administrators.
 
 pub mod definition;
+mod joining;
 mod quota;
 pub mod records;
 pub mod saved;
@@ -16,6 +17,7 @@ use tidelog_proto::group::MemberId;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use self::definition::{readable, task, unknown};
+use self::joining::Joiner;
 use self::quota::StoreQuota;
 use super::commands::{Command, report};
 use super::members::{Answers, StreamId};
@@ -97,17 +99,18 @@ async fn serve(
         let queue = open.queue.clone();
         let join = Command::Join(stream, open, answers.clone());
         task.send(join).await.map_err(|_| CallError::from(unknown(&queue)))?;
-        Ok((task, queue, revoked))
+        Ok((task, queue, found.topic_id, revoked))
     };
-    let (task, queue, revoked) = tokio::select! {
+    let (task, queue, topic_id, revoked) = tokio::select! {
         joined = joined => joined?,
         () = ended(&mut ending) => return Err(reply_error::shutting_down()),
     };
     let quota = StoreQuota::new(&node.plane.gate, &access);
+    let joiner = Joiner { plane: Arc::clone(&node.plane), access: access.clone(), topic_id };
     // Release the node before the long-lived stream is served: the broker cannot shut down while a stream holds a
     // reference to it.
     drop(node);
-    let outcome = forward(requests, (stream, answers), &task, &mut ending, (revoked, quota)).await;
+    let outcome = forward(requests, (stream, answers), &task, &mut ending, (revoked, quota, joiner)).await;
     match outcome {
         Ok(true) => drop(task.send(Command::Leave(stream)).await),
         _ => drop(task.send(Command::Lost(stream)).await),
@@ -122,7 +125,7 @@ async fn forward(
     (stream, answers): (StreamId, &Answers),
     task: &mpsc::Sender<Command>,
     ending: &mut watch::Receiver<bool>,
-    (revoked, quota): (impl Future<Output = Denied>, StoreQuota),
+    (revoked, quota, joiner): (impl Future<Output = Denied>, StoreQuota, Joiner),
 ) -> Result<bool, CallError> {
     let (mut revoked, unread_probe) = (std::pin::pin!(revoked), Arc::new(Semaphore::new(1)));
     loop {
@@ -163,7 +166,13 @@ async fn forward(
                     return Err(reply_error::passed_limit(format!("request has {count} settlements"), limit));
                 }
                 check_count(settlements.items.iter().map(|item| item.count))?;
-                Command::Settle(stream, settlements)
+                let unjoined = tokio::select! {
+                    biased;
+                    unjoined = joiner.join_all(&settlements.items) => unjoined,
+                    () = ended(ending) => return Err(reply_error::shutting_down()),
+                    () = answers.closed() => return Ok(false),
+                };
+                Command::Settle(stream, settlements, unjoined)
             }
             Some(v1::consume_request::Step::Leave(_)) => return Ok(true),
             Some(v1::consume_request::Step::Open(_)) => {

@@ -29,7 +29,8 @@ pub enum Command {
         total: u64,
         drains: bool,
     },
-    Settle(StreamId, v1::Settlements),
+    /// The errors are those of the items whose partition could not join their transaction, by index.
+    Settle(StreamId, v1::Settlements, SortedMap<usize, v1::Error>),
     Leave(StreamId),
     /// A member's connection ended without [`Command::Leave`].
     Lost(StreamId),

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_proto::ids::{LeaderEpoch, Offset};
-use tidelog_proto::sorted_map::SortedSet;
+use tidelog_proto::ids::{LeaderEpoch, Offset, ProducerId};
+use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::{
     DeadLetterWriter, Delay, Ending, Failure, FailureCause, Forget, QueueNumber, QueueState, QueueSummary, RecordOrder,
@@ -39,6 +39,7 @@ mod suspects;
 #[cfg(test)]
 mod tests;
 mod tracked;
+mod transactions;
 
 use keys::Keys;
 use lanes::Lanes;
@@ -111,6 +112,8 @@ pub(crate) struct Dispatcher {
     has_overdue: bool,
     paused_until: Option<Instant>,
     notices: Vec<Notice>,
+    /// The records that wait for the outcome of a producer's transaction. Reflects uncommitted decisions.
+    in_transactions: SortedMap<ProducerId, Vec<Offset>>,
 
     /// The lock IDs that earlier dispatchers may have issued, except those invalidated by a seek.
     earlier_locks: std::ops::RangeInclusive<u64>,
@@ -176,6 +179,7 @@ impl Dispatcher {
             has_overdue: false,
             paused_until: (may_be_held && !earlier_locks.is_empty()).then(|| now.instant + ADOPTION_PAUSE),
             notices: Vec::new(),
+            in_transactions: SortedMap::new(),
             earlier_locks,
             last_lock,
             superseded: SortedSet::new(),
@@ -195,6 +199,9 @@ impl Dispatcher {
         for (offset, record) in &state.unsettled {
             dispatcher.track(*offset, *record);
             dispatcher.enter(*offset, now);
+            if let RecordPhase::InTransaction { producer_id, .. } = record.phase {
+                dispatcher.in_transactions.get_or_default(producer_id).push(*offset);
+            }
         }
         for (offset, order) in summary.blocked.iter() {
             dispatcher.keys.block(RecordOrder::from_bits(order), offset);
@@ -210,6 +217,10 @@ impl Dispatcher {
             self.loaded.clear();
         }
         (self.policy, self.retention) = (policy, retention);
+    }
+
+    pub(crate) fn queue(&self) -> QueueNumber {
+        self.takeover.queue
     }
 
     /// Returns the last lock ID that was issued, so that the next dispatcher on this broker does not reuse it.

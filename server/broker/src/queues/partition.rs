@@ -37,7 +37,7 @@ pub struct LedPartition {
     pub(super) reader: RecordReader,
     /// Where the last read of new records ended.
     pub(super) place: ReadPlace,
-    pub(super) high_watermark: watch::Receiver<Offset>,
+    pub(super) last_stable_offset: watch::Receiver<Offset>,
     /// Retention is about to delete the records below this offset, so they must not become unsettled again.
     pub(super) retained_from: Offset,
     /// Makes the partition refuse records while the queue is full. `None` unless the queue has `on_overflow=refuse`.
@@ -54,7 +54,7 @@ pub(super) struct Activity {
     pub(super) is_reading: bool,
     /// Whether the task is waiting for new records.
     pub(super) is_watching: bool,
-    /// Whether the task is waiting for the high watermark to pass that of its last report.
+    /// Whether the task is waiting for the last stable offset to pass that of its last report.
     pub(super) is_watching_end: bool,
     pub(super) is_copying: bool,
     /// Why the last attempt to write dead letters failed.
@@ -89,9 +89,20 @@ pub(super) enum Waiter {
 }
 
 impl LedPartition {
-    /// Returns the partition's high watermark.
+    /// Returns the partition's last stable offset, because queues read only committed records.
     pub(super) fn end(&self) -> Offset {
-        *self.high_watermark.borrow()
+        *self.last_stable_offset.borrow()
+    }
+
+    /// Returns the end of all records, including those of open transactions and behind them.
+    pub(super) fn high_watermark(&self) -> Offset {
+        *self.group.high_watermark().borrow()
+    }
+
+    /// Settles the records whose transactions have ended.
+    pub(super) fn end_transactions(&mut self, now: Now) {
+        let outcome_of = |producer_id| self.group.look_at_ledger(|ledger| ledger.latest_outcome(producer_id));
+        self.dispatcher.end_transactions(outcome_of, now);
     }
 
     /// Checks whether `lock_id` appears to come from a newer leader. That is possible if this broker has lost the

@@ -129,10 +129,17 @@ impl RecordReader {
         Ok(None)
     }
 
-    /// Reads batches of records. Returns none if retention has deleted them.
+    /// Checks whether the log has a record at `offset` whose transaction was aborted.
+    pub(super) fn is_aborted(&self, offset: Offset) -> bool {
+        self.hosted
+            .read_committed(&mut ReadPlace::at(offset), offset.next(), 1)
+            .is_ok_and(|(_, has_skipped)| has_skipped)
+    }
+
+    /// Reads batches of committed records. Returns none if retention has deleted them.
     fn batches(&self, place: &mut ReadPlace, end: Offset, bytes: u64) -> Result<Vec<RecordBatch>, ReadError> {
-        match self.hosted.read(place, end, bytes) {
-            Ok(ReadBatches { batches, .. }) => {
+        match self.hosted.read_committed(place, end, bytes) {
+            Ok((ReadBatches { batches, .. }, _)) => {
                 Ok(batches.into_iter().filter(|batch| !batch.header().is_control()).collect())
             }
             Err(ReadError::OffsetOutOfRange { offset, log_start_offset, .. }) if offset < log_start_offset => {

@@ -109,7 +109,7 @@ async fn ask_queues(
     let is_disk_low = node.plane.metrics.disk().is_some_and(|(free, _)| free / 2 < node.config.disk_reserve_bytes);
     let hold_max = holds::limit(node, node.metadata.state().borrow().topic(group.identity().topic_id)?);
     let needs = |queue: &Queue| {
-        let kept = group.reader().log_start_offset()..*group.high_watermark().borrow();
+        let kept = group.reader().log_start_offset()..*group.last_stable_offset().borrow();
         let needs = group.look_at_queues(|queues| queues.get(queue.number).map(|state| Needs::of(state, &kept)));
         needs.unwrap_or_else(|| Needs::of(&QueueState::new(queue.start(partition)), &kept))
     };
@@ -176,7 +176,7 @@ async fn remove_deleted(group: &Group, existing: &[Arc<Queue>], last: QueueNumbe
 }
 
 impl Needs {
-    /// `kept` are the offsets that the log has.
+    /// `kept` are the offsets that a queue can read.
     fn of(state: &QueueState, kept: &Range<Offset>) -> Self {
         let summary = &state.summary;
         let firsts = [state.unsettled.keys().next().copied(), summary.delayed.first(), summary.blocked.first()];

@@ -37,7 +37,7 @@ pub(crate) mod supervisor;
 
 use dead_letters::Copied;
 use rate::RateLimit;
-pub(super) use settlements::REASON_BYTES_MAX;
+pub(super) use settlements::{REASON_BYTES_MAX, not_leader};
 
 /// Maximum number of commands and events that are handled before the results are sent.
 const HANDLED_TOGETHER_MAX: usize = 256;
@@ -195,7 +195,7 @@ impl QueueTask {
         match command {
             Command::Join(stream, open, answers) => self.join(stream, &open, answers),
             Command::Grant { stream, total, drains } => self.members.grant(stream, total, drains),
-            Command::Settle(stream, settlements) => self.settle(stream, settlements),
+            Command::Settle(stream, settlements, unjoined) => self.settle(stream, &settlements, unjoined),
             Command::Leave(stream) => {
                 let Some(holder) = self.members.remove(stream) else { return };
                 self.led.values_mut().for_each(|led| led.dispatcher.release_all(&holder, &BTreeSet::new()));
@@ -207,7 +207,7 @@ impl QueueTask {
                 let is_abandoned = self.members.is_empty() && self.last_member.elapsed() >= ABANDONED_AFTER;
                 // A suspended queue has unread records because it cannot write dead letters.
                 let is_abandoned = is_abandoned && super::owner::may_write(&self.node, &self.queue.name);
-                let (is_full, high_watermark) = (led.share.records_free() == 0, led.end());
+                let (is_full, high_watermark) = (led.share.records_free() == 0, led.high_watermark());
                 led.follow_log_start();
                 led.dispatcher.clean_up(CleanUp { is_abandoned, is_full, high_watermark, ..demands }, now());
                 led.waiters.prune();

@@ -377,7 +377,7 @@ async fn offsets(node: &Node, topic: &Topic, place: v1::NamedOffset) -> Result<V
             place: Some(v1::list_offsets_query::Place::Named(place.into())),
             reader_offset: None,
         };
-        let isolation_level = v1::IsolationLevel::ReadUncommitted.into();
+        let isolation_level = v1::IsolationLevel::ReadCommitted.into();
         let request = v1::ListOffsetsRequest { queries: partitions.iter().map(query).collect(), isolation_level };
         let answer = node.list_offsets(leader, request).await;
         let unavailable = |message: String| v1::Error::new(ErrorCode::LeaderNotAvailable, message);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidelog_log::{LogIdentity, ReadError};
 use tidelog_proto::api::v1::{self, RecordAction, RecordState};
-use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::filter::Filter;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId, RaftIndex};
@@ -13,7 +13,7 @@ use tidelog_proto::queue::RECORDS_PER_CALL_MAX;
 use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::{Leadership, ProduceError, ReplicatedLog as _};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::definition::{readable, task};
 use crate::access::Access;
@@ -32,6 +32,9 @@ const PAGE_RECORDS: usize = 100;
 
 /// The longest wait of `AwaitRecord`.
 const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// How long a change waits for the end of a transaction that is in its way.
+const TRANSACTION_WAIT: Duration = Duration::from_secs(5);
 
 /// A handle through which an API call accesses one queue in one partition that this broker leads.
 pub(super) struct LedQueue<'a> {
@@ -54,7 +57,8 @@ pub async fn list(
     let states =
         states.ok_or_else(|| invalid_request("a state is unknown to this broker", Some("states".to_owned())))?;
     let states: Arc<[RecordState]> = states.into_iter().collect();
-    let (queue, end) = LedQueue::open::<ReadGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
+    let (queue, _) = LedQueue::open::<ReadGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
+    let end = queue.visit(|led| led.end()).await?;
     let range = Offset::new(request.from_offset)..request.to_offset.map_or(end, |to| end.min(Offset::new(to)));
     let (wanted, member) = (Arc::clone(&states), Some(request.member).filter(|member| !member.is_empty()));
     let candidates = move |led: &mut LedPartition| {
@@ -104,7 +108,10 @@ pub async fn change(
     let mut offsets: Vec<Offset> = request.offsets.into_iter().map(Offset::new).collect();
     offsets.sort_unstable();
     offsets.dedup();
-    offsets.last().map_or(Ok(()), |last| check_below(*last, end, end))?;
+    if let Some(last) = offsets.last() {
+        check_below(*last, end, end)?;
+        queue.require_stable(last.next()).await?;
+    }
     let (mut left, mut response) = (queue.terms(offsets).await?, v1::ChangeRecordsResponse::default());
     // A reset is the way to deliver a duplicate itself.
     let follows_duplicates = request.follow_duplicates && action != RecordAction::Reset;
@@ -123,13 +130,19 @@ pub async fn change(
             };
             let outcomes: Vec<_> = left.into_iter().map(apply_one).collect();
             let later = outcomes.iter().find(|(changed, ..)| *changed == Changed::Later);
-            let waits = [Some(led.commit()), later.map(|(_, offset, ..)| led.watch(*offset))];
-            (outcomes, waits)
+            let later = later.map(|(_, offset, ..)| (led.watch(*offset), led.dispatcher.is_in_transaction(*offset)));
+            (outcomes, led.commit(), later)
         };
-        let (outcomes, waits) = queue.visit(apply).await?;
-        for wait in waits.into_iter().flatten() {
-            wait.await.map_err(|_| queue.not_leader())?;
-        }
+        let (outcomes, committed, later) = queue.visit(apply).await?;
+        committed.await.map_err(|_| queue.not_leader())?;
+        let decided = match later {
+            None => Ok(()),
+            Some((decided, false)) => decided.await,
+            Some((decided, true)) => {
+                timeout(TRANSACTION_WAIT, decided).await.map_err(|_| open_transaction("has accepted the record"))?
+            }
+        };
+        decided.map_err(|_| queue.not_leader())?;
         let (mut before, mut originals) = (std::mem::take(&mut asked), Vec::new());
         left = Vec::new();
         for (changed, offset, terms, original) in outcomes {
@@ -170,13 +183,17 @@ pub async fn seek(
     let (queue, end) = LedQueue::open::<SeekGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
     let offset = Offset::new(request.offset);
     check_below(offset, end.next(), end)?;
+    queue.require_stable(offset).await?;
     let (sender, committed) = oneshot::channel();
     let seek = move |led: &mut LedPartition| {
         // If another seek is in progress, the sender is dropped, and the client retries.
         let is_accepted = led.dispatcher.seek(offset.max(led.group.reader().log_start_offset()).max(led.retained_from));
         led.waiters.seeks.extend(is_accepted.then_some(sender));
+        led.dispatcher.has_transactions()
     };
-    queue.visit(seek).await?;
+    if queue.visit(seek).await? {
+        return Err(open_transaction("has accepted records of this partition; pause the queue before the seek"));
+    }
     committed.await.map(|()| v1::SeekQueueResponse {}).map_err(|_| queue.not_leader())
 }
 
@@ -190,7 +207,14 @@ pub async fn wait(
         LedQueue::open::<ReadGroup, DescribeTopic>(node, access, &request.queue, request.partition).await?;
     let mut offset = Offset::new(request.offset);
     check_below(offset, end, end)?;
+    if !queue.becomes_stable(offset.next(), deadline).await? {
+        let status = v1::RecordStatus { state: RecordState::Available.into(), ..v1::RecordStatus::default() };
+        return Ok(v1::AwaitRecordResponse { status: Some(status), result: None });
+    }
     loop {
+        // The caller may have lost its permissions while it waited.
+        let (found, ..) = task::<ReadGroup>(node, access, &request.queue).await?;
+        readable::<DescribeTopic>(node, access, &found)?;
         let terms = queue.terms(vec![offset]).await?.pop().and_then(|(_, terms)| terms);
         let look = move |led: &mut LedPartition| {
             let (status, failure) = led.dispatcher.status(offset, terms.as_ref(), now());
@@ -199,14 +223,13 @@ pub async fn wait(
         };
         match queue.visit(look).await? {
             (.., Some(original), _) => offset = original,
-            (.., Some(changed)) => {
-                drop(timeout_at(deadline, changed).await);
-                // The caller may have lost its permissions while it waited.
-                let (found, ..) = task::<ReadGroup>(node, access, &request.queue).await?;
-                readable::<DescribeTopic>(node, access, &found)?;
-            }
-            (status, failure, entry, None, None) => {
+            (.., Some(changed)) => drop(timeout_at(deadline, changed).await),
+            (mut status, failure, entry, None, None) => {
                 let respond = move |reader: &RecordReader| {
+                    if status.state() == RecordState::Forgotten && reader.is_aborted(offset) {
+                        status.set_state(RecordState::Dropped);
+                        status.cause = Some("aborted".to_owned());
+                    }
                     let (log, since_ms) =
                         (reader.hosted.log().reader(), now().ms - millis(reader.policy.result_retention));
                     let entry = entry.filter(|_| status.state() == RecordState::Done);
@@ -235,6 +258,11 @@ fn explain(
         status.reason = failures.iter().find_map(|(_, failure)| failure.reason.as_deref().map(str::to_owned));
     }
     Ok(status)
+}
+
+/// Returns the retriable error for a call that must wait for the end of a transaction.
+fn open_transaction(obstacle: &str) -> CallError {
+    v1::Error::extended(ExtendedErrorCode::ConcurrentTransactions, format!("an open transaction {obstacle}")).into()
 }
 
 pub(super) fn check_below(offset: Offset, limit: Offset, high_watermark: Offset) -> Result<(), CallError> {
@@ -284,6 +312,23 @@ impl<'a> LedQueue<'a> {
         let command = Command::Visit(self.identity.partition, Box::new(move |led| drop(reply.send(visit(led)))));
         drop(self.task.send(command).await);
         result.await.map_err(|_| self.not_leader())
+    }
+
+    /// Waits until no open transaction has a record below `end`. Returns `false` at the deadline.
+    async fn becomes_stable(&self, end: Offset, deadline: Instant) -> Result<bool, CallError> {
+        let mut last_stable_offset = self.visit(|led| led.last_stable_offset.clone()).await?;
+        let Ok(reached) = timeout_at(deadline, last_stable_offset.wait_for(|stable| *stable >= end)).await else {
+            return Ok(false);
+        };
+        reached.map(|_| true).map_err(|_| self.not_leader())
+    }
+
+    /// Waits briefly until the queue can read all records below `end`.
+    pub(super) async fn require_stable(&self, end: Offset) -> Result<(), CallError> {
+        if self.becomes_stable(end, Instant::now() + TRANSACTION_WAIT).await? {
+            return Ok(());
+        }
+        Err(open_transaction(&format!("holds back the records before offset {end}")))
     }
 
     /// Runs `read` on the blocking pool, with a reader of the partition's log.

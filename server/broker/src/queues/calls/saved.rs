@@ -47,7 +47,10 @@ pub async fn import(
         return Err(invalid_request("the offsets must ascend", Some("records".to_owned())));
     }
     let (queue, end) = LedQueue::open::<SeekGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
-    records.last().map_or(Ok(()), |last| check_below(Offset::new(last.offset), end, end))?;
+    if let Some(last) = records.last().map(|last| Offset::new(last.offset)) {
+        check_below(last, end, end)?;
+        queue.require_stable(last.next()).await?;
+    }
     let terms = queue.terms(records.iter().map(|record| Offset::new(record.offset)).collect()).await?;
     let apply = move |led: &mut LedPartition| {
         let (may_grow, now) = (led.share.records_free() > 0, now());

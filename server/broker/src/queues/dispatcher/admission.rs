@@ -74,7 +74,8 @@ impl Dispatcher {
     }
 
     /// Adds the records that were read from [`Dispatcher::position`] up to `next_offset`. Gaps in the offsets, such as
-    /// those left by compaction, count as settled. Returns the number of records that are not meant for this queue.
+    /// those of compaction and aborted transactions, count as settled. Returns the number of records that are not meant
+    /// for this queue.
     pub(crate) fn admit(&mut self, records: Vec<QueuedRecord>, next_offset: Offset, now: Now) -> u64 {
         let (from, mut skipped) = (self.position, 0);
         self.position = from.max(next_offset);

@@ -131,7 +131,8 @@ impl Dispatcher {
         }
         let held_ms = match (record.state.phase, &outcome) {
             (RecordPhase::Locked { since_ms, .. }, _) => Some(now.ms_since(since_ms)),
-            (RecordPhase::Dead { .. } | RecordPhase::Blocking, Outcome::Accept { .. }) => return Settled::Refused,
+            (RecordPhase::Dead { .. } | RecordPhase::Blocking, Outcome::Accept { .. })
+            | (RecordPhase::InTransaction { .. }, _) => return Settled::Refused,
             // The lock has ended, but the record has not been redelivered, so the member's outcome still counts.
             (RecordPhase::Available | RecordPhase::Waiting { .. }, Outcome::Accept { .. } | Outcome::Reject { .. }) => {
                 None
@@ -239,7 +240,7 @@ impl Dispatcher {
 
     /// Restores a lock that a member claims to hold, provided that an earlier leader may have issued `lock_id` without
     /// committing it.
-    fn adopt(&mut self, offset: Offset, lock_id: u64, now: Now) {
+    pub(super) fn adopt(&mut self, offset: Offset, lock_id: u64, now: Now) {
         if !self.earlier_locks.contains(&lock_id) || offset >= self.takeover.delivered_end {
             return;
         }
@@ -279,7 +280,9 @@ impl Dispatcher {
     /// returns `None`. Otherwise returns its state.
     fn unless_cancelled(&mut self, offset: Offset) -> Option<UnsettledRecord> {
         let state = self.records.get(&offset)?.state;
-        if let RecordPhase::Locked { is_cancelled: true, .. } = state.phase {
+        if let RecordPhase::Locked { is_cancelled: true, .. } | RecordPhase::InTransaction { is_cancelled: true, .. } =
+            state.phase
+        {
             self.end(offset, Ending::Cancelled);
             return None;
         }

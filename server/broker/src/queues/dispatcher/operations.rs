@@ -19,7 +19,8 @@ pub(crate) enum Changed {
     /// The change will be durable once the current [`Dispatcher::ticket`] is committed.
     Yes,
     No,
-    /// The record has a pending decision, or its dead letter is being written. Repeat the action afterwards.
+    /// The record has a pending decision, waits for the end of a transaction, or its dead letter is being written.
+    /// Repeat the action afterwards.
     Later,
     /// The log no longer has the record.
     Missing,
@@ -53,8 +54,8 @@ pub struct CleanUp {
 }
 
 impl Dispatcher {
-    /// Applies an operator's action to a record below the high watermark. `terms` is `None` if the log no longer has
-    /// the record. `may_grow` is false if the queue's state has reached its size limit.
+    /// Applies an operator's action to a record below the last stable offset. `terms` is `None` if the log no longer
+    /// has the record. `may_grow` is false if the queue's state has reached its size limit.
     pub(crate) fn change(
         &mut self,
         offset: Offset,
@@ -72,6 +73,9 @@ impl Dispatcher {
         let phase = known.map(|known| known.state.phase);
         if matches!(action, RecordAction::Reset | RecordAction::Redrive) {
             return self.reset(offset, action == RecordAction::Redrive, terms, has_room);
+        }
+        if self.is_in_transaction(offset) {
+            return Changed::Later;
         }
         if phase.is_none() {
             let is_new = offset >= self.position && self.committed.ending(offset).is_none();
@@ -115,7 +119,7 @@ impl Dispatcher {
     fn reset(&mut self, offset: Offset, only_dead: bool, terms: Option<&Terms>, has_room: bool) -> Changed {
         let phase = self.records.get(&offset).map(|record| record.state.phase);
         let applies = match (phase, self.committed.ending(offset)) {
-            (Some(RecordPhase::Locked { .. }), _) => false,
+            (Some(RecordPhase::Locked { .. } | RecordPhase::InTransaction { .. }), _) => false,
             (Some(RecordPhase::Blocking), _) | (None, Some(Ending::Dead { .. })) => true,
             (Some(_), _) | (None, Some(_)) => !only_dead,
             (None, None) if self.is_parked(offset) => !only_dead && self.committed.delayed.get(offset).is_some(),
@@ -156,9 +160,9 @@ impl Dispatcher {
     }
 
     /// Requests a seek, which runs once all earlier decisions are committed. Returns `false` if a seek to another
-    /// offset is pending.
+    /// offset is pending, or a record waits for the outcome of a transaction.
     pub(crate) fn seek(&mut self, offset: Offset) -> bool {
-        *self.seek.get_or_insert(offset) == offset
+        !self.has_transactions() && *self.seek.get_or_insert(offset) == offset
     }
 
     /// Queues a revocation for every record that a member holds.
@@ -254,8 +258,8 @@ impl Dispatcher {
     }
 
     /// Evicts old unsettled records, a limited number per call. Records below `log_start` are already deleted, and are
-    /// settled as missed. Other records below `evict_below` are dead-lettered. Records that a member holds are left
-    /// alone.
+    /// settled as missed. Other records below `evict_below` are dead-lettered. Records that a member or a
+    /// transaction holds are left alone.
     pub(crate) fn evict(&mut self, log_start: Offset) {
         self.log_start = log_start;
         self.miss_below(log_start);
@@ -265,7 +269,9 @@ impl Dispatcher {
             return;
         }
         let tracked = self.records.range(..end).filter(|(_, record)| {
-            !record.is_pending && !matches!(record.state.phase, RecordPhase::Locked { .. } | RecordPhase::Dead { .. })
+            let phase = record.state.phase;
+            !record.is_pending
+                && matches!(phase, RecordPhase::Available | RecordPhase::Waiting { .. } | RecordPhase::Blocking)
         });
         let parked = [&self.committed.delayed, &self.committed.blocked]
             .into_iter()

@@ -9,7 +9,8 @@ use crate::queues::record::Terms;
 
 impl Dispatcher {
     /// Lists the first `count` records from the offset `from` on that are unsettled and below `read_offset`, or settled
-    /// and not below it. A dead record counts as unsettled while it is being copied, or blocks its key.
+    /// and not below it. A dead record counts as unsettled while it is being copied, or blocks its key. So does
+    /// one that waits for the outcome of a transaction.
     pub(crate) fn export(&self, from: Offset, read_offset: Offset, count: usize) -> Vec<v1::SavedRecord> {
         let mut offsets: Vec<Offset> = self.records.range(from..).map(|(offset, _)| *offset).take(count).collect();
         for parked in [&self.committed.delayed, &self.committed.blocked] {

@@ -146,9 +146,9 @@ impl Dispatcher {
         tracked.map_or(self.position, |(offset, _)| self.position.min(*offset))
     }
 
-    /// Counts the records by state. Iterates over all tracked records.
-    pub(crate) fn describe(&self, high_watermark: Offset) -> v1::QueuePartition {
-        let (summary, totals, unread) = (&self.committed, self.committed.totals, self.unread(high_watermark));
+    /// Counts the records below `end` by state. Iterates over all tracked records.
+    pub(crate) fn describe(&self, end: Offset) -> v1::QueuePartition {
+        let (summary, totals, unread) = (&self.committed, self.committed.totals, self.unread(end));
         let firsts = [self.records.keys().next().copied(), summary.delayed.first(), summary.blocked.first()];
         let mut counts = v1::QueuePartition {
             undelivered: unread,
@@ -162,7 +162,7 @@ impl Dispatcher {
             missed: totals.missed,
             compacted: totals.compacted,
             first_unsettled_offset: firsts.into_iter().flatten().fold(self.position, Offset::min).get(),
-            end_offset: high_watermark.get(),
+            end_offset: end.get(),
             state_bytes: (self.bytes().0 - summary.chunk_bytes()) as u64,
             is_full: self.room() == 0 && self.available.len() == 0 && (unread > 0 || self.has_overdue),
             next_due_ms: self.next_delayed_ms,

@@ -56,6 +56,7 @@ impl QueueTask {
         }
         let now = now();
         led.dispatcher.committed(*index, summary, now, |offset| led.waiters.decided(offset));
+        led.end_transactions(now);
         self.resume_waiters(number, now);
         self.count(number, change);
     }

@@ -100,10 +100,10 @@ impl QueueTask {
     }
 
     fn take_over(&mut self, number: PartitionId, open: &OpenPartition, epoch: LeaderEpoch) {
-        let (queue, high_watermark) = (self.queue.number, open.group.high_watermark());
+        let (queue, last_stable_offset) = (self.queue.number, open.group.last_stable_offset());
         let state = open.group.look_at_queues(|queues| queues.get(queue).cloned());
-        let delivered_end = *high_watermark.borrow();
-        // A queue without state begins at its configured start offset. Cap that at the high watermark, because a
+        let delivered_end = *last_stable_offset.borrow();
+        // A queue without state begins at its configured start offset. Cap that at the end, because a
         // recovery that lost data can leave the log shorter.
         let state = state.unwrap_or_else(|| Arc::new(QueueState::new(self.queue.start(number).min(delivered_end))));
         let last_lock = self.last_locks.get(&number).copied().unwrap_or(0);
@@ -119,7 +119,7 @@ impl QueueTask {
         let memory_bytes_max = usize::try_from(self.node.config.queue_memory_bytes_max).unwrap_or(usize::MAX);
         self.last_generation += 1;
         self.last_member = Instant::now();
-        let led = LedPartition {
+        let mut led = LedPartition {
             group: Arc::clone(&open.group),
             epoch,
             generation: self.last_generation,
@@ -131,13 +131,14 @@ impl QueueTask {
                 queue: self.queue.name.clone(),
                 policy: Arc::clone(&self.policy),
             },
-            high_watermark,
+            last_stable_offset,
             retained_from: Offset::ZERO,
             end_limit: None,
             activity: Activity::default(),
             waiters: Waiters::default(),
             alive: watch::Sender::new(()),
         };
+        led.end_transactions(now());
         self.led.insert(number, led);
         self.await_transfer(number);
         self.members.announce_leadership();

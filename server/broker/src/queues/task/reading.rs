@@ -41,7 +41,7 @@ impl QueueTask {
             let reader = led.reader.clone();
             self.read_in_pool(number, move || reader.read_on(place, end, count).map(Done::Read));
         } else if wanted > 0 && !std::mem::replace(&mut led.activity.is_watching, true) {
-            let mut high_watermark = led.high_watermark.clone();
+            let mut last_stable_offset = led.last_stable_offset.clone();
             self.start(number, async move {
                 if position < end {
                     // There are unread records, but the queues' shared size limit is reached. No event signals that
@@ -49,7 +49,7 @@ impl QueueTask {
                     sleep(RETRY).await;
                 }
                 // The wait fails only if the replica is closed.
-                high_watermark.wait_for(|end| *end > position).await.is_ok().then_some(Done::Watched)
+                last_stable_offset.wait_for(|end| *end > position).await.is_ok().then_some(Done::Watched)
             });
         }
     }

@@ -39,7 +39,7 @@ impl QueueTask {
                 let message = format!("queue {}, partition {number}: {problem}", self.queue.name);
                 report.findings.push(Finding { rule, group: Some(self.queue.name.to_string()), message });
             };
-            if led.dispatcher.full_at().is_some_and(|full_at| led.end() >= full_at) {
+            if led.dispatcher.full_at().is_some_and(|full_at| led.high_watermark() >= full_at) {
                 counts.is_full = true;
                 find(AlertRule::QueueFull, "new records are refused because the queue has reached its length_max");
             } else if counts.is_full {
@@ -76,9 +76,9 @@ impl QueueTask {
             let (number, reported) = (PartitionId::new(counts.partition), counts.end_offset);
             let Some(led) = self.led.get_mut(&number).filter(|led| !led.activity.is_watching_end) else { continue };
             led.activity.is_watching_end = true;
-            let mut high_watermark = led.high_watermark.clone();
+            let mut last_stable_offset = led.last_stable_offset.clone();
             self.start(number, async move {
-                high_watermark.wait_for(|end| end.get() > reported).await.is_ok().then_some(Done::Grown)
+                last_stable_offset.wait_for(|end| end.get() > reported).await.is_ok().then_some(Done::Grown)
             });
         }
     }

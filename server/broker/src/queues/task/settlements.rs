@@ -8,14 +8,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::ids::{Offset, PartitionId};
+use tidelog_proto::ids::{Offset, PartitionId, ProducerId};
 use tidelog_proto::queue::{RESULT_BYTES_MAX, RETRY_DELAY_MAX};
 use tidelog_proto::sorted_map::SortedMap;
 
 use super::{QueueTask, Unanswered};
+use crate::participation::{Transaction, transactional_id};
 use crate::queues::dispatcher::{Now, Outcome, Settled};
 use crate::queues::members::{Answers, StreamId};
-use crate::queues::partition::{MessageNumber, Waiter, now};
+use crate::queues::partition::{LedPartition, MessageNumber, Waiter, now};
 use crate::reply_error::overloaded;
 
 /// Maximum length, in bytes, of the reason that a member gives for a failure. Longer reasons are truncated.
@@ -49,7 +50,12 @@ impl QueueTask {
         }
     }
 
-    pub(super) fn settle(&mut self, stream: StreamId, settlements: v1::Settlements) {
+    pub(super) fn settle(
+        &mut self,
+        stream: StreamId,
+        settlements: &v1::Settlements,
+        mut unjoined: SortedMap<usize, v1::Error>,
+    ) {
         let Some(holder) = self.members.holder(stream).filter(|_| self.members.is_connected(stream)) else { return };
         self.last_message.0 += 1;
         let (message, now) = (self.last_message, now());
@@ -58,7 +64,12 @@ impl QueueTask {
             message,
             Unanswered { stream, holder, received: now.instant, remaining: 1, result, reserved: None },
         );
-        settlements.items.iter().for_each(|item| self.settle_item(message, item, now));
+        for (place, item) in settlements.items.iter().enumerate() {
+            match (unjoined.remove(&place), self.unanswered.get_mut(&message)) {
+                (Some(error), Some(unanswered)) => unanswered.refuse_all(item, &error),
+                _ => self.settle_item(message, item, now),
+            }
+        }
         self.answer(message);
         if let Some(waiting) = self.unanswered.get_mut(&message).filter(|waiting| !waiting.result.refused.is_empty()) {
             waiting.reserved = self.members.reserve_refusals(stream, waiting.result.refused.len());
@@ -109,14 +120,18 @@ impl QueueTask {
             .get_mut(&PartitionId::new(partition))
             .filter(|led| !led.is_of_later_leader(item.lock_id))
             .ok_or_else(not_leader);
-        let (outcome, led) = match outcome(item).and_then(|outcome| Ok((outcome, led?))) {
-            Ok(both) => both,
-            Err(error) => return records.for_each(|(offset, _)| unanswered.refuse(partition, offset, error.clone())),
+        let checked = outcome(item).and_then(|outcome| led.and_then(|led| Ok((outcome, producer(item, led)?, led))));
+        let (outcome, producer_id, led) = match checked {
+            Ok(all) => all,
+            Err(error) => return unanswered.refuse_all(item, &error),
         };
         let mut pending: Option<Range<u64>> = None;
         for (offset, lock_id) in records {
             let settled = match outcome.clone() {
-                Some(outcome) => led.dispatcher.settle(Offset::new(offset), lock_id, &unanswered.holder, outcome, now),
+                Some(outcome) => match producer_id {
+                    Some(id) => led.dispatcher.accept_in(id, Offset::new(offset), lock_id, &unanswered.holder, now),
+                    None => led.dispatcher.settle(Offset::new(offset), lock_id, &unanswered.holder, outcome, now),
+                },
                 None if led.dispatcher.renew(Offset::new(offset), lock_id, &unanswered.holder, now) => {
                     if !matches!(item.outcome, Some(v1::settlement::Outcome::Renew(v1::Renew { is_waiting: true }))) {
                         led.dispatcher.note_start(Offset::new(offset));
@@ -187,6 +202,23 @@ impl Unanswered {
     fn refuse(&mut self, partition: u32, offset: u64, error: v1::Error) {
         self.result.refused.push(v1::RefusedSettlement { partition, offset, error: Some(error) });
     }
+
+    fn refuse_all(&mut self, item: &v1::Settlement, error: &v1::Error) {
+        for (offset, _) in deliveries(item.offset, item.count, item.lock_id) {
+            self.refuse(item.partition, offset, error.clone());
+        }
+    }
+}
+
+/// Returns the producer of a settlement's transaction, if it names one. Fails unless that is open in the partition.
+fn producer(item: &v1::Settlement, led: &LedPartition) -> Result<Option<ProducerId>, v1::Error> {
+    let Some(field) = &item.transaction else { return Ok(None) };
+    let Transaction { id, producer } =
+        Transaction::of(transactional_id(&field.transactional_id)?, field.producer_id, field.producer_epoch)?;
+    if !led.group.look_at_ledger(|ledger| ledger.is_open(&id, producer)) {
+        return Err(v1::Error::new(ErrorCode::InvalidTxnState, "the transaction has ended"));
+    }
+    Ok(Some(producer.id))
 }
 
 /// Expands a run of `count` consecutive deliveries into (offset, lock ID) pairs.
@@ -201,6 +233,9 @@ fn outcome(item: &v1::Settlement) -> Result<Option<Outcome>, v1::Error> {
     let delay = |retry: &v1::Retry| retry.delay_ms.map(|delay_ms| Duration::from_millis(delay_ms.into()));
     match &item.outcome {
         None => invalid("the outcome is missing or unknown"),
+        Some(outcome) if item.transaction.is_some() && *outcome != Accept(v1::Accept { result: None }) => {
+            invalid("only an accept without a result can belong to a transaction")
+        }
         Some(Accept(accept)) if accept.result.is_some() && item.count > 1 => invalid("a result belongs to one record"),
         Some(Accept(v1::Accept { result: Some(result) })) if result.len() > RESULT_BYTES_MAX => {
             invalid("the result is larger than 64 KiB")
@@ -226,6 +261,6 @@ fn reason(text: &str) -> Option<Arc<str>> {
     Some(&text[..text.floor_char_boundary(REASON_BYTES_MAX)]).filter(|text| !text.is_empty()).map(Arc::from)
 }
 
-fn not_leader() -> v1::Error {
+pub(crate) fn not_leader() -> v1::Error {
     v1::Error::new(ErrorCode::NotLeader, "this broker is not the leader")
 }
