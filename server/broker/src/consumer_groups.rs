@@ -62,6 +62,7 @@ use crate::replicas::Node;
 use crate::replicas::feature::{Attachment, Feature};
 use classic::ClassicGroups;
 use expiry::IdleGroups;
+pub(crate) use member::coordinate_error;
 use rebalance::{Patterns, Plan};
 use sessions::Sessions;
 
@@ -199,6 +200,11 @@ impl Groups {
         self.is_certain().await && self.classic.lock().is_some()
     }
 
+    /// Returns the replicated state of all groups and transactional ids of this coordinator.
+    pub const fn replicated(&self) -> &Coordinator {
+        &self.coordinator
+    }
+
     /// Returns the replicated state of a group.
     pub fn stored(&self, group_id: &GroupId) -> Option<Arc<ConsumerGroup>> {
         self.coordinator.look(|groups| groups.snapshot(group_id))
@@ -264,7 +270,7 @@ impl Groups {
         loop {
             let now = Instant::now();
             // As a side effect, `plan` drops the sessions of members that have left the group.
-            let Plan { transfers, mut partition_counts, .. } = self.plan(&group_id, now);
+            let Plan { transfers, mut partition_counts, is_withholding, .. } = self.plan(&group_id, now);
             let gone =
                 self.sessions.lock().as_ref().map(|sessions| sessions.expired(&group_id, now)).unwrap_or_default();
             let change = if !gone.is_empty() {
@@ -272,7 +278,11 @@ impl Groups {
                 GroupChange::Leave { member_ids: gone, time_ms: now_ms() }
             } else if transfers.is_empty() {
                 self.sessions.lock().iter_mut().for_each(|sessions| sessions.note_assigned(&group_id));
-                return group_id;
+                if !is_withholding {
+                    return group_id;
+                }
+                sleep(RETRY).await;
+                continue;
             } else {
                 // A group reads a partition from the start if it was added after the topic's partition count was
                 // recorded. Topics that appear after the group's first assignment must also be read from the start, so
@@ -304,7 +314,7 @@ impl Groups {
     /// caller must still commit the transfers of the returned plan.
     fn plan(&self, group_id: &GroupId, now: Instant) -> Plan {
         let metadata = self.metadata.borrow().clone();
-        let group = self.coordinator.look(|groups| groups.snapshot(group_id));
+        let (group, withheld) = self.coordinator.look(|groups| (groups.snapshot(group_id), groups.withheld(group_id)));
         let (given_up, callers) = {
             let mut sessions = self.sessions.lock();
             let Some(sessions) = sessions.as_mut() else { return Plan::default() };
@@ -327,6 +337,7 @@ impl Groups {
             None => assigned.contains(topic),
         };
         let mut plan = rebalance::plan(&group, &metadata, &mut patterns, &given_up, &may_read);
+        plan.withhold(&withheld);
         if let Some(sessions) = self.sessions.lock().as_mut() {
             sessions.send_assignments(group_id, group.epoch(), std::mem::take(&mut plan.reading), &plan.asked, now);
         }

@@ -19,6 +19,9 @@ pub enum AlertRule {
     QueueStalled,
     QueueSuspended,
     SlowSync,
+    TransactionFenced,
+    TransactionLimit,
+    TransactionStuck,
     UnderReplicated,
     WithoutLeader,
 }
@@ -49,6 +52,9 @@ impl AlertRule {
             Self::QueueStalled => "queue-stalled",
             Self::QueueSuspended => "queue-suspended",
             Self::SlowSync => "slow-sync",
+            Self::TransactionFenced => "transaction-fenced",
+            Self::TransactionLimit => "transaction-limit",
+            Self::TransactionStuck => "transaction-stuck",
             Self::UnderReplicated => "under-replicated",
             Self::WithoutLeader => "without-leader",
         }

@@ -19,6 +19,7 @@ use crate::gauges::queues::QueueMetrics;
 use crate::metrics::{Label, Metrics, NAMES_MAX, OTHER_TOPICS};
 use crate::replicas::Node;
 use crate::replicas::status::{self, Status};
+use crate::transactions::monitor::Summary;
 
 /// Registers the metrics of a node.
 pub(crate) fn register(metrics: &Metrics, node: &Arc<Node>) {
@@ -59,6 +60,7 @@ impl Collector for Gauges {
         let cached = "Memory that holds the newest entries of all partitions";
         gauge(&mut encoder, "tail_cache_bytes", cached, node.host.tail_cache_bytes())?;
         storage_gauges(&node, &mut encoder)?;
+        transaction_gauges(&node, &mut encoder)?;
         let is_led = u64::from(node.metadata.health().is_led);
         let told = "1 if this broker reaches the leader of the cluster metadata, otherwise 0. While it is 0, this \
                     broker cannot create or change topics";
@@ -106,6 +108,22 @@ fn storage_gauges(node: &Node, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resu
     let producers: usize = status::look(node, |all| all.values().map(|status| status.producer_count).sum());
     let states = "States of idempotent producers on this broker: one for each producer and replica that it wrote to";
     gauge(encoder, "producer_states", states, producers as u64)
+}
+
+fn transaction_gauges(node: &Node, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let Summary { open, oldest, orphaned, ranges } = Summary::of(node);
+    gauge(
+        encoder,
+        "transactions_open",
+        "Transactions coordinated by this broker that have not ended everywhere",
+        open,
+    )?;
+    let age = "Age of the oldest open transaction in the partitions that this broker leads";
+    gauge(encoder, "transaction_oldest_seconds", age, oldest.as_secs())?;
+    let lost = "Transactions in the partitions that this broker leads which their coordinator does not know";
+    gauge(encoder, "transactions_orphaned", lost, orphaned)?;
+    let most = "The most aborted transactions that one partition led by this broker still stores. The limit is 500,000";
+    gauge(encoder, "transaction_aborted_ranges", most, ranges)
 }
 
 pub fn gauge(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: u64) -> fmt::Result {

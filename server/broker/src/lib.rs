@@ -47,3 +47,4 @@ pub mod reply_error;
 #[cfg(test)]
 mod testing;
 pub mod trace;
+pub mod transactions;

@@ -23,6 +23,7 @@ use crate::lifecycle::find_cluster::{JOIN_RETRY, find_cluster, look_for_others};
 use crate::lifecycle::start_error::StartError;
 use crate::queues::retention::QueueHolds;
 use crate::replicas::{Node, maintenance, metadata_voters, preferred_leaders, reconcile, routing, scrub};
+use crate::transactions::{self, TransactionCoordinators};
 use crate::{gauges as cluster, queues};
 
 /// How often a broker logs that it is still waiting for its cluster.
@@ -59,7 +60,14 @@ impl Node {
                 true => StartError::MetadataLost { broker_id, error },
                 false => StartError::Host(error),
             })?;
-            let node = Arc::new(Self::new(plane, address, described, host, metadata, &[&ConsumerGroups, &QueueHolds]));
+            let node = Arc::new(Self::new(
+                plane,
+                address,
+                described,
+                host,
+                metadata,
+                &[&ConsumerGroups, &QueueHolds, &TransactionCoordinators],
+            ));
             cluster::register(&node.plane.metrics, &node);
             Ok(node)
         })
@@ -102,6 +110,7 @@ impl Node {
             self.spawn(Box::pin(scrub::run(Arc::clone(self))));
             self.spawn(Box::pin(preferred_leaders::run(Arc::clone(self))));
             self.spawn(Box::pin(lag::run(Arc::clone(self))));
+            self.spawn(Box::pin(transactions::run(Arc::clone(self))));
             // Answer requests after a bounded time, for the partitions that are open by then. But return, which makes the
             // broker ready, only when all replicas are open, however long that takes.
             let version = self.metadata.state().borrow().metadata_version();

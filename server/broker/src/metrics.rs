@@ -23,6 +23,7 @@ use prometheus_client::registry::{Metric, Registry};
 use tidelog_log::storage::latency_buckets;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::TopicName;
+use tidelog_raft::transactions::EndCause;
 
 use crate::metrics::process::ProcessMetrics;
 
@@ -61,6 +62,9 @@ macro_rules! metrics {
                 for config in ["connections_max", "connections_per_ip_max", "open_files"] {
                     drop(metrics.connections_refused.get_or_create(&Label("config", config.to_owned())));
                 }
+                for cause in EndCause::ALL {
+                    drop(metrics.transactions_aborted.get_or_create(&Label("cause", cause.as_str().to_owned())));
+                }
                 for lacking in ["credentials", "permission"] {
                     drop(metrics.refusals.get_or_create(&Label("lacking", lacking.to_owned())));
                 }
@@ -95,6 +99,10 @@ metrics! {
         Counter::default(), "fetch_batches_filtered", "Batches not sent, as no record matches the consumer's filter";
     pub(crate) rebalances: Counter = Counter::default(),
         "group_rebalances", "Partitions that moved from one member of a consumer group to another";
+    pub(crate) transactions_committed: Counter =
+        Counter::default(), "transactions_committed", "Transactions that this broker has committed as their coordinator";
+    pub(crate) transactions_aborted: Family<Label, Counter> = Family::default(), "transactions_aborted",
+        "Transactions that this broker has aborted as their coordinator, by cause";
     pub(crate) queue_wait_seconds: Histogram = Histogram::new(job_buckets()),
         "queue_wait_seconds", "Time from a record's timestamp, or the end of its delay, until its first delivery";
     pub(crate) queue_schedule_lag_seconds: Histogram = Histogram::new(job_buckets()),

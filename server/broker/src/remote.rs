@@ -5,7 +5,7 @@ use std::fmt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use tidelog_log::LogIdentity;
-use tidelog_proto::api::v1;
+use tidelog_proto::api::{peer, v1};
 use tidelog_proto::group::{GroupId, TransactionalId};
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::peers::Peers;
@@ -14,6 +14,9 @@ use tokio::time::Instant;
 
 /// The result of a call. The error says why it failed.
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, String>>;
+
+/// The result of a call. The error is the other broker's, or a retriable one if that has not answered.
+pub type Reply<'a, T> = BoxFuture<'a, Result<T, v1::Error>>;
 
 /// Calls other brokers. The gRPC port implements it.
 pub trait OtherBrokers: fmt::Debug + Send + Sync {
@@ -43,6 +46,27 @@ pub trait OtherBrokers: fmt::Debug + Send + Sync {
 
     /// Asks a coordinator whether a consumer group exists.
     fn has_group<'a>(&self, peers: &'a Peers, coordinator: BrokerId, group_id: &'a GroupId) -> Answer<'a, bool>;
+
+    fn join_transaction<'a>(
+        &'a self,
+        peers: &'a Peers,
+        coordinator: BrokerId,
+        request: peer::JoinTransactionRequest,
+    ) -> Reply<'a, peer::JoinTransactionResponse>;
+
+    fn apply_outcome<'a>(
+        &'a self,
+        peers: &'a Peers,
+        leader: BrokerId,
+        request: peer::ApplyOutcomeRequest,
+    ) -> Reply<'a, peer::ApplyOutcomeResponse>;
+
+    fn check_transaction<'a>(
+        &'a self,
+        peers: &'a Peers,
+        coordinator: BrokerId,
+        request: peer::CheckTransactionRequest,
+    ) -> Reply<'a, peer::CheckTransactionResponse>;
 }
 
 /// One transaction, as its producer names it.

@@ -51,7 +51,7 @@ macro_rules! calls {
 
 calls! {
     "tidelog.v1.Broker" {
-        Produce: Users, Produce, "`write` on the topic of each batch";
+        Produce: Users, Produce, "`write` on the topic of each batch, and on the group with its transactional id";
         ProduceRecords: Users, Produce, "`write` on the topic";
         Fetch: Users, Fetch, "`read` on each topic";
         FetchRecords: Users, Fetch, "`read` on the topic";
@@ -90,7 +90,7 @@ calls! {
         DeleteGroup: Users, Request, "`delete` on the group";
     }
     "tidelog.v1.Queues" {
-        Consume: Users, Fetch, "`read` on the queue and on its topic";
+        Consume: Users, Fetch, "`read` on the queue and on its topic; to accept in a transaction, `write` on the group with its id";
         PutQueue: Users, Request,
             "`alter` on the queue and `read` on its topic; for a new dead-letter topic also `write` on that, and \
              `create` if it is missing. To make the queue refuse records, `alter-configs` on the topic. \
@@ -109,6 +109,17 @@ calls! {
         PutSchedule: Users, Request, "`alter` on the queue, and `write` on its topic";
         DeleteSchedule: Users, Request, "`alter` on the queue";
         ListSchedules: Users, Request, "`describe` on the queue; to see the tasks, `read` on its topic";
+    }
+    "tidelog.v1.Transactions" {
+        InitTransactions: Users, Request, "`write` on the group that has the name of the transactional id";
+        SendOffsets: Users, Essential, "as `InitTransactions`, and `read` on the consumer group and on each topic";
+        EndTransaction: Users, Essential, "as `InitTransactions`";
+        ListTransactions: Users, Request,
+            "lists the ids with `describe` on the group of their name; names only the topics with `describe`";
+        AbortTransaction: Users, Request, "as `InitTransactions`";
+        DeleteTransactionalId: Users, Request, "as `InitTransactions`";
+        ListOpenTransactions: Users, Request, "lists the topics with `describe`; names the ids as `ListTransactions`";
+        EndOrphanedTransaction: Users, Request, "`alter` on `cluster`, and `describe` on the topic";
     }
     "tidelog.v1.Security" {
         Login: Everyone, Essential, "nothing";
@@ -136,6 +147,11 @@ calls! {
         InstallState: Brokers, Essential, "the cluster secret";
         ReadLog: Brokers, Stream, "the cluster secret";
         Propose: Brokers, Essential, "the cluster secret";
+    }
+    "tidelog.peer.v1.Participation" {
+        JoinTransaction: Brokers, Essential, "the cluster secret";
+        ApplyOutcome: Brokers, Essential, "the cluster secret";
+        CheckTransaction: Brokers, Essential, "the cluster secret";
     }
     "tidelog.peer.v1.Trust" {
         Challenge: Everyone, Essential, "nothing";

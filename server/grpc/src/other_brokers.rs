@@ -4,22 +4,26 @@
 //! forwarded at most once: the receiving broker rejects records of partitions that it does not lead. The records count
 //! against the forwarding broker's in-flight limits until the leader answers or the client's deadline passes.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
-use tidelog_broker::remote::{Answer, OtherBrokers};
+use tidelog_broker::remote::{Answer, OtherBrokers, Reply};
+use tidelog_proto::api::peer::participation_client::ParticipationClient;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tidelog_proto::api::v1::groups_client::GroupsClient;
-use tidelog_proto::api::{decode_status_details, v1};
+use tidelog_proto::api::{decode_status_details, peer, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::metadata::Address;
 use tidelog_raft::peers::{Connector, Peers};
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::Channel;
@@ -34,6 +38,15 @@ pub struct Forwarder {
     connector: Connector,
     /// The address of each broker, and the connection to it. A broken connection reopens by itself.
     channels: Mutex<SortedMap<u32, (String, Channel)>>,
+    /// The connections for transactions. One that fails is replaced, because only a new one is authenticated.
+    lanes: Mutex<SortedMap<(BrokerId, Lane), Arc<OnceCell<Channel>>>>,
+}
+
+/// Calls to coordinators may wait for calls to participants, so they must not take all streams of their connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Lane {
+    ToCoordinator,
+    ToParticipant,
 }
 
 /// Returns whether another broker has forwarded the call.
@@ -98,6 +111,45 @@ impl OtherBrokers for Forwarder {
             }
         })
     }
+
+    fn join_transaction<'a>(
+        &'a self,
+        peers: &'a Peers,
+        to: BrokerId,
+        request: peer::JoinTransactionRequest,
+    ) -> Reply<'a, peer::JoinTransactionResponse> {
+        Box::pin(async move {
+            let key = (to, Lane::ToCoordinator);
+            let answer = self.participation(peers, key).await?.join_transaction(request).await;
+            answer.map(tonic::Response::into_inner).map_err(|status| self.unanswered(key, &status))
+        })
+    }
+
+    fn apply_outcome<'a>(
+        &'a self,
+        peers: &'a Peers,
+        to: BrokerId,
+        request: peer::ApplyOutcomeRequest,
+    ) -> Reply<'a, peer::ApplyOutcomeResponse> {
+        Box::pin(async move {
+            let key = (to, Lane::ToParticipant);
+            let answer = self.participation(peers, key).await?.apply_outcome(request).await;
+            answer.map(tonic::Response::into_inner).map_err(|status| self.unanswered(key, &status))
+        })
+    }
+
+    fn check_transaction<'a>(
+        &'a self,
+        peers: &'a Peers,
+        to: BrokerId,
+        request: peer::CheckTransactionRequest,
+    ) -> Reply<'a, peer::CheckTransactionResponse> {
+        Box::pin(async move {
+            let key = (to, Lane::ToCoordinator);
+            let answer = self.participation(peers, key).await?.check_transaction(request).await;
+            answer.map(tonic::Response::into_inner).map_err(|status| self.unanswered(key, &status))
+        })
+    }
 }
 
 fn reason(status: Status) -> String {
@@ -106,7 +158,30 @@ fn reason(status: Status) -> String {
 
 impl Forwarder {
     pub fn boxed(connector: Connector) -> Box<dyn OtherBrokers> {
-        Box::new(Self { connector, channels: Mutex::default() })
+        Box::new(Self { connector, channels: Mutex::default(), lanes: Mutex::default() })
+    }
+
+    async fn participation(
+        &self,
+        peers: &Peers,
+        key: (BrokerId, Lane),
+    ) -> Result<ParticipationClient<Channel>, v1::Error> {
+        let lane = Arc::clone(self.lanes.lock().get_or_default(key));
+        let channel =
+            lane.get_or_try_init(|| peers.channel(key.0)).await.map_err(|status| self.unanswered(key, &status))?;
+        Ok(ParticipationClient::new(channel.clone()))
+    }
+
+    /// Returns the other broker's error about a transaction. Any other failure is retriable, on a new connection.
+    fn unanswered(&self, key: (BrokerId, Lane), status: &Status) -> v1::Error {
+        let error = decode_status_details(Bytes::copy_from_slice(status.details()));
+        error.filter(|_| !matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied)).unwrap_or_else(
+            || {
+                self.lanes.lock().remove(&key);
+                let message = format!("the call to broker {} failed: {}", key.0, status.message());
+                v1::Error::new(ErrorCode::CoordinatorNotAvailable, message)
+            },
+        )
     }
 
     /// Calls the leader. The outer error is that of connecting.

@@ -11,9 +11,11 @@ use http::{Request, Response};
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
 use tidelog_broker::replicas::Node;
+use tidelog_proto::api::peer::participation_server::ParticipationServer;
 use tidelog_proto::api::v1::broker_server::{Broker, BrokerServer};
 use tidelog_proto::api::v1::groups_server::GroupsServer;
 use tidelog_proto::api::v1::queues_server::QueuesServer;
+use tidelog_proto::api::v1::transactions_server::TransactionsServer;
 use tidelog_raft::peers::PEER_WINDOW_BYTES;
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::body::Body;
@@ -31,6 +33,7 @@ use crate::request_limits::body::scan_requests;
 use crate::services::broker::BrokerService;
 use crate::services::groups::GroupsService;
 use crate::services::queues::QueuesService;
+use crate::services::transactions::TransactionsService;
 use crate::status::count_failure;
 
 /// The maximum HTTP/2 frame size, large enough for a full batch with its overhead. The default of 16 KiB halves the
@@ -50,13 +53,17 @@ const LOCAL_RESETS_MAX: usize = 1024;
 /// Extra time after the request timeout before a call is cut off. It lets the call return its own timeout error first.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(5);
 
-/// Returns the routes of the services that carry records: `Broker`, `Groups`, `Queues`, and that of other brokers.
+/// Returns the routes of the services that carry records: `Broker`, `Groups`, `Queues`, `Transactions`, and those of
+/// other brokers.
 pub fn routes(node: &Arc<Node>, queues: QueuesService) -> Routes {
     let groups = GroupsServer::new(GroupsService(Arc::clone(node)));
     let queues = QueuesServer::new(queues);
+    let transactions = TransactionsServer::new(TransactionsService(Arc::clone(node)));
     broker_routes(BrokerService::new(Arc::clone(&node.plane), Arc::clone(node) as _))
         .add_service(groups.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(queues.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
+        .add_service(transactions.max_decoding_message_size(MESSAGE_BYTES_MAX))
+        .add_service(ParticipationServer::new(TransactionsService(Arc::clone(node))))
         .add_service(node.peers().service().into_server())
 }
 

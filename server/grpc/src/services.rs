@@ -3,3 +3,4 @@
 pub mod broker;
 pub(crate) mod groups;
 pub mod queues;
+pub(crate) mod transactions;

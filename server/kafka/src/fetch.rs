@@ -181,7 +181,13 @@ async fn open(
     let offset = Offset::new(u64::try_from(asked.fetch_offset).unwrap_or(i64::MAX.unsigned_abs()));
     let log = partition.log();
     if !(log.reader().log_start_offset()..=*log.high_watermark().borrow()).contains(&offset) {
-        locate::locate(plane, &partition, Position::Offset(offset)).await?;
+        locate::locate(
+            plane,
+            &partition,
+            Position::Offset(offset),
+            tidelog_proto::api::IsolationLevel::ReadUncommitted,
+        )
+        .await?;
     }
     let place = earlier.remove(&log.identity()).filter(|place| place.offset() == offset);
     let (place, room) = (place.unwrap_or_else(|| ReadPlace::at(offset)), size(asked.partition_max_bytes));
@@ -228,8 +234,17 @@ impl Reading {
             let (limit, max_bytes) = (self.high_watermark(), room.max(1) as u64);
             let mut place = std::mem::replace(&mut self.place, ReadPlace::at(from));
             let is_cached = partition.log().reader().has_in_memory(&place, max_bytes);
-            let read =
-                move || read_batches(&plane, &partition, (limit, max_bytes), &mut place, None).map(|it| (it, place));
+            let read = move || {
+                read_batches(
+                    &plane,
+                    &partition,
+                    (limit, max_bytes),
+                    &mut place,
+                    tidelog_proto::api::IsolationLevel::ReadUncommitted,
+                    None,
+                )
+                .map(|it| (it, place))
+            };
             let (found, place) = if is_cached {
                 read()
             } else {

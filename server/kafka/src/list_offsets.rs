@@ -76,7 +76,9 @@ async fn list(call: &Call, topic: &str, asked: &ListOffsetsPartition) -> Result<
             LATEST => Ok(without_time(end)),
             EARLIEST => Ok(without_time(partition.log().reader().log_start_offset())),
             LARGEST_TIMESTAMP => largest_timestamp(plane, &partition).await,
-            timestamp @ 0.. => find_timestamp(plane, &partition, timestamp).await,
+            timestamp @ 0.. => {
+                find_timestamp(plane, &partition, timestamp, tidelog_proto::api::IsolationLevel::ReadUncommitted).await
+            }
             _ => Err(Box::new(v1::Error::new(ErrorCode::UnsupportedVersion, "the timestamp is negative"))),
         }
     };
@@ -94,7 +96,7 @@ async fn largest_timestamp(
     let (mut largest, mut low, mut high) = (None, 0, i64::MAX - 1);
     while low <= high {
         let middle = low.midpoint(high);
-        match find_timestamp(plane, partition, middle).await? {
+        match find_timestamp(plane, partition, middle, tidelog_proto::api::IsolationLevel::ReadUncommitted).await? {
             Some(found) => (largest, low) = (Some(found), found.timestamp.max(middle).saturating_add(1)),
             None => high = middle - 1,
         }

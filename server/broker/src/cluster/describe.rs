@@ -7,7 +7,6 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, TopicId};
-use tidelog_raft::ReplicatedLog;
 use tidelog_raft::metadata::{Broker, MetadataState, Partition, Topic};
 
 use crate::access::Access;
@@ -95,8 +94,7 @@ pub fn check_partitions(
 
 /// Encodes a partition with its leader and replicas.
 pub fn partition(node: &Node, identity: LogIdentity, partition: &Partition) -> v1::PartitionMetadata {
-    let open = node.partitions().get(&identity).cloned();
-    let leadership = open.map(|open| *open.group.leadership().borrow()).or_else(|| node.peers().leader(identity));
+    let leadership = node.leadership(identity);
     v1::PartitionMetadata {
         partition: identity.partition.get(),
         leader_id: leadership.and_then(|leadership| leadership.leader).map(BrokerId::get),

@@ -209,6 +209,10 @@ broker_configs! {
     OffsetsRetentionMinutes offsets_retention: Duration =
         "offsets_retention_minutes", number(1, 10 * 366 * 24 * 60, "minutes"), Some("10080"),
         "How long the committed offsets of a consumer group without members are kept.";
+    TransactionTimeoutMaxMs transaction_timeout_max: Duration =
+        "transaction_timeout_max_ms", number(1000, 7 * 24 * 3_600_000, "milliseconds"), Some("3600000"),
+        "The longest timeout that a transactional producer may ask for. An open transaction holds back the committed \
+         readers of its partitions until then.";
     QueueMemoryBytesMax queue_memory_bytes_max: u64 =
         "queue_memory_bytes_max", number(16 * MIB, 1024 * GIB, "bytes"), Some("268435456"),
         "Memory for the queues of all partitions that the broker leads. At the limit, queues read no new records until \

@@ -19,6 +19,7 @@ use crate::cluster::create_topics::{TopicPlan, create_planned};
 use crate::cluster::describe;
 use crate::consumer_groups::{Coordination, Groups};
 use crate::replicas::Node;
+use crate::replicas::open_partition::OpenPartition;
 use crate::reply_error;
 
 /// The number of partitions, which must never change: it determines the partition of each group.
@@ -84,22 +85,37 @@ impl Node {
     /// # Errors
     /// Another broker coordinates the group, or none does now.
     pub fn groups_of(&self, permit: &Permit<impl Permission<Target = GroupId>>) -> Result<Arc<Groups>, v1::Error> {
-        let group_id = permit.target();
+        self.coordinating(permit.target(), |coordination: &Coordination| Arc::clone(&coordination.groups))
+    }
+
+    /// Returns the partition of `__coordinator` that stores a group or a transactional id, if the topic exists.
+    pub fn coordinator_log(&self, name: &GroupId) -> Option<LogIdentity> {
         let state = self.metadata.state().borrow().clone();
+        topic(&state)
+            .map(|topic| LogIdentity { topic_id: topic.id, partition: name.coordinator(topic.partition_count()) })
+    }
+
+    /// Looks at what a feature has attached to the partition that stores `name`, if this broker leads it.
+    pub(crate) fn coordinating<A: 'static, T>(&self, name: &GroupId, look: fn(&A) -> T) -> Result<T, v1::Error> {
         let missing = || v1::Error::new(ErrorCode::CoordinatorNotAvailable, "there are no consumer groups yet");
-        let topic = topic(&state).ok_or_else(missing)?;
-        let identity = LogIdentity { topic_id: topic.id, partition: group_id.coordinator(topic.partition_count()) };
+        let identity = self.coordinator_log(name).ok_or_else(missing)?;
         let open = self.partitions().get(&identity).cloned();
-        let leadership =
-            open.as_ref().map(|open| *open.group.leadership().borrow()).or_else(|| self.peers().leader(identity));
-        let coordination = open.as_ref().and_then(|open| open.attached::<Coordination>());
-        match (coordination, leadership) {
-            (Some(coordination), Some(leadership)) if leadership.is_serving => Ok(Arc::clone(&coordination.groups)),
+        match (open.as_ref().and_then(|open| open.attached()), self.leadership(identity)) {
+            (Some(attached), Some(leadership)) if leadership.is_serving => Ok(look(attached)),
             (_, Some(leadership)) => Err(self.coordination_error(&ProduceError::NotLeader(leadership))),
             (_, None) => {
                 Err(v1::Error::new(ErrorCode::LeaderNotAvailable, "the group's coordinator has no leader now"))
             }
         }
+    }
+
+    /// Returns the replicas of `__coordinator` that this broker leads.
+    pub(crate) fn led_coordinators(&self) -> Vec<Arc<OpenPartition>> {
+        let state = self.metadata.state().borrow().clone();
+        let open = self.partitions();
+        let all = topic(&state).into_iter().flat_map(|topic| topic.partitions());
+        let here = all.filter_map(|(identity, _)| open.get(&identity));
+        here.filter(|open| open.group.leadership().borrow().is_serving).cloned().collect()
     }
 
     /// Asks the coordinator, here or on another broker, whether a consumer group exists.
@@ -132,8 +148,7 @@ impl Node {
 
     /// Returns the coordinator of each `__coordinator` partition that this broker leads.
     pub fn all_groups(&self) -> Vec<Arc<Groups>> {
-        let open = self.partitions();
-        let led = open.values().filter(|open| open.group.leadership().borrow().is_serving);
+        let led = self.led_coordinators().into_iter();
         led.filter_map(|open| Some(Arc::clone(&open.attached::<Coordination>()?.groups))).collect()
     }
 

@@ -38,6 +38,8 @@ pub(crate) struct Plan {
     pub(crate) reading: SortedMap<MemberId, BTreeSet<LogIdentity>>,
     /// The members that have yet to release a revoked partition.
     pub(crate) asked: SortedSet<MemberId>,
+    /// Whether an owner waits for the end of an earlier owner's transaction.
+    pub(crate) is_withholding: bool,
 }
 
 /// Compiles a topic pattern, which must match whole names.
@@ -105,6 +107,16 @@ pub(crate) fn plan(
 }
 
 impl Plan {
+    /// Keeps their owners from reading `partitions`, whose committed offsets are not final.
+    pub(crate) fn withhold(&mut self, partitions: &[LogIdentity]) {
+        self.is_withholding = !partitions.is_empty();
+        for (_, reading) in self.reading.iter_mut() {
+            for partition in partitions {
+                reading.remove(partition);
+            }
+        }
+    }
+
     fn count_partitions(&mut self, metadata: &MetadataState, topic_id: TopicId) {
         if self.partition_counts.len() < COUNTS_MAX
             && let Some(topic) = metadata.topic(topic_id)

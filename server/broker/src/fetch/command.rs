@@ -36,6 +36,7 @@ pub(super) struct Target {
     pub(super) position: Position,
     /// Whether to read from this broker even if another one leads.
     pub(super) from_follower: bool,
+    pub(super) isolation: IsolationLevel,
     /// Selects which batches are sent. `None` means no filter for an `open`, and an unchanged filter for a `seek`.
     pub(super) filter: Option<Arc<Filter>>,
 }
@@ -57,11 +58,10 @@ fn read_open(place: usize, open: v1::FetchOpen) -> Command {
     let path = format!("commands[{place}].open");
     let mut start = start(&path, open.generation, open.end_offset, || {
         let topic = TopicSelector::from_field(open.topic.as_ref())?;
-        // There are no transactions, so both isolation levels return the same records. The field is only validated.
-        IsolationLevel::from_field(open.isolation_level)?;
+        let isolation = IsolationLevel::from_field(open.isolation_level)?;
         let (partition, position) =
             (Some((topic, PartitionId::new(open.partition))), Position::try_from(open.position)?);
-        Ok(Target { partition, position, from_follower: open.from_follower, filter: None })
+        Ok(Target { partition, position, from_follower: open.from_follower, isolation, filter: None })
     });
     if let Ok(target) = &mut start.target
         && !open.filter.is_empty()
@@ -79,9 +79,15 @@ fn read_open(place: usize, open: v1::FetchOpen) -> Command {
 
 fn read_seek(place: usize, seek: v1::FetchSeek) -> Command {
     Command::Seek(start(&format!("commands[{place}].seek"), seek.generation, seek.end_offset, || {
-        // A `seek` inherits its partition, `from_follower` and filter from the `open`, so these are placeholders.
+        // A `seek` inherits its partition, `from_follower`, isolation and filter from the `open`, so these are placeholders.
         let position = Position::try_from(seek.position)?;
-        Ok(Target { partition: None, position, from_follower: false, filter: None })
+        Ok(Target {
+            partition: None,
+            position,
+            from_follower: false,
+            isolation: IsolationLevel::ReadUncommitted,
+            filter: None,
+        })
     }))
 }
 

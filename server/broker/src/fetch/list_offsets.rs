@@ -15,7 +15,7 @@ use tokio::sync::OnceCell;
 use crate::access::Access;
 use crate::access::permission::DescribeTopic;
 use crate::data_plane::DataPlane;
-use crate::fetch::locate::{find, find_append_time, find_timestamp, in_time, latest};
+use crate::fetch::locate::{find, find_append_time, find_timestamp, in_time, latest_readable};
 use crate::partitions::hosted::HostedPartition;
 use crate::reply_error::{self, CallError};
 
@@ -32,7 +32,8 @@ pub fn list_offsets<'a>(
     request: v1::ListOffsetsRequest,
 ) -> BoxFuture<'a, Result<v1::ListOffsetsResponse, CallError>> {
     Box::pin(async move {
-        IsolationLevel::from_field(request.isolation_level).map_err(|error| reply_error::refused_field(error, ""))?;
+        let isolation = IsolationLevel::from_field(request.isolation_level)
+            .map_err(|error| reply_error::refused_field(error, ""))?;
         let count = request.queries.len();
         reply_error::check_limit("queries_max", QUERIES_MAX, count, || format!("request has {count} queries"))?;
         let asked: Vec<_> =
@@ -40,7 +41,7 @@ pub fn list_offsets<'a>(
         let confirmed: Confirmed =
             asked.iter().flatten().map(|asked| (asked.partition.log().identity(), OnceCell::new())).collect();
         let lookups = asked.into_iter().map(|asked| async {
-            let listed = async { list(plane, &asked?, &confirmed).await };
+            let listed = async { list(plane, &asked?, isolation, &confirmed).await };
             let result = match listed.await {
                 Ok(listed) => v1::list_offsets_result::Result::Listed(listed),
                 Err(error) => v1::list_offsets_result::Result::Error(error),
@@ -52,8 +53,8 @@ pub fn list_offsets<'a>(
     })
 }
 
-/// The high watermark of each partition, confirmed by a quorum: all records acknowledged before the request lie below
-/// it. A confirmation costs a round trip to the other replicas, so all queries of a partition share one.
+/// The readable end of each partition, confirmed by a quorum, so it covers what was acknowledged before the request.
+/// A confirmation costs a round trip to the other replicas, so all queries of a partition share one.
 type Confirmed = SortedMap<LogIdentity, OnceCell<Result<Offset, Box<v1::Error>>>>;
 
 /// A validated query. This broker has a replica of its partition.
@@ -82,11 +83,19 @@ fn read(
     })
 }
 
-async fn list(plane: &DataPlane, asked: &Asked, confirmed: &Confirmed) -> Result<v1::ListedOffset, Box<v1::Error>> {
+async fn list(
+    plane: &DataPlane,
+    asked: &Asked,
+    isolation: IsolationLevel,
+    confirmed: &Confirmed,
+) -> Result<v1::ListedOffset, Box<v1::Error>> {
     let partition = &asked.partition;
     in_time(plane, async {
         // Confirm leadership for every kind of query: only the leader knows which records are acknowledged or deleted.
-        let latest = confirmed[&partition.log().identity()].get_or_init(|| latest(plane, partition)).await.clone()?;
+        let latest = confirmed[&partition.log().identity()]
+            .get_or_init(|| latest_readable(plane, partition, isolation))
+            .await
+            .clone()?;
         let waiting_since_ms = match asked.reader {
             Some(reader) => find_append_time(plane, partition, reader, latest).await?,
             None => None,
@@ -98,7 +107,7 @@ async fn list(plane: &DataPlane, asked: &Asked, confirmed: &Confirmed) -> Result
                 v1::ListedOffset { offset: Some(earliest.get()), ..Default::default() }
             }
             Position::Timestamp(timestamp_ms) => {
-                let found = find_timestamp(plane, partition, timestamp_ms).await?;
+                let found = find_timestamp(plane, partition, timestamp_ms, isolation).await?;
                 v1::ListedOffset {
                     offset: found.map(|found| found.offset.get()),
                     timestamp_ms: found.map(|found| found.timestamp),

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use tidelog_log::{ReadError, TimestampOffset};
-use tidelog_proto::api::{Position, TopicSelector, v1};
+use tidelog_proto::api::{IsolationLevel, Position, TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, PartitionId};
 use tidelog_raft::ProduceError;
 use tokio::time::timeout;
 
-use super::state::Located;
+use super::state::{Bounds, Located};
 use crate::access::Access;
 use crate::access::permission::{NamedTopic, Permission};
 use crate::access::permit::Permit;
@@ -37,26 +37,27 @@ pub async fn locate(
     plane: &DataPlane,
     partition: &Arc<HostedPartition>,
     position: Position,
+    isolation: IsolationLevel,
 ) -> Result<Located, Box<v1::Error>> {
     in_time(plane, async {
         let position = match position {
             Position::Offset(offset) => check_offset(plane, partition, offset).await?,
             Position::Earliest => partition.log().reader().log_start_offset(),
-            Position::Latest => latest(plane, partition).await?,
-            Position::Timestamp(timestamp_ms) => match find_timestamp(plane, partition, timestamp_ms).await? {
+            Position::Latest => latest_readable(plane, partition, isolation).await?,
+            Position::Timestamp(timestamp_ms) => match find_timestamp(plane, partition, timestamp_ms, isolation).await?
+            {
                 Some(found) => found.offset,
                 None => {
                     // A matching record may be committed between the search and the barrier.
-                    let end = latest(plane, partition).await?;
-                    find_timestamp(plane, partition, timestamp_ms).await?.map_or(end, |found| found.offset)
+                    let end = latest_readable(plane, partition, isolation).await?;
+                    find_timestamp(plane, partition, timestamp_ms, isolation).await?.map_or(end, |found| found.offset)
                 }
             },
         };
         Ok(Located {
             topic_id: partition.log().identity().topic_id,
             position,
-            high_watermark: high_watermark(partition),
-            log_start_offset: partition.log().reader().log_start_offset(),
+            bounds: Bounds::of(partition, isolation),
         })
     })
     .await
@@ -67,13 +68,23 @@ pub async fn latest(plane: &DataPlane, partition: &HostedPartition) -> Result<Of
     partition.log().read_barrier().await.map_err(|error| log_error(plane, partition, &error))
 }
 
-/// Finds the first committed record with this timestamp or a later one.
+/// Like [`latest`], but returns the last stable offset for committed reads.
+pub async fn latest_readable(
+    plane: &DataPlane,
+    partition: &HostedPartition,
+    isolation: IsolationLevel,
+) -> Result<Offset, Box<v1::Error>> {
+    Ok(latest(plane, partition).await?.min(*partition.readable_end(isolation).borrow()))
+}
+
+/// Finds the first record below the readable end with this timestamp or a later one. It may be aborted.
 pub async fn find_timestamp(
     plane: &DataPlane,
     partition: &Arc<HostedPartition>,
     timestamp_ms: i64,
+    isolation: IsolationLevel,
 ) -> Result<Option<TimestampOffset>, Box<v1::Error>> {
-    let (searched, limit) = (Arc::clone(partition), high_watermark(partition));
+    let (searched, limit) = (Arc::clone(partition), *partition.readable_end(isolation).borrow());
     let search = move || searched.log().reader().offset_for_timestamp(timestamp_ms, limit, searched.decode_limits());
     let found = plane.blocking.run(search).await.ok_or_else(ending)?;
     found.map_err(|error| read_error(plane, partition, limit, &error))

@@ -41,6 +41,7 @@ struct RecordsSession {
     /// The offset of the next record.
     position: Offset,
     end: Option<Offset>,
+    isolation: IsolationLevel,
     /// The number of records still requested; `None`: unlimited.
     records_left: Option<u64>,
     /// Two limits on the size of a response: the first applies if it has several records, the second if it has one.
@@ -75,12 +76,12 @@ pub async fn serve_records(
 ) -> Result<impl Stream<Item = Result<v1::FetchRecordsResponse, CallError>> + Send + use<>, CallError> {
     let read = || -> Result<_, FieldError> {
         let topic = TopicSelector::from_field(request.topic.as_ref())?;
-        IsolationLevel::from_field(request.isolation_level)?;
+        let isolation = IsolationLevel::from_field(request.isolation_level)?;
         let position = Position::try_from(request.position)?;
         let end = request.end_offset.map(|end| offset("end_offset", end)).transpose()?;
-        Ok((topic, position, end))
+        Ok((topic, position, end, isolation))
     };
-    let (topic, position, end) = read().map_err(|error| reply_error::refused_field(error, ""))?;
+    let (topic, position, end, isolation) = read().map_err(|error| reply_error::refused_field(error, ""))?;
     if request.records_max == Some(0) {
         return Err(reply_error::invalid_request("records_max is 0", Some("records_max".to_owned())));
     }
@@ -97,7 +98,7 @@ pub async fn serve_records(
     let started = async {
         let (partition, permit) =
             locate::find::<ReadTopic>(&plane, &access, &topic, PartitionId::new(request.partition))?;
-        let located = locate::locate(&plane, &partition, position).await?;
+        let located = locate::locate(&plane, &partition, position, isolation).await?;
         Ok::<_, Box<v1::Error>>((partition, located.position, access.revoked(&permit).boxed()))
     };
     let (partition, position, revoked) = match started.await {
@@ -111,6 +112,7 @@ pub async fn serve_records(
         partition,
         position,
         end,
+        isolation,
         records_left: request.records_max,
         response_bytes_max,
         batches: VecDeque::new(),
@@ -148,8 +150,7 @@ impl RecordsSession {
                     Err(error) => return Some((Ok(failure(error)), None)),
                 }
                 if self.batches.is_empty() && self.position > before {
-                    // Compaction has removed every record in this range, so send an empty response with the new
-                    // position.
+                    // Every record in this range is aborted or compacted, so send only the new position.
                     let empty = Ok(self.fetched(Vec::new()));
                     return Some((empty, Some(self)));
                 }
@@ -175,12 +176,12 @@ impl RecordsSession {
 
     /// Waits for records and reads them; returns `None` if the broker shuts down.
     async fn read(&mut self) -> Result<Option<()>, Box<v1::Error>> {
-        let mut high_watermark = self.partition.log().high_watermark();
-        let position = self.position;
+        let (position, isolation) = (self.position, self.isolation);
+        let mut readable_end = self.partition.readable_end(isolation);
         let removed = self.partition.removal();
         let ended_by = |code, message| Err(Box::new(v1::Error::new(code, message)));
         let limit = tokio::select! {
-            limit = high_watermark.wait_for(|now| *now > position) => match limit {
+            limit = readable_end.wait_for(|now| *now > position) => match limit {
                 Ok(limit) => *limit,
                 Err(_) => return ended_by(ErrorCode::StorageError, "the replica has stopped"),
             },
@@ -194,12 +195,12 @@ impl RecordsSession {
         let (partition, read_seconds) = (Arc::clone(&self.partition), self.plane.metrics.read_seconds.clone());
         let read = move || {
             let started_at = Instant::now();
-            let read = partition.read(&mut ReadPlace::at(position), limit, READ_BYTES);
+            let read = partition.read_isolated(isolation, &mut ReadPlace::at(position), limit, READ_BYTES);
             read_seconds.observe(started_at.elapsed().as_secs_f64());
             read
         };
         let read = self.plane.blocking.run(read).await;
-        let ReadBatches { batches, next_offset } = read
+        let (ReadBatches { batches, next_offset }, _) = read
             .ok_or_else(locate::ending)?
             .map_err(|error| locate::read_error(&self.plane, &self.partition, limit, &error))?;
         if batches.is_empty() {

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use tidelog_log::ReadPlace;
-use tidelog_proto::api::v1;
+use tidelog_proto::api::{IsolationLevel, v1};
 use tidelog_proto::batch::{DecodeLimits, RecordBatch};
 use tidelog_proto::filter::Filter;
 use tidelog_proto::ids::Offset;
 use tokio::time::Instant;
 
 use super::locate;
-use super::state::Found;
+use super::state::{Bounds, Found};
 use crate::data_plane::DataPlane;
 use crate::partitions::hosted::HostedPartition;
 
@@ -19,13 +19,14 @@ pub fn read_batches(
     partition: &HostedPartition,
     (limit, max_bytes): (Offset, u64),
     place: &mut ReadPlace,
+    isolation: IsolationLevel,
     filter: Option<&Filter>,
 ) -> Result<Found, Box<v1::Error>> {
     let started_at = Instant::now();
-    let log = partition.log();
-    let found = partition.read(place, limit, max_bytes);
-    let high_watermark = *log.high_watermark().borrow();
-    let found = found.map_err(|error| locate::read_error(plane, partition, high_watermark, &error))?;
+    let found = partition.read_isolated(isolation, place, limit, max_bytes);
+    let bounds = Bounds::of(partition, isolation);
+    let (found, has_aborted) =
+        found.map_err(|error| locate::read_error(plane, partition, bounds.high_watermark, &error))?;
     let read_count = found.batches.len();
     let limits = partition.decode_limits();
     let is_wanted = |batch: &RecordBatch| filter.is_none_or(|filter| has_match(batch, filter, limits));
@@ -37,12 +38,22 @@ pub fn read_batches(
     plane.metrics.batches_filtered((read_count - batches.len()) as u64);
     plane.metrics.read_seconds.observe(started_at.elapsed().as_secs_f64());
     Ok(Found {
-        is_filtered: batches.len() < read_count,
+        is_filtered: has_aborted || batches.len() < read_count,
         batches,
         next_offset: found.next_offset,
-        high_watermark,
-        log_start_offset: log.reader().log_start_offset(),
+        bounds,
     })
+}
+
+impl Bounds {
+    pub(super) fn of(partition: &HostedPartition, isolation: IsolationLevel) -> Self {
+        let log = partition.log();
+        // In this order, the last stable offset is at most the high watermark.
+        let last_stable_offset = *log.last_stable_offset().borrow();
+        let high_watermark = *log.high_watermark().borrow();
+        let readable_end = if isolation == IsolationLevel::ReadCommitted { last_stable_offset } else { high_watermark };
+        Self { log_start_offset: log.reader().log_start_offset(), last_stable_offset, high_watermark, readable_end }
+    }
 }
 
 /// Returns whether a batch has a matching record. An undecodable batch counts as a match, so that the client sees it.

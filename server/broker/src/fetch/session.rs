@@ -16,7 +16,7 @@ use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use tidelog_log::ReadPlace;
-use tidelog_proto::api::v1;
+use tidelog_proto::api::{IsolationLevel, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::filter::Filter;
 use tidelog_proto::ids::Offset;
@@ -61,6 +61,7 @@ pub struct FetchSession {
 struct OpenPartition {
     partition: Arc<HostedPartition>,
     permit: Permit<ReadTopic>,
+    isolation: IsolationLevel,
     /// Selects which batches are sent; `None` sends all of them.
     filter: Option<Arc<Filter>>,
     /// Where the last read ended; `None` before the first read and during a read.
@@ -73,7 +74,7 @@ struct OpenPartition {
 /// A completed operation.
 enum Event {
     Located { fetch_id: u32, token: Token, outcome: Result<LocatedPartition, Box<v1::Error>> },
-    Committed { fetch_id: u32, token: Token, high_watermark: Offset },
+    Committed { fetch_id: u32, token: Token, readable_end: Offset },
     Read { fetch_id: u32, token: Token, found: Result<Found, Box<v1::Error>>, place: Option<ReadPlace> },
     Ended { fetch_id: u32, error: Box<v1::Error> },
 }
@@ -84,6 +85,7 @@ struct LocatedPartition {
     permit: Permit<ReadTopic>,
     located: Located,
     from_follower: bool,
+    isolation: IsolationLevel,
     filter: Option<Arc<Filter>>,
 }
 
@@ -190,14 +192,11 @@ impl FetchSession {
             None => {}
             Some(Event::Located { fetch_id, token, .. }) if !self.state.is_locating(fetch_id, token) => {}
             Some(Event::Located { fetch_id, token, outcome }) => {
-                let located = outcome.map(|LocatedPartition { partition, permit, located, from_follower, filter }| {
-                    self.opened(fetch_id, (partition, permit), from_follower, filter);
-                    located
-                });
+                let located = outcome.map(|partition| self.opened(fetch_id, partition));
                 self.state.located(fetch_id, token, located, &mut out)?;
             }
-            Some(Event::Committed { fetch_id, token, high_watermark }) => {
-                self.state.committed(fetch_id, token, high_watermark, &mut out);
+            Some(Event::Committed { fetch_id, token, readable_end }) => {
+                self.state.committed(fetch_id, token, readable_end, &mut out);
             }
             Some(Event::Read { fetch_id, token, found, place }) => {
                 if let Some(open) = self.open.get_mut(&fetch_id) {
@@ -229,6 +228,7 @@ impl FetchSession {
     fn locate(&mut self, locate: Locate) {
         let Locate { fetch_id, token, target } = locate;
         let (plane, access) = (Arc::clone(&self.plane), self.access.clone());
+        let isolation = self.open.get(&fetch_id).map_or(target.isolation, |open| open.isolation);
         let open = self.open.get(&fetch_id).map(|open| (Arc::clone(&open.partition), open.permit.clone()));
         let lookup = async move {
             let found = match (target.partition, open) {
@@ -238,9 +238,16 @@ impl FetchSession {
             };
             let outcome = match found {
                 Ok((partition, permit)) => {
-                    let located = locate::locate(&plane, &partition, target.position).await;
+                    let located = locate::locate(&plane, &partition, target.position, isolation).await;
                     let (from_follower, filter) = (target.from_follower, target.filter);
-                    located.map(|located| LocatedPartition { partition, permit, located, from_follower, filter })
+                    located.map(|located| LocatedPartition {
+                        partition,
+                        permit,
+                        located,
+                        from_follower,
+                        isolation,
+                        filter,
+                    })
                 }
                 Err(error) => Err(error),
             };
@@ -250,15 +257,10 @@ impl FetchSession {
     }
 
     /// Registers an open partition, and watches for its removal, a change of leadership, and the end of the permit.
-    fn opened(
-        &mut self,
-        fetch_id: u32,
-        (partition, permit): (Arc<HostedPartition>, Permit<ReadTopic>),
-        from_follower: bool,
-        filter: Option<Arc<Filter>>,
-    ) {
+    fn opened(&mut self, fetch_id: u32, partition: LocatedPartition) -> Located {
+        let LocatedPartition { partition, permit, located, from_follower, isolation, filter } = partition;
         if self.open.get(&fetch_id).is_some_and(|open| Arc::ptr_eq(&open.partition, &partition)) {
-            return;
+            return located;
         }
         self.forget(fetch_id);
         let (removed, elsewhere) = (partition.removal(), partition.log().read_elsewhere(from_follower));
@@ -279,17 +281,19 @@ impl FetchSession {
             Event::Ended { fetch_id, error: Box::new(error) }
         });
         self.events.push(ended.map(Result::ok).boxed());
-        self.open.insert(fetch_id, OpenPartition { partition, permit, filter, place: None, removal, rise: None });
+        self.open
+            .insert(fetch_id, OpenPartition { partition, permit, isolation, filter, place: None, removal, rise: None });
+        located
     }
 
     fn watch(&mut self, watch: Watch) {
         let Watch { fetch_id, token, above } = watch;
         let Some(open) = self.open.get_mut(&fetch_id) else { return };
-        let mut high_watermark = open.partition.log().high_watermark();
+        let mut readable_end = open.partition.readable_end(open.isolation);
         let (risen, handle) = abortable(async move {
-            let risen = high_watermark.wait_for(|now| *now > above).await.map(|now| *now);
+            let risen = readable_end.wait_for(|now| *now > above).await.map(|now| *now);
             match risen {
-                Ok(high_watermark) => Event::Committed { fetch_id, token, high_watermark },
+                Ok(readable_end) => Event::Committed { fetch_id, token, readable_end },
                 Err(_) => {
                     let message = "the replica of the partition has stopped";
                     Event::Ended { fetch_id, error: Box::new(v1::Error::new(ErrorCode::StorageError, message)) }
@@ -309,18 +313,25 @@ impl FetchSession {
             return self.on(Some(Event::Read { fetch_id, token, found: Err(locate::ending()), place: None }));
         };
         let (plane, partition, filter) = (Arc::clone(&self.plane), Arc::clone(&open.partition), open.filter.clone());
+        let isolation = open.isolation;
         let place = open.place.take().filter(|place| place.offset() == read.from);
         let mut place = place.unwrap_or_else(|| ReadPlace::at(read.from));
         // Filtered reads always run on the blocking pool, because filtering decompresses batches.
         if filter.is_none() && partition.log().reader().has_in_memory(&place, read.max_bytes) {
-            let found = read_batches(&plane, &partition, (read.limit, read.max_bytes), &mut place, None);
+            let found = read_batches(&plane, &partition, (read.limit, read.max_bytes), &mut place, isolation, None);
             return self.on(Some(Event::Read { fetch_id, token, found, place: Some(place) }));
         }
         let reading = async move {
             let pool = plane.blocking.clone();
             let read = move || {
-                let found =
-                    read_batches(&plane, &partition, (read.limit, read.max_bytes), &mut place, filter.as_deref());
+                let found = read_batches(
+                    &plane,
+                    &partition,
+                    (read.limit, read.max_bytes),
+                    &mut place,
+                    isolation,
+                    filter.as_deref(),
+                );
                 (found, Some(place))
             };
             let (found, place) = pool.run(read).await.unwrap_or_else(|| (Err(locate::ending()), None));

@@ -67,9 +67,9 @@ enum Phase {
 struct Reading {
     position: Offset,
     end: Option<Offset>,
-    /// The last known high watermark.
-    high_watermark: Offset,
-    /// Whether the session is waiting for the high watermark to rise.
+    /// The last known [`Bounds::readable_end`].
+    readable_end: Offset,
+    /// Whether the session is waiting for it to rise.
     is_watched: bool,
 }
 
@@ -80,7 +80,7 @@ pub(super) struct Decisions {
     pub(super) items: Vec<v1::FetchItem>,
     /// Positions to resolve. The session reports each to [`FetchState::located`].
     pub(super) locate: Vec<Locate>,
-    /// High watermarks to watch. The session reports each to [`FetchState::committed`].
+    /// Readable ends to watch. The session reports each to [`FetchState::committed`].
     pub(super) watch: Vec<Watch>,
     /// Partitions that were closed.
     pub(super) closed: Vec<u32>,
@@ -94,7 +94,7 @@ pub(super) struct Locate {
     pub(super) target: Target,
 }
 
-/// An instruction to the session: wait until a partition's high watermark exceeds `above`.
+/// An instruction to the session: wait until a partition's readable end exceeds `above`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Watch {
     pub(super) fetch_id: u32,
@@ -118,8 +118,17 @@ pub(super) struct Read {
 pub struct Located {
     pub(crate) topic_id: TopicId,
     pub(crate) position: Offset,
-    pub(crate) high_watermark: Offset,
-    pub(crate) log_start_offset: Offset,
+    pub(super) bounds: Bounds,
+}
+
+/// Where a partition's records start and end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Bounds {
+    pub(super) log_start_offset: Offset,
+    pub(super) last_stable_offset: Offset,
+    pub(super) high_watermark: Offset,
+    /// One of the last two, by the reader's isolation level.
+    pub(super) readable_end: Offset,
 }
 
 /// The result of a read.
@@ -129,10 +138,9 @@ pub struct Found {
     pub batches: Vec<Bytes>,
     /// The offset where the next read starts.
     pub next_offset: Offset,
-    /// Whether the filter skipped batches.
-    pub(super) is_filtered: bool,
-    pub(super) high_watermark: Offset,
-    pub(super) log_start_offset: Offset,
+    /// Whether batches were skipped, because they are aborted or do not match the filter.
+    pub is_filtered: bool,
+    pub(super) bounds: Bounds,
 }
 
 impl FetchState {
@@ -210,7 +218,7 @@ impl FetchState {
                 partition.phase = Phase::Reading(Reading {
                     position: located.position,
                     end,
-                    high_watermark: located.high_watermark,
+                    readable_end: located.bounds.readable_end,
                     is_watched: false,
                 });
                 let opened = opened(&located);
@@ -224,11 +232,11 @@ impl FetchState {
         Ok(())
     }
 
-    /// Records that a partition's high watermark has risen.
-    pub(super) fn committed(&mut self, fetch_id: u32, token: Token, high_watermark: Offset, out: &mut Decisions) {
+    /// Records that a partition's readable end has risen.
+    pub(super) fn committed(&mut self, fetch_id: u32, token: Token, readable_end: Offset, out: &mut Decisions) {
         if let Some(reading) = self.reading(fetch_id, token) {
             reading.is_watched = false;
-            reading.high_watermark = reading.high_watermark.max(high_watermark);
+            reading.readable_end = reading.readable_end.max(readable_end);
             self.go_on(fetch_id, out);
         }
     }
@@ -282,11 +290,11 @@ impl FetchState {
             Err(error) => return self.close(fetch_id, v1::FetchCloseReason::Failed, Some(*error), out),
         };
         let is_stuck = found.batches.is_empty() && found.next_offset <= reading.position;
-        reading.high_watermark = reading.high_watermark.max(found.high_watermark);
+        reading.readable_end = reading.readable_end.max(found.bounds.readable_end);
         reading.position = reading.position.max(found.next_offset);
         if is_stuck {
-            // The read found nothing. This should not happen, as all records below the high watermark are readable.
-            // Retry once the high watermark rises.
+            // The read found nothing. This should not happen, as all records below the end are readable. Retry once
+            // the end rises.
             self.watch(fetch_id, out);
             return;
         }
@@ -337,7 +345,7 @@ impl FetchState {
         let Phase::Reading(reading) = &partition.phase else { return };
         if reading.end.is_some_and(|end| reading.position >= end) {
             self.close(fetch_id, v1::FetchCloseReason::EndReached, None, out);
-        } else if reading.position >= reading.high_watermark {
+        } else if reading.position >= reading.readable_end {
             self.watch(fetch_id, out);
         } else {
             self.take_turn(fetch_id, out);
@@ -360,7 +368,7 @@ impl FetchState {
         let Phase::Reading(reading) = &mut partition.phase else { return };
         if !reading.is_watched {
             reading.is_watched = true;
-            out.watch.push(Watch { fetch_id, token: partition.token, above: reading.high_watermark });
+            out.watch.push(Watch { fetch_id, token: partition.token, above: reading.readable_end });
         }
     }
 
@@ -371,9 +379,9 @@ impl FetchState {
         let batches = v1::FetchBatches {
             record_batches: found.batches,
             next_offset: found.is_filtered.then_some(found.next_offset.get()),
-            high_watermark: found.high_watermark.get(),
-            last_stable_offset: found.high_watermark.get(),
-            log_start_offset: found.log_start_offset.get(),
+            high_watermark: found.bounds.high_watermark.get(),
+            last_stable_offset: found.bounds.last_stable_offset.get(),
+            log_start_offset: found.bounds.log_start_offset.get(),
         };
         out.items.push(item(fetch_id, partition.generation, v1::fetch_item::Item::Batches(batches)));
     }
@@ -408,7 +416,7 @@ impl FetchState {
 impl Reading {
     /// Returns the offset where reading must stop for now, exclusive.
     fn limit(&self) -> Offset {
-        self.end.map_or(self.high_watermark, |end| end.min(self.high_watermark))
+        self.end.map_or(self.readable_end, |end| end.min(self.readable_end))
     }
 }
 
@@ -430,8 +438,8 @@ fn opened(located: &Located) -> v1::FetchOpened {
     v1::FetchOpened {
         topic_id: Bytes::copy_from_slice(located.topic_id.as_bytes()),
         position: located.position.get(),
-        high_watermark: located.high_watermark.get(),
-        last_stable_offset: located.high_watermark.get(),
-        log_start_offset: located.log_start_offset.get(),
+        high_watermark: located.bounds.high_watermark.get(),
+        last_stable_offset: located.bounds.last_stable_offset.get(),
+        log_start_offset: located.bounds.log_start_offset.get(),
     }
 }

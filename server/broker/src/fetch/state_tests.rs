@@ -45,7 +45,13 @@ struct Model {
 
 fn start(partition: Option<(TopicSelector, PartitionId)>, position: u64, end: Option<u64>, generation: u32) -> Start {
     let position = Position::Offset(Offset::new(position));
-    let target = Target { partition, position, from_follower: false, filter: None };
+    let target = Target {
+        partition,
+        position,
+        from_follower: false,
+        isolation: tidelog_proto::api::IsolationLevel::ReadCommitted,
+        filter: None,
+    };
     Start { generation, end: end.map(Offset::new), target: Ok(target) }
 }
 
@@ -138,7 +144,7 @@ impl Model {
         let (fetch_id, token, position) = self.locate.swap_remove(choice % self.locate.len());
         let Position::Offset(position) = position else { unreachable!("the model asks for offsets only") };
         let high_watermark = Offset::new(self.logs[&fetch_id].high_watermark);
-        let located = Located { topic_id: TOPIC, position, high_watermark, log_start_offset: Offset::ZERO };
+        let located = Located { topic_id: TOPIC, position, bounds: bounds(high_watermark) };
         let mut out = Decisions::default();
         self.state.located(fetch_id, token, Ok(located), &mut out).unwrap();
         self.note(out);
@@ -183,7 +189,7 @@ impl Model {
         }
         let high_watermark = Offset::new(log.high_watermark);
         let next_offset = Offset::new(next);
-        let found = Found { batches, next_offset, is_filtered: false, high_watermark, log_start_offset: Offset::ZERO };
+        let found = Found { batches, next_offset, is_filtered: false, bounds: bounds(high_watermark) };
         let mut out = Decisions::default();
         self.state.read(read.fetch_id, read.token, Ok(found), &mut out);
         self.note(out);
@@ -394,4 +400,13 @@ fn excess_partition_is_closed_and_the_others_continue() {
     let error = closed.error.as_ref().unwrap();
     assert_eq!(error.known_code(), Some(ErrorCode::InvalidRequest));
     assert_eq!(error.limit.as_ref().unwrap().name, "fetch_partitions_max");
+}
+
+fn bounds(end: Offset) -> super::state::Bounds {
+    super::state::Bounds {
+        log_start_offset: Offset::ZERO,
+        last_stable_offset: end,
+        high_watermark: end,
+        readable_end: end,
+    }
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tidelog_log::{ReadBatches, ReadError, ReadPlace};
+use tidelog_proto::api::IsolationLevel;
 use tidelog_proto::batch::DecodeLimits;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::Offset;
@@ -92,6 +93,29 @@ impl HostedPartition {
         max_bytes: u64,
     ) -> Result<(ReadBatches, bool), ReadError> {
         self.log.read_committed(place, limit, max_bytes)
+    }
+
+    /// Watches the offset at which the reads of an isolation level stop.
+    #[must_use]
+    pub fn readable_end(&self, isolation: IsolationLevel) -> watch::Receiver<Offset> {
+        match isolation {
+            IsolationLevel::ReadUncommitted => self.log.high_watermark(),
+            IsolationLevel::ReadCommitted => self.log.last_stable_offset(),
+        }
+    }
+
+    /// Reads like [`HostedPartition::read`] or [`HostedPartition::read_committed`].
+    pub(crate) fn read_isolated(
+        &self,
+        isolation: IsolationLevel,
+        place: &mut ReadPlace,
+        limit: Offset,
+        max_bytes: u64,
+    ) -> Result<(ReadBatches, bool), ReadError> {
+        match isolation {
+            IsolationLevel::ReadUncommitted => self.read(place, limit, max_bytes).map(|read| (read, false)),
+            IsolationLevel::ReadCommitted => self.read_committed(place, limit, max_bytes),
+        }
     }
 
     /// Returns the topic's current configs.

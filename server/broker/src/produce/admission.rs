@@ -3,18 +3,22 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidelog_proto::api::v1;
+use tidelog_proto::api::{self, v1};
 use tidelog_proto::batch::{
     self, Compression, ProduceLimits, ProducerStamp, RecordBatch, TimestampType, validate_produced,
 };
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::GroupId;
-use tidelog_raft::{BatchObserver, Pending, ProduceError};
+use tidelog_proto::ids::Offset;
+use tidelog_raft::transactions::ProducerIdAndEpoch;
+use tidelog_raft::{AppendCondition, BatchObserver, Pending, ProduceError};
 
+use crate::access::Access;
 use crate::blocking_pool::BlockingPool;
 use crate::clock::now_ms;
 use crate::data_plane::{DataPlane, DiskShortage};
 use crate::limits::BATCH_BYTES_CEILING;
+use crate::participation::{self, Joining, Transaction};
 use crate::partitions::hosted::HostedPartition;
 use crate::reply_error;
 
@@ -37,6 +41,64 @@ pub enum Encoder {
     Kafka,
 }
 
+/// What a producer has sent with a batch, beside the batch itself.
+#[derive(Debug)]
+pub(crate) enum Terms {
+    /// The batch belongs to a transaction.
+    Transaction(Transaction, Joining),
+    /// The batch must get this offset.
+    AtOffset(Offset),
+}
+
+impl Terms {
+    /// Checks that the fields of a batch agree with its header, and that the caller may use its transactional id.
+    pub(super) fn read(
+        fields: &v1::ProduceBatch,
+        batch: &RecordBatch,
+        joining: Joining,
+        access: &Access,
+    ) -> Result<Option<Box<Self>>, Box<v1::Error>> {
+        let header = batch.header();
+        let refused = |code, message| Err(Box::new(v1::Error::new(code, message)));
+        let terms = match (&fields.transactional_id, fields.expected_offset, header.producer()) {
+            (None, ..) if header.is_transactional() => {
+                return refused(ErrorCode::InvalidTxnState, "the batch is transactional, but has no transactional id");
+            }
+            (None, None, _) => return Ok(None),
+            (None, Some(offset), _) => {
+                Self::AtOffset(api::offset("expected_offset", offset).map_err(|error| error.into_error(""))?)
+            }
+            (Some(_), Some(_), _) => {
+                return refused(ErrorCode::InvalidRequest, "a batch in a transaction cannot expect an offset");
+            }
+            (Some(id), None, Some(stamp)) if header.is_transactional() && stamp.base_sequence.is_some() => {
+                let producer = ProducerIdAndEpoch { id: stamp.id, epoch: stamp.epoch };
+                Self::Transaction(Transaction { id: participation::writable_id(id, access)?, producer }, joining)
+            }
+            (Some(_), None, _) => {
+                let message = "a batch with a transactional id needs the attribute \"transactional\" and a sequence";
+                return refused(ErrorCode::InvalidTxnState, message);
+            }
+        };
+        Ok(Some(Box::new(terms)))
+    }
+
+    /// Opens the batch's transaction if necessary, and returns what the log must still check.
+    async fn meet(&self, plane: &DataPlane, partition: &HostedPartition) -> Result<Option<AppendCondition>, v1::Error> {
+        match self {
+            Self::AtOffset(offset) => {
+                plane.check_third_version("an expected offset")?;
+                Ok(Some(AppendCondition::AtOffset(*offset)))
+            }
+            Self::Transaction(transaction, joining) => {
+                participation::join(plane, partition, transaction, *joining).await?;
+                // In version 1 of Kafka's transactions, sequences go on from earlier transactions.
+                Ok((*joining == Joining::Add).then_some(AppendCondition::StartsAtZero))
+            }
+        }
+    }
+}
+
 /// Why a batch was rejected.
 #[derive(Debug)]
 pub enum Refusal {
@@ -46,6 +108,8 @@ pub enum Refusal {
     OldCluster(Compression),
     /// The log rejected the batch.
     Log(ProduceError),
+    /// The terms of the batch cannot be met.
+    Terms(Box<v1::Error>),
     /// Free disk space is below the reserve.
     DiskFull(DiskShortage),
     /// This queue has reached its maximum length.
@@ -74,6 +138,7 @@ impl Refusal {
                 let leadership = *partition.log().leadership().borrow();
                 reply_error::produce_error(&plane.table.load(), leadership, stamp.map(|stamp| stamp.epoch), error)
             }
+            Self::Terms(error) => v1::Error::clone(error),
             Self::DiskFull(shortage) => reply_error::disk_full(shortage.to_string()),
             Self::QueueFull(queue) => {
                 let message = format!("queue {queue} has reached its length_max in this partition");
@@ -101,6 +166,7 @@ pub(crate) async fn append(
     plane: &DataPlane,
     partition: &Arc<HostedPartition>,
     batch: RecordBatch,
+    terms: Option<Box<Terms>>,
     encoder: Encoder,
     watcher: Option<BatchObserver>,
 ) -> Result<Pending, Refusal> {
@@ -132,6 +198,12 @@ pub(crate) async fn append(
         // it replaces `now_ms` with the timestamp of the log entry.
         let stamped = batch.with_log_append_time(now_ms);
         batch = stamped.map_err(|error| Refusal::Batch(batch::ProduceError::Batch(error)))?;
+    }
+    if let Some(terms) = terms {
+        let met = Box::pin(terms.meet(plane, partition)).await;
+        if let Some(condition) = met.map_err(|error| Refusal::Terms(Box::new(error)))? {
+            return partition.log().append_if(batch, condition, watcher).await.map_err(Refusal::Log);
+        }
     }
     partition.log().append_watched(batch, watcher).await.map_err(Refusal::Log)
 }

@@ -233,7 +233,7 @@ async fn append(plane: &DataPlane, share: Share<'_>, deadline: Instant) -> Outco
     };
     let (records, bytes) = (batch.header().record_count(), batch.bytes().len());
     let commit = async {
-        let pending = admission::append(plane, hosted, batch, Encoder::Own, None).await?;
+        let pending = admission::append(plane, hosted, batch, None, Encoder::Own, None).await?;
         pending.await.map_err(Refusal::Log)
     };
     match timeout_at(deadline, commit).await.unwrap_or(Err(Refusal::OutOfTime)) {

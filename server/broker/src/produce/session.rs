@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, FuturesUnordered};
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{Acks, TopicSelector, TraceContext, v1};
 use tidelog_proto::batch::TimestampType;
@@ -19,7 +19,7 @@ use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::{AppendedBatch, BatchObserver, Pending, ProduceError};
 use tokio::time::{Instant, timeout_at};
 
-use super::admission::{self, Encoder, Refusal};
+use super::admission::{self, Encoder, Refusal, Terms};
 use super::failed_producers::{FailedProducers, TooManyProducers};
 use crate::access::Access;
 use crate::access::identity::Identity;
@@ -28,6 +28,7 @@ use crate::access::permit::Permit;
 use crate::connections::in_flight::{BytesInFlight, InFlightBudget, batch_cost};
 use crate::data_plane::{DataPlane, ended};
 use crate::metrics::OpenStream;
+use crate::participation::Joining;
 use crate::partitions::hosted::HostedPartition;
 use crate::partitions::table::ClusterSnapshot;
 use crate::produce::partition_queue::{BatchInfo, PartitionQueue, PendingBatch};
@@ -45,7 +46,9 @@ pub struct ProduceSession {
     permit: Option<Permit<WriteTopic>>,
     budget: InFlightBudget,
     encoder: Encoder,
-    requests: CallStream<v1::ProduceRequest>,
+    requests: CallStream<(v1::ProduceRequest, Joining)>,
+    /// How the partitions of the latest request join their transactions.
+    joining: Joining,
     /// Whether further requests may arrive: the client has not closed its side, and the broker is not shutting down.
     is_reading: bool,
     /// Resolves when the broker shuts down. Kept between requests, because each new wait costs a registration.
@@ -76,7 +79,18 @@ impl ProduceSession {
         access: Access,
         budget: InFlightBudget,
         encoder: Encoder,
-        requests: CallStream<v1::ProduceRequest>,
+        requests: impl Stream<Item = Result<v1::ProduceRequest, CallError>> + Send + 'static,
+    ) -> Self {
+        Self::with_joining(plane, access, budget, encoder, requests.map_ok(|request| (request, Joining::Add)).boxed())
+    }
+
+    /// Creates a session in which each request says how its partitions join their transactions.
+    pub fn with_joining(
+        plane: Arc<DataPlane>,
+        access: Access,
+        budget: InFlightBudget,
+        encoder: Encoder,
+        requests: CallStream<(v1::ProduceRequest, Joining)>,
     ) -> Self {
         let (mut ending, counted) = (plane.ending(), plane.metrics.stream("Produce"));
         Self {
@@ -86,6 +100,7 @@ impl ProduceSession {
             budget,
             encoder,
             requests,
+            joining: Joining::Add,
             is_reading: true,
             ending: async move { ended(&mut ending).await }.boxed(),
             admitting: None,
@@ -128,7 +143,10 @@ impl ProduceSession {
                     self.take(request, bytes)
                 }
                 request = self.requests.next(), if self.is_reading && self.admitting.is_none() => match request {
-                    Some(Ok(request)) => self.begin_admission(request),
+                    Some(Ok((request, joining))) => {
+                        self.joining = joining;
+                        self.begin_admission(request)
+                    }
                     Some(Err(status)) => Err(status),
                     None => {
                         self.is_reading = false;
@@ -176,7 +194,7 @@ impl ProduceSession {
     fn take_batch(
         &mut self,
         place: usize,
-        batch: v1::ProduceBatch,
+        mut batch: v1::ProduceBatch,
         acks: Acks,
         deadline: Instant,
         bytes: BytesInFlight,
@@ -192,7 +210,7 @@ impl ProduceSession {
         };
         let partition = PartitionId::new(batch.partition);
         let batch_bytes = batch.record_batch.len();
-        let parsed = admission::parse(batch.record_batch);
+        let parsed = admission::parse(std::mem::take(&mut batch.record_batch));
         let stamp = parsed.as_ref().ok().and_then(|batch| batch.header().producer());
         let size = (parsed.as_ref().map_or(0, |batch| batch.header().record_count()), batch_bytes);
         let arrived_at = Instant::now();
@@ -215,7 +233,7 @@ impl ProduceSession {
                 let message = "the topic is internal: clients may only read it";
                 Err(Box::new(v1::Error::new(ErrorCode::InvalidTopic, message)))
             }
-            Ok(batch) => Ok(batch),
+            Ok(parsed) => Terms::read(&batch, &parsed, self.joining, &self.access).map(|terms| (parsed, terms)),
             Err(refusal) => Err(Box::new(refusal.to_error(&self.plane, &hosted, stamp))),
         };
         let key = hosted.log().identity();
@@ -274,11 +292,11 @@ impl ProduceSession {
             });
             match content {
                 Err(error) => self.settle_refused(&pending, *error)?,
-                Ok(batch) => {
+                Ok((batch, terms)) => {
                     let (plane, encoder) = (Arc::clone(&self.plane), self.encoder);
                     let append = async move {
                         let watcher = pending.info.trace.as_ref().map(|trace| BatchObserver::new(trace.share()));
-                        let append = admission::append(&plane, &pending.hosted, batch, encoder, watcher);
+                        let append = admission::append(&plane, &pending.hosted, batch, terms, encoder, watcher);
                         let appended = timeout_at(pending.info.deadline, append).await;
                         Step::Appended(pending, appended.unwrap_or(Err(Refusal::OutOfTime)))
                     };

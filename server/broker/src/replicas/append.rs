@@ -38,7 +38,7 @@ pub fn write<'a>(
         }
         let mut appends = Vec::new();
         for batch in batches {
-            appends.push(admission::append(&node.plane, hosted, batch, Encoder::Own, None).await);
+            appends.push(admission::append(&node.plane, hosted, batch, None, Encoder::Own, None).await);
         }
         for append in appends {
             match async { append?.await.map_err(Refusal::Log) }.await {

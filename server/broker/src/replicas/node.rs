@@ -14,7 +14,7 @@ use tidelog_proto::ids::{BrokerId, RaftIndex, TopicId};
 use tidelog_proto::sorted_map::SortedSet;
 use tidelog_raft::metadata::{Address, MetadataCommand};
 use tidelog_raft::peers::Peers;
-use tidelog_raft::{Host, MetadataGroup, ReplicatedLog as _};
+use tidelog_raft::{Host, Leadership, MetadataGroup, ReplicatedLog as _};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
@@ -140,6 +140,12 @@ impl Node {
     #[must_use]
     pub fn peers(&self) -> &Peers {
         self.host.peers()
+    }
+
+    /// Returns the leadership of a partition, as its replica here or the other brokers report it.
+    pub fn leadership(&self, partition: LogIdentity) -> Option<Leadership> {
+        let open = self.partitions().get(&partition).cloned();
+        open.map(|open| *open.group.leadership().borrow()).or_else(|| self.peers().leader(partition))
     }
 
     /// Returns whether `broker` is reachable. This broker itself always counts as reachable.
