@@ -11,5 +11,6 @@ mod listeners;
 mod quotas;
 mod records;
 mod subjects;
+mod transactions;
 mod users;
 mod warnings;

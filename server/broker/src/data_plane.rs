@@ -135,7 +135,7 @@ impl DataPlane {
     }
 
     /// Rejects `feature` below cluster version 3.
-    pub(crate) fn check_third_version(&self, feature: &str) -> Result<(), v1::Error> {
+    pub fn check_third_version(&self, feature: &str) -> Result<(), v1::Error> {
         if self.has_third_version() {
             return Ok(());
         }

@@ -16,7 +16,7 @@ use super::codec::api_versions::{FinalizedFeatureKey, SupportedFeatureKey};
 use super::codec::{self, Api, Writer, api_versions};
 use super::failure::code;
 use super::frames::{Closing, Header};
-use super::{group_heartbeat, groups, list_offsets, metadata, offsets, produce};
+use super::{group_heartbeat, groups, list_offsets, metadata, offsets, transactions};
 
 /// A row of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,12 +67,21 @@ apis! {
     sasl_authenticate: Essential, => "nothing";
     metadata: Essential, metadata::metadata, => "`describe` on each topic; `create` to create a missing one";
     describe_cluster: Request, metadata::describe_cluster, => "a login";
-    produce: Produce, => "`write` on each topic";
-    init_producer_id: Essential, produce::init_producer_id, => "a login";
+    produce: Produce, => "`write` on each topic, and on the transactional id if there is one";
+    init_producer_id: Essential, transactions::init_producer_id,
+        => "a login; `write` on the transactional id, which has the rules of the group with its name";
+    add_partitions_to_txn: Essential, transactions::add_partitions, => "`write` on the transactional id and on each topic";
+    add_offsets_to_txn: Essential, transactions::add_offsets, => "`write` on the transactional id, and `read` on the group";
+    txn_offset_commit: Essential, transactions::commit_offsets,
+        => "`write` on the transactional id, and `read` on the group and on each topic";
+    end_txn: Essential, => "`write` on the transactional id";
+    describe_transactions: Request, => "`describe` on each transactional id; shows the topics with `describe`";
+    list_transactions: Request, => "lists the transactional ids with `describe`";
+    describe_producers: Request, => "`read` on each topic";
     fetch: Fetch, => "`read` on each topic";
     list_offsets: Request, list_offsets::list_offsets, => "`describe` on each topic";
     offset_for_leader_epoch: Essential, list_offsets::end_of_epoch, => "`describe` on each topic";
-    find_coordinator: Essential, groups::find_coordinator, => "`describe` on each group";
+    find_coordinator: Essential, groups::find_coordinator, => "`describe` on each group or transactional id";
     join_group: Essential, groups::join, => "`read` on the group";
     sync_group: Essential, groups::sync, => "`read` on the group";
     heartbeat: Essential, groups::heartbeat, => "`read` on the group";
@@ -107,7 +116,7 @@ apis! {
 }
 
 /// The features that brokers announce from cluster version 3 on, with their levels.
-const FEATURES: [(&str, i16); 1] = [("group.version", 1)];
+const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("transaction.version", 2)];
 
 /// Clients keep the features with the highest epoch, so it is the cluster version that has last changed them.
 const FEATURES_EPOCH: i64 = 3;
@@ -116,7 +125,7 @@ const FEATURES_EPOCH: i64 = 3;
 fn first_cluster_version(key: i16) -> Option<ClusterVersion> {
     match key {
         codec::join_group::Request::KEY => Some(ClusterVersion::SECOND),
-        codec::consumer_group_heartbeat::Request::KEY => Some(ClusterVersion::THIRD),
+        codec::consumer_group_heartbeat::Request::KEY | codec::end_txn::Request::KEY => Some(ClusterVersion::THIRD),
         _ => None,
     }
 }

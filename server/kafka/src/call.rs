@@ -7,17 +7,19 @@ use std::sync::Arc;
 use tidelog_broker::access::Access;
 use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::CallError;
-use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::api::{IsolationLevel, TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicName};
 
 use super::Shared;
+use super::added::AddedTransactions;
 use super::failure::Failure;
 
 /// A request that is being served.
 pub struct Call {
     pub node: Arc<Node>,
     pub(crate) shared: Arc<Shared>,
+    pub(crate) added: Arc<AddedTransactions>,
     pub access: Access,
     pub version: i16,
     pub client_id: String,
@@ -50,6 +52,10 @@ pub fn selector(name: &str) -> Result<TopicSelector, Failure> {
 /// Converts a partition number. A negative one becomes one that no topic has.
 pub fn partition_id(number: i32) -> PartitionId {
     PartitionId::new(u32::try_from(number).unwrap_or(i32::MAX.unsigned_abs()))
+}
+
+pub(crate) const fn isolation(level: i8) -> IsolationLevel {
+    if level == 0 { IsolationLevel::ReadUncommitted } else { IsolationLevel::ReadCommitted }
 }
 
 /// Converts a broker ID. A negative one becomes one that no broker has.

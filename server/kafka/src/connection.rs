@@ -21,15 +21,16 @@ use tidelog_proto::security::AccessMode;
 use tokio::io::{AsyncWriteExt as _, BufReader, ReadHalf, WriteHalf};
 use tokio::time::timeout;
 
-use super::Shared;
+use super::added::AddedTransactions;
 use super::apis::{self, APIS};
 use super::call::Call;
-use super::codec::{Api as _, Writer, api_versions, fetch as fetch_messages, produce};
+use super::codec::{Api as _, Writer, api_versions, end_txn, fetch as fetch_messages, produce};
 use super::fetch::{self, Fetching};
 use super::frames::{self, Closing, Frame, Header, LOGIN_BYTES_MAX, Limits, REQUEST_BYTES_MAX};
 use super::produce::Producing;
 use super::quota::Turn;
 use super::sasl::Sasl;
+use super::{Shared, transactions};
 
 /// A connection without requests is closed after this time, as in Kafka.
 const IDLE: Duration = Duration::from_secs(600);
@@ -52,6 +53,7 @@ struct Client {
     sasl: Sasl,
     producing: Producing,
     fetching: Fetching,
+    added: Arc<AddedTransactions>,
     produce_turn: Turn,
     fetch_turn: Turn,
     shared: Arc<Shared>,
@@ -74,6 +76,7 @@ pub(crate) async fn serve(node: Arc<Node>, stream: Connection, caller: Caller, s
         sasl: Sasl::new(shared.admin),
         producing: Producing::default(),
         fetching: Fetching::default(),
+        added: Arc::new(AddedTransactions::new()),
         produce_turn: Turn::of(Rate::ProduceBytes),
         fetch_turn: Turn::of(Rate::FetchBytes),
         shared,
@@ -167,6 +170,7 @@ impl Client {
         let call = Call {
             node: Arc::clone(&self.node),
             shared: Arc::clone(&self.shared),
+            added: Arc::clone(&self.added),
             access,
             version,
             client_id: header.client_id.clone(),
@@ -228,6 +232,10 @@ impl Client {
             if usage == Usage::Fetch {
                 let response = fetch::fetch(call, fetching, turn, header.request(rest)?).await;
                 return Ok(header.response::<fetch_messages::Request>(&response));
+            }
+            if header.key == end_txn::Request::KEY {
+                let response = transactions::end(call, header.request(rest)?).boxed().await?;
+                return Ok(header.response::<end_txn::Request>(&response));
             }
             // A request that has to wait has taken nothing, and other connections of the user may be faster.
             while let Some(user) = call.access.identity().user().filter(|_| usage == Usage::Request)

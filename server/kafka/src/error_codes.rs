@@ -57,8 +57,17 @@ error_codes! {
     sasl_authenticate: retry 7, [34, 58];
     metadata: retry 5, [3, 17, 29, 42, 100];
     describe_cluster: retry 7, [42];
-    produce: retry 6, [2, 3, 7, 10, 17, 19, 21, 29, 32, 42, 45, 46, 47, 48, 56, 76, 87], 100 => 3;
-    init_producer_id: retry 14, [31, 53];
+    produce: retry 6, [2, 3, 7, 10, 17, 19, 21, 29, 32, 42, 45, 46, 47, 48, 49, 53, 56, 76, 87, 120], 100 => 3;
+    init_producer_id: retry 16, [14, 31, 42, 47, 50, 51, 53, 90, 120];
+    add_partitions_to_txn: retry 16, [3, 14, 29, 42, 47, 48, 49, 51, 53, 55, 90, 120], 17 => 3;
+    add_offsets_to_txn: retry 16, [14, 24, 30, 42, 47, 48, 49, 51, 53, 90, 120];
+    // After 22 ILLEGAL_GENERATION, a producer aborts and continues. Other errors of a rebalance would end it.
+    txn_offset_commit: retry 16, [3, 12, 14, 22, 24, 25, 29, 30, 47, 48, 49, 53, 82, 120],
+        17 => 3, 27 => 22, 42 => 28, 110 => 22;
+    end_txn: retry 16, [14, 42, 47, 48, 49, 51, 53, 90, 120];
+    describe_transactions: retry 16, [14, 42, 53, 105];
+    list_transactions: retry 14, [15];
+    describe_producers: retry 6, [3, 17, 29], 100 => 3;
     fetch: retry 6, [1, 3, 29, 56, 70, 100], 17 => 3;
     list_offsets: retry 6, [3, 29, 35, 56], 17 => 3, 100 => 3;
     offset_for_leader_epoch: retry 6, [3, 29], 17 => 3, 100 => 3;
@@ -70,7 +79,7 @@ error_codes! {
     consumer_group_heartbeat: retry 16, [14, 24, 25, 29, 30, 35, 42, 69, 82, 110, 111, 112, 128];
     // 28 is INVALID_COMMIT_OFFSET_SIZE.
     offset_commit: retry 16, [3, 12, 14, 22, 24, 25, 27, 29, 30, 82, 113], 17 => 3, 42 => 28;
-    offset_fetch: retry 16, [14, 24, 29, 30];
+    offset_fetch: retry 16, [14, 24, 29, 30, 88];
     offset_delete: retry 16, [3, 14, 24, 29, 30, 68, 69, 86], 17 => 3;
     describe_groups: retry 16, [14, 24, 30];
     consumer_group_describe: retry 16, [14, 24, 30, 69];
@@ -103,10 +112,14 @@ mod tests {
 
     /// The codes after which Java's client 4.1 retries by itself, in the APIs of producers and consumers. They are
     /// taken from its response handlers, without those that it retries but other clients do not.
-    const RETRIED: [(&str, &[i16]); 14] = [
+    const RETRIED: [(&str, &[i16]); 18] = [
         ("Metadata", &[3, 5, 100]),
         ("Produce", &[2, 3, 6, 7, 19, 56]),
         ("InitProducerId", &[14, 15, 16]),
+        ("AddPartitionsToTxn", &[3, 14, 15, 16]),
+        ("AddOffsetsToTxn", &[14, 15, 16]),
+        ("TxnOffsetCommit", &[3, 14, 15, 16]),
+        ("EndTxn", &[14, 15, 16]),
         ("Fetch", &[3, 6, 9, 56, 74, 75, 78, 100]),
         ("ListOffsets", &[3, 5, 6, 9, 56, 74, 75, 78]),
         ("OffsetForLeaderEpoch", &[3, 5, 6, 9, 56, 74, 75, 78]),

@@ -12,8 +12,11 @@ pub const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
 pub const ILLEGAL_SASL_STATE: i16 = 34;
 pub const POLICY_VIOLATION: i16 = 44;
 pub const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
+pub const OPERATION_NOT_ATTEMPTED: i16 = 55;
 pub const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
 pub const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
+pub const UNSTABLE_OFFSET_COMMIT: i16 = 88;
+pub const PRODUCER_FENCED: i16 = 90;
 pub const UNRELEASED_INSTANCE_ID: i16 = 111;
 pub const UNSUPPORTED_ASSIGNOR: i16 = 112;
 pub const INVALID_REGULAR_EXPRESSION: i16 = 128;
@@ -50,7 +53,8 @@ pub fn code(code: ErrorCode) -> i16 {
 
 impl From<v1::Error> for Failure {
     fn from(error: v1::Error) -> Self {
-        Self { code: error.known_code().map_or(-1, code), message: Some(error.message) }
+        let extended = error.extended_code().map(|code| code.number().cast_signed());
+        Self { code: error.known_code().map(code).or(extended).unwrap_or(-1), message: Some(error.message) }
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! If a response cannot hold the records of all partitions, they take turns. Clients that rely on sessions do not vary
 //! the order in their requests, so the broker reads first what the connection has waited for the longest.
+//!
+//! The broker leaves aborted batches out of committed reads, so the list of aborted transactions is always empty.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -17,13 +19,14 @@ use tidelog_broker::fetch::read::read_batches;
 use tidelog_broker::limits::ELEMENTS_MAX;
 use tidelog_broker::partitions::hosted::HostedPartition;
 use tidelog_log::{LogIdentity, ReadPlace};
-use tidelog_proto::api::{Position, TopicSelector, v1};
-use tidelog_proto::ids::{Offset, TopicId};
+use tidelog_proto::api::{IsolationLevel, Position, TopicSelector, v1};
+use tidelog_proto::batch::{BatchBuilder, BatchHeader, Compression, NewRecord, ProducerStamp};
+use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, TopicId};
 use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::ProduceError;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::call::{Call, partition_id, selector, signed};
+use super::call::{Call, isolation, partition_id, selector, signed};
 use super::codec::{Records, fetch};
 use super::failure::{FETCH_SESSION_ID_NOT_FOUND, Failure};
 use super::quota::Turn;
@@ -58,6 +61,7 @@ pub(crate) struct Fetching {
 struct Reading {
     partition: Arc<HostedPartition>,
     permit: Permit<ReadTopic>,
+    isolation: IsolationLevel,
     place: ReadPlace,
     /// How many more bytes the response may have of this partition.
     room: usize,
@@ -92,7 +96,7 @@ pub(crate) async fn fetch(
     let (mut earlier, mut readings) = (std::mem::take(&mut fetching.places), Vec::new());
     for topic in &request.topics {
         for partition in &topic.partitions {
-            readings.push(open(call, &mut earlier, topic, partition).await);
+            readings.push(open(call, &mut earlier, topic, partition, isolation(request.isolation_level)).await);
         }
     }
     let order = fetching.begin(&readings);
@@ -171,6 +175,7 @@ async fn open(
     earlier: &mut Places,
     topic: &fetch::FetchTopic,
     asked: &fetch::FetchPartition,
+    isolation: IsolationLevel,
 ) -> Result<Reading, Failure> {
     let plane = &call.node.plane;
     let topic =
@@ -181,17 +186,26 @@ async fn open(
     let offset = Offset::new(u64::try_from(asked.fetch_offset).unwrap_or(i64::MAX.unsigned_abs()));
     let log = partition.log();
     if !(log.reader().log_start_offset()..=*log.high_watermark().borrow()).contains(&offset) {
-        locate::locate(
-            plane,
-            &partition,
-            Position::Offset(offset),
-            tidelog_proto::api::IsolationLevel::ReadUncommitted,
-        )
-        .await?;
+        locate::locate(plane, &partition, Position::Offset(offset), isolation).await?;
     }
     let place = earlier.remove(&log.identity()).filter(|place| place.offset() == offset);
     let (place, room) = (place.unwrap_or_else(|| ReadPlace::at(offset)), size(asked.partition_max_bytes));
-    Ok(Reading { partition, permit, place, room, is_full: false, batches: Vec::new(), is_served: false })
+    Ok(Reading { partition, permit, isolation, place, room, is_full: false, batches: Vec::new(), is_served: false })
+}
+
+/// Returns an abort marker that moves a consumer to `next_offset`, unless the `last` batch of a read does. A client can
+/// pass aborted records only by a batch, and librdkafka ignores an empty one.
+fn stand_in(last: Option<&Bytes>, next_offset: Offset) -> Option<Bytes> {
+    let offset = next_offset.get().checked_sub(1)?;
+    if last.is_some_and(|last| BatchHeader::parse(last).is_ok_and(|header| header.last_offset().get() >= offset)) {
+        return None;
+    }
+    let producer = ProducerStamp { id: ProducerId::new(0), epoch: ProducerEpoch::new(0), base_sequence: None };
+    let mut marker = BatchBuilder::new(Compression::None).producer(producer).transactional().control();
+    // The key is `version u16 | type u16`, and the value `version u16 | coordinator epoch u32`.
+    marker.push(&NewRecord { key: Some(&[0; 4]), value: Some(&[0; 6]), ..NewRecord::default() }).ok()?;
+    // A batch starts with its base offset, which its checksum does not cover. The leader epoch stays unknown.
+    Some([&offset.to_be_bytes(), &marker.finish().ok()?.bytes()[size_of::<u64>()..]].concat().into())
 }
 
 fn check_leader(call: &Call, partition: &HostedPartition) -> Result<(), Box<v1::Error>> {
@@ -201,12 +215,12 @@ fn check_leader(call: &Call, partition: &HostedPartition) -> Result<(), Box<v1::
 }
 
 impl Reading {
-    fn high_watermark(&self) -> Offset {
-        *self.partition.log().high_watermark().borrow()
+    fn readable_end(&self) -> Offset {
+        *self.partition.readable_end(self.isolation).borrow()
     }
 
     fn has_more(&self) -> bool {
-        self.place.offset() < self.high_watermark()
+        self.place.offset() < self.readable_end()
     }
 
     /// Adds what fits into the response. Returns whether records are left that only the response has no room for.
@@ -217,7 +231,7 @@ impl Reading {
             return Ok(false);
         }
         // If the read stops before this offset, it has reached a limit. Later records are no reason to stop waiting.
-        let (end, is_own_limit) = (self.high_watermark(), filling.room() >= self.room);
+        let (end, is_own_limit) = (self.readable_end(), filling.room() >= self.room);
         self.read(call, filling, is_first).await?;
         let is_limited = self.place.offset() < end;
         self.is_full = is_limited && is_own_limit;
@@ -231,29 +245,27 @@ impl Reading {
         while self.has_more() && (room > 0 || is_first) {
             let (plane, partition, from) =
                 (Arc::clone(&call.node.plane), Arc::clone(&self.partition), self.place.offset());
-            let (limit, max_bytes) = (self.high_watermark(), room.max(1) as u64);
+            let (limit, max_bytes, isolation) = (self.readable_end(), room.max(1) as u64, self.isolation);
             let mut place = std::mem::replace(&mut self.place, ReadPlace::at(from));
             let is_cached = partition.log().reader().has_in_memory(&place, max_bytes);
             let read = move || {
-                read_batches(
-                    &plane,
-                    &partition,
-                    (limit, max_bytes),
-                    &mut place,
-                    tidelog_proto::api::IsolationLevel::ReadUncommitted,
-                    None,
-                )
-                .map(|it| (it, place))
+                read_batches(&plane, &partition, (limit, max_bytes), &mut place, isolation, None).map(|it| (it, place))
             };
-            let (found, place) = if is_cached {
+            let (mut found, place) = if is_cached {
                 read()
             } else {
                 call.node.plane.blocking.run(read).await.ok_or_else(locate::ending)?
             }?;
-            let bytes = found.batches.iter().map(Bytes::len).sum();
+            let mut bytes = found.batches.iter().map(Bytes::len).sum();
             filling.read += bytes;
             if bytes > room && !is_first {
                 break;
+            }
+            if found.is_filtered
+                && let Some(marker) = stand_in(found.batches.last(), found.next_offset)
+            {
+                bytes += marker.len();
+                found.batches.push(marker);
             }
             filling.added += bytes;
             (self.place, self.room) = (place, self.room.saturating_sub(bytes));
@@ -268,10 +280,10 @@ impl Reading {
 
     /// Waits until the partition has more records, or this broker no longer leads it.
     async fn changed(&self) {
-        let (mut high_watermark, mut leadership) =
-            (self.partition.log().high_watermark(), self.partition.log().leadership());
+        let (mut readable_end, mut leadership) =
+            (self.partition.readable_end(self.isolation), self.partition.log().leadership());
         let is_stopped = tokio::select! {
-            risen = high_watermark.wait_for(|end| !self.is_full && *end > self.place.offset()) => risen.is_err(),
+            risen = readable_end.wait_for(|end| !self.is_full && *end > self.place.offset()) => risen.is_err(),
             moved = leadership.wait_for(|leadership| !leadership.is_serving) => moved.is_err(),
         };
         if is_stopped {
@@ -280,14 +292,17 @@ impl Reading {
     }
 
     fn finish(self, fetching: &mut Fetching) -> fetch::PartitionData {
-        let (high_watermark, log) = (signed(self.high_watermark().get()), self.partition.log());
+        let log = self.partition.log();
+        // In this order, the last stable offset is at most the high watermark.
+        let last_stable_offset = signed(log.last_stable_offset().borrow().get());
+        let high_watermark = signed(log.high_watermark().borrow().get());
         fetching.places.insert(log.identity(), self.place);
         if self.is_served {
             fetching.served.insert(log.identity(), fetching.requests);
         }
         fetch::PartitionData {
             high_watermark,
-            last_stable_offset: high_watermark,
+            last_stable_offset,
             log_start_offset: signed(log.reader().log_start_offset().get()),
             records: Records(self.batches),
             ..Default::default()

@@ -4,11 +4,12 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use tidelog_broker::access::Access;
-use tidelog_broker::access::permission::{DescribeGroup, Permission, ReadGroup};
+use tidelog_broker::access::permission::{DescribeGroup, DescribeTransaction, Permission, ReadGroup};
 use tidelog_broker::consumer_groups::Groups;
 use tidelog_broker::consumer_groups::classic::{Claim, Join, Joined, Refusal};
 use tidelog_broker::consumer_groups::offsets::group_id;
 use tidelog_broker::metadata_calls;
+use tidelog_broker::participation::transactional_id;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId, InstanceId, MemberId};
@@ -47,31 +48,34 @@ pub(crate) fn new_member_id(prefix: &str) -> String {
     format!("{}-{:032x}", String::from_iter(prefix.chars().take(PREFIX_CHARACTERS)), u128::from_be_bytes(random()))
 }
 
-pub(crate) async fn find_coordinator(call: &Call, request: find_coordinator::Request) -> find_coordinator::Response {
-    // This request creates the topic if it is missing.
-    let asked = v1::MetadataRequest { topics: vec![topic_ref(COORDINATOR_TOPIC)], ..Default::default() };
-    let found = if request.key_type == 0 {
-        metadata_calls::metadata(&call.node, &Access::own(&call.node.plane.gate), asked).await.ok()
-    } else {
-        None
-    };
-    let partitions = found.and_then(|mut found| found.topics.pop()).map(|topic| topic.partitions).unwrap_or_default();
-    let online = brokers(call);
-    let find = |key: &str| {
-        if request.key_type != 0 {
+/// Authorizes the search for a group or a transactional id, and returns the name that selects its coordinator.
+fn coordinated(call: &Call, key_type: i8, key: &str) -> Result<GroupId, Failure> {
+    match key_type {
+        0 => Ok(call.access.permit::<DescribeGroup>(group_id(key)?)?.target().clone()),
+        1 => {
             // Clients give up at once after these errors. For the first, Java's client would not show the message.
             let code =
                 if call.version < 3 { TRANSACTIONAL_ID_AUTHORIZATION_FAILED } else { code(ErrorCode::InvalidRequest) };
-            let message = "Tidelog does not support transactions yet: remove transactional.id";
-            return Err(Failure { code, message: Some(message.to_owned()) });
+            let id = call.node.plane.check_third_version("a transaction").and_then(|()| transactional_id(key));
+            let id = id.map_err(|error| Failure { code, message: Some(error.message) })?;
+            Ok(call.access.transaction::<DescribeTransaction>(id)?.target().as_group())
         }
-        let permit = call.access.permit::<DescribeGroup>(group_id(key)?)?;
+        _ => Err(Failure::new(ErrorCode::InvalidRequest, "only groups and transactional ids have a coordinator")),
+    }
+}
+
+pub(crate) async fn find_coordinator(call: &Call, request: find_coordinator::Request) -> find_coordinator::Response {
+    // This request creates the topic if it is missing.
+    let asked = v1::MetadataRequest { topics: vec![topic_ref(COORDINATOR_TOPIC)], ..Default::default() };
+    let found = metadata_calls::metadata(&call.node, &Access::own(&call.node.plane.gate), asked).await.ok();
+    let partitions = found.and_then(|mut found| found.topics.pop()).map(|topic| topic.partitions).unwrap_or_default();
+    let online = brokers(call);
+    let find = |key: &str| {
+        let name = coordinated(call, request.key_type, key)?;
         let count = u32::try_from(partitions.len()).ok().filter(|count| *count > 0);
-        let leader = count.and_then(|count| partitions[permit.target().coordinator(count).get() as usize].leader_id);
+        let leader = count.and_then(|count| partitions[name.coordinator(count).get() as usize].leader_id);
         let broker = leader.and_then(|leader| online.iter().find(|broker| broker.node_id == signed::<i32>(leader)));
-        broker.ok_or_else(|| {
-            Failure::new(ErrorCode::CoordinatorNotAvailable, "the group's coordinator has no leader now")
-        })
+        broker.ok_or_else(|| Failure::new(ErrorCode::CoordinatorNotAvailable, "the coordinator has no leader now"))
     };
     let described = |key: String| {
         let found = find(&key);

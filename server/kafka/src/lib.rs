@@ -12,12 +12,14 @@
 //! - `sasl`, `operations`: logins, and what a caller may do
 //! - `metadata`, `produce`, `fetch`, `list_offsets`: records
 //! - `groups`, `group_heartbeat`, `offsets`: consumer groups, with the classic protocol and that of KIP-848
+//! - `transactions`, `added`: producer ids, and both versions of transactions
 //!
 //! This crate is internal. Programs use `tidelog-server`, whose paths are stable.
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "an internal crate")]
 
+mod added;
 pub mod administration;
 pub mod apis;
 pub mod call;
@@ -37,6 +39,7 @@ pub mod operations;
 mod produce;
 mod quota;
 mod sasl;
+mod transactions;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use futures_util::{StreamExt as _, stream};
 use tidelog_broker::access::permission::DescribeTopic;
 use tidelog_broker::data_plane::DataPlane;
-use tidelog_broker::fetch::locate::{find, find_timestamp, in_time, latest};
+use tidelog_broker::fetch::locate::{find, find_timestamp, in_time, latest_readable};
 use tidelog_broker::partitions::hosted::HostedPartition;
 use tidelog_log::TimestampOffset;
-use tidelog_proto::api::v1;
+use tidelog_proto::api::{IsolationLevel, v1};
 use tidelog_proto::error_code::ErrorCode;
 
-use super::call::{Call, partition_id, selector, signed};
+use super::call::{Call, isolation, partition_id, selector, signed};
 use super::codec::list_offsets::{self, ListOffsetsPartition, ListOffsetsPartitionResponse};
 use super::codec::offset_for_leader_epoch::{self, EpochEndOffset, OffsetForLeaderTopicResult};
 use super::failure::Failure;
@@ -26,7 +26,9 @@ const QUERIES_AT_ONCE: usize = 32;
 pub(crate) async fn list_offsets(call: &Call, request: list_offsets::Request) -> list_offsets::Response {
     let mut queries = Vec::new();
     for topic in &request.topics {
-        queries.extend(topic.partitions.iter().map(|asked| list(call, &topic.name, asked)));
+        queries.extend(
+            topic.partitions.iter().map(|asked| list(call, &topic.name, asked, isolation(request.isolation_level))),
+        );
     }
     let mut results = stream::iter(queries).buffered(QUERIES_AT_ONCE).collect::<Vec<_>>().await.into_iter();
     let topics = request.topics.into_iter().map(|topic| {
@@ -64,21 +66,24 @@ pub(crate) async fn end_of_epoch(
     offset_for_leader_epoch::Response { topics: topics.collect(), throttle_time_ms: 0 }
 }
 
-async fn list(call: &Call, topic: &str, asked: &ListOffsetsPartition) -> Result<ListOffsetsPartitionResponse, Failure> {
+async fn list(
+    call: &Call,
+    topic: &str,
+    asked: &ListOffsetsPartition,
+    isolation: IsolationLevel,
+) -> Result<ListOffsetsPartitionResponse, Failure> {
     let plane = &call.node.plane;
     let (partition, _) =
         find::<DescribeTopic>(plane, &call.access, &selector(topic)?, partition_id(asked.partition_index))?;
     let lookup = async {
         let without_time = |offset| Some(TimestampOffset { offset, timestamp: -1 });
         // This also confirms the leadership: only the leader knows which records are acknowledged or deleted.
-        let end = latest(plane, &partition).await?;
+        let end = latest_readable(plane, &partition, isolation).await?;
         match asked.timestamp {
             LATEST => Ok(without_time(end)),
             EARLIEST => Ok(without_time(partition.log().reader().log_start_offset())),
-            LARGEST_TIMESTAMP => largest_timestamp(plane, &partition).await,
-            timestamp @ 0.. => {
-                find_timestamp(plane, &partition, timestamp, tidelog_proto::api::IsolationLevel::ReadUncommitted).await
-            }
+            LARGEST_TIMESTAMP => largest_timestamp(plane, &partition, isolation).await,
+            timestamp @ 0.. => find_timestamp(plane, &partition, timestamp, isolation).await,
             _ => Err(Box::new(v1::Error::new(ErrorCode::UnsupportedVersion, "the timestamp is negative"))),
         }
     };
@@ -92,11 +97,12 @@ async fn list(call: &Call, topic: &str, asked: &ListOffsetsPartition) -> Result<
 async fn largest_timestamp(
     plane: &DataPlane,
     partition: &Arc<HostedPartition>,
+    isolation: IsolationLevel,
 ) -> Result<Option<TimestampOffset>, Box<v1::Error>> {
     let (mut largest, mut low, mut high) = (None, 0, i64::MAX - 1);
     while low <= high {
         let middle = low.midpoint(high);
-        match find_timestamp(plane, partition, middle, tidelog_proto::api::IsolationLevel::ReadUncommitted).await? {
+        match find_timestamp(plane, partition, middle, isolation).await? {
             Some(found) => (largest, low) = (Some(found), found.timestamp.max(middle).saturating_add(1)),
             None => high = middle - 1,
         }

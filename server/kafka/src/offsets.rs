@@ -19,14 +19,14 @@ use tokio::time::Instant;
 use super::call::{Call, partition_id, selector, signed};
 use super::codec::consumer_protocol::Subscription;
 use super::codec::{offset_commit, offset_delete, offset_fetch, read_embedded};
-use super::failure::{Failure, GROUP_SUBSCRIBED_TO_TOPIC, code};
+use super::failure::{Failure, GROUP_SUBSCRIBED_TO_TOPIC, UNSTABLE_OFFSET_COMMIT, code};
 use super::groups::{claim, coordinator};
 
 /// The committed offsets of a group by topic and partition, or why one cannot be returned.
 type Fetched = SortedMap<String, SortedMap<i32, Result<Option<CommittedOffset>, i16>>>;
 
 /// Authorizes an operation on a topic, and finds one of its partitions.
-fn partition<P: Permission<Target = NamedTopic>>(
+pub(crate) fn partition<P: Permission<Target = NamedTopic>>(
     call: &Call,
     topic: &str,
     number: i32,
@@ -161,7 +161,7 @@ pub(crate) async fn fetch(call: &Call, request: offset_fetch::Request) -> offset
     let mut response = offset_fetch::Response::default();
     if call.version < 8 {
         let asked = request.topics.map(|topics| topics.into_iter().map(|it| (it.name, it.partition_indexes)).collect());
-        let (fetched, error_code) = committed(call, &request.group_id, asked).await;
+        let (fetched, error_code) = committed(call, &request.group_id, asked, request.require_stable).await;
         response.topics = listed!(fetched, OffsetFetchResponseTopic, OffsetFetchResponsePartition);
         response.error_code = error_code;
     }
@@ -169,7 +169,7 @@ pub(crate) async fn fetch(call: &Call, request: offset_fetch::Request) -> offset
     let groups: SortedMap<_, _> = request.groups.into_iter().map(|group| (group.group_id, group.topics)).collect();
     for (group_id, topics) in groups {
         let asked = topics.map(|topics| topics.into_iter().map(|it| (it.name, it.partition_indexes)).collect());
-        let (fetched, error_code) = committed(call, &group_id, asked).await;
+        let (fetched, error_code) = committed(call, &group_id, asked, request.require_stable).await;
         let topics = listed!(fetched, OffsetFetchResponseTopics, OffsetFetchResponsePartitions);
         response.groups.push(offset_fetch::OffsetFetchResponseGroup { group_id, topics, error_code });
     }
@@ -177,25 +177,38 @@ pub(crate) async fn fetch(call: &Call, request: offset_fetch::Request) -> offset
 }
 
 /// Returns the offsets of some partitions, or of all, and the group's error code. What is unknown has no offset.
-async fn committed(call: &Call, name: &str, asked: Option<Vec<(String, Vec<i32>)>>) -> (Fetched, i16) {
-    let found = coordinator::<DescribeGroup>(call, name).await;
-    let group = found.map(|(groups, group_id)| groups.stored(&group_id)).map_err(|failure| failure.code);
+async fn committed(
+    call: &Call,
+    name: &str,
+    asked: Option<Vec<(String, Vec<i32>)>>,
+    require_stable: bool,
+) -> (Fetched, i16) {
+    let found = coordinator::<DescribeGroup>(call, name).await.map_err(|failure| failure.code);
+    let group = found.as_ref().map(|(groups, group_id)| groups.stored(group_id)).map_err(|code| *code);
+    // One look answers both questions, because a transaction may commit between two.
+    let current = |partition| {
+        let (groups, group_id) = found.as_ref().map_err(|code| *code)?;
+        groups.replicated().look(|state| match require_stable && state.is_unstable(group_id, partition) {
+            true => Err(UNSTABLE_OFFSET_COMMIT),
+            false => Ok(state.group(group_id).and_then(|group| group.offset(partition).cloned())),
+        })
+    };
     let (mut fetched, state) = (Fetched::new(), call.node.metadata.state().borrow().clone());
     if let (None, Ok(Some(group))) = (&asked, &group) {
-        for (partition, offset) in group.offsets() {
+        for (partition, _) in group.offsets() {
             if let Some(topic) = state.topic(partition.topic_id).filter(|it| call.access.sees_topic(it.name.as_str())) {
                 let offsets = fetched.get_or_default(topic.name.to_string());
-                offsets.insert(signed(partition.partition.get()), Ok(Some(offset.clone())));
+                offsets.insert(signed(partition.partition.get()), current(partition));
             }
         }
     }
     // Version 1 has no error for the whole group.
     for (topic, numbers) in asked.into_iter().flatten().filter(|_| group.is_ok() || call.version < 2) {
         let offset = |number| {
-            let group = group.as_ref().map_err(|code| *code)?;
+            group.as_ref().map_err(|code| *code)?;
             match partition::<DescribeTopic>(call, &topic, number) {
                 Err(failure) if failure.code == code(ErrorCode::TopicAuthorizationFailed) => Err(failure.code),
-                found => Ok(found.ok().and_then(|partition| group.as_ref()?.offset(partition).cloned())),
+                found => found.map_or(Ok(None), current),
             }
         };
         let offsets: Vec<_> =

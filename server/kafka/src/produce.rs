@@ -1,4 +1,4 @@
-//! `Produce` and `InitProducerId`. A connection has one produce session, like a stream of gRPC.
+//! `Produce`. A connection has one produce session, like a stream of gRPC.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,21 +7,25 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::{BoxStream, poll_fn};
 use tidelog_broker::connections::Caller;
-use tidelog_broker::metadata_calls;
+use tidelog_broker::participation::Joining;
 use tidelog_broker::produce::admission::Encoder;
 use tidelog_broker::produce::session::ProduceSession;
 use tidelog_broker::reply_error::{CallError, DECOMPRESSED_LIMIT};
 use tidelog_proto::api::{may_hold, v1};
+use tidelog_proto::batch::BatchHeader;
 use tidelog_proto::error_code::ErrorCode;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-use super::call::{Call, partition_id, selector, signed, topic_ref};
-use super::codec::{Writer, init_producer_id, produce};
-use super::failure::{Failure, INVALID_REQUIRED_ACKS, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, code};
+use super::call::{Call, partition_id, selector, shortened, signed, topic_ref};
+use super::codec::{Writer, produce};
+use super::failure::{Failure, INVALID_REQUIRED_ACKS};
 use super::frames::{Closing, Header};
 
 /// The maximum number of requests without a response. Clients send at most five, unless they need no order.
 const REQUESTS_MAX: usize = 256;
+
+/// The first version that adds its partitions to their transaction.
+const ADDS_FROM: i16 = 12;
 
 /// The Produce requests of a connection that are not answered yet.
 #[derive(Default)]
@@ -36,7 +40,7 @@ pub(crate) struct Producing {
 }
 
 struct Session {
-    requests: mpsc::UnboundedSender<v1::ProduceRequest>,
+    requests: mpsc::UnboundedSender<(v1::ProduceRequest, Joining)>,
     acks: BoxStream<'static, Result<v1::ProduceResponse, CallError>>,
 }
 
@@ -88,12 +92,15 @@ impl Producing {
                     }
                     let (topic, partition) = (Some(topic_ref(&name)), partition_id(index).get());
                     let correlation_id = first_id + batches.len() as u64;
+                    // As in Kafka, the id of a request means nothing for a batch outside of a transaction.
+                    let is_transactional = || BatchHeader::parse(&record_batch).is_ok_and(|it| it.is_transactional());
+                    let id = request.transactional_id.as_deref().filter(|_| is_transactional());
                     batches.push(v1::ProduceBatch {
                         correlation_id,
                         topic,
                         partition,
                         record_batch,
-                        traceparent: None,
+                        transactional_id: id.map(|id| shortened(id).to_owned()),
                         ..Default::default()
                     });
                     places.push((response.responses.len(), partition_responses.len()));
@@ -111,8 +118,9 @@ impl Producing {
         }
         let session = self.session.get_or_insert_with(|| Session::start(call, caller));
         let timeout_ms = u32::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0);
+        let joining = if call.version >= ADDS_FROM { Joining::Add } else { Joining::Verify };
         // If the session has ended, `next` reports it.
-        drop(session.requests.send(v1::ProduceRequest { acks: v1::Acks::All.into(), timeout_ms, batches }));
+        drop(session.requests.send((v1::ProduceRequest { acks: v1::Acks::All.into(), timeout_ms, batches }, joining)));
     }
 
     /// Waits until the oldest request is complete, and returns its response; `None` for acks=0. Cancel safe.
@@ -142,7 +150,7 @@ impl Session {
         let (requests, mut received) = mpsc::unbounded_channel();
         let received = poll_fn(move |context| received.poll_recv(context)).map(Ok).boxed();
         let (plane, access) = (Arc::clone(&call.node.plane), call.access.clone());
-        let session = ProduceSession::new(plane, access, caller.budget.clone(), Encoder::Kafka, received);
+        let session = ProduceSession::with_joining(plane, access, caller.budget.clone(), Encoder::Kafka, received);
         Self { requests, acks: session.responses() }
     }
 }
@@ -167,8 +175,14 @@ impl Pending {
                         batch_index: signed(index),
                         batch_index_error_message: Some(error.message.clone()),
                     }));
-                let failure =
-                    if expands { Failure::new(ErrorCode::BatchTooLarge, error.message) } else { error.into() };
+                let failure = match error.known_code() {
+                    _ if expands => Failure::new(ErrorCode::BatchTooLarge, error.message),
+                    // The end of its transaction has overtaken the batch. Kafka Streams survives only this code for it.
+                    Some(ErrorCode::InvalidTxnState) if self.header.version >= ADDS_FROM => {
+                        Failure::new(ErrorCode::InvalidProducerEpoch, error.message)
+                    }
+                    _ => error.into(),
+                };
                 *response = produce::PartitionProduceResponse { record_errors, ..refused(response.index, failure) };
             }
         }
@@ -188,18 +202,4 @@ impl Pending {
 fn refused(index: i32, Failure { code, message }: Failure) -> produce::PartitionProduceResponse {
     let (error_code, error_message) = (code, message);
     produce::PartitionProduceResponse { index, error_code, error_message, base_offset: -1, ..Default::default() }
-}
-
-pub(crate) async fn init_producer_id(call: &Call, request: init_producer_id::Request) -> init_producer_id::Response {
-    let failed = |error_code| init_producer_id::Response { error_code, producer_epoch: -1, ..Default::default() };
-    if request.transactional_id.is_some_and(|id| !id.is_empty()) {
-        return failed(TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
-    }
-    match metadata_calls::init_producer_id(&call.node).await.result {
-        Some(v1::init_producer_id_response::Result::Producer(producer)) => {
-            init_producer_id::Response { producer_id: signed(producer.producer_id), ..Default::default() }
-        }
-        // All clients retry this error.
-        _ => failed(code(ErrorCode::CoordinatorLoadInProgress)),
-    }
 }

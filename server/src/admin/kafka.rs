@@ -11,6 +11,7 @@ mod quotas;
 mod replicas;
 mod topic_configs;
 mod topics;
+mod transactions;
 mod users;
 
 use bytes::Bytes;
@@ -47,6 +48,9 @@ handlers! {
     consumer_group_describe => group_admin::describe_consumers,
     list_groups => group_admin::list,
     delete_groups => group_admin::delete,
+    describe_transactions => transactions::describe,
+    list_transactions => transactions::list,
+    describe_producers => transactions::describe_producers,
     create_topics => topics::create,
     delete_topics => topics::delete,
     create_partitions => topics::create_partitions,

@@ -20,6 +20,7 @@ use super::admin::{acl, filter};
 use super::client::{Client, batch, create, encoded, errors, fetch, framed, produce, start};
 use super::group_heartbeats::joining;
 use super::groups::{commit, find, join};
+use super::transactions::{Producer, init, producers};
 use super::users::{set_rate, upsert};
 use crate::Broker;
 
@@ -101,6 +102,20 @@ impl Matrix<'_> {
         self.check(&[31], upsert(2, 4096)).await;
         self.check(&[31], describe_client_quotas::Request::default()).await;
         self.check(&[31], set_rate(("user", Some("ana")), "producer_byte_rate", None)).await;
+    }
+
+    async fn transactions(&mut self) {
+        let (producer, ids) = (Producer(0, 0), || vec!["x".to_owned()]);
+        self.check(&[53], find_coordinator::Request { key_type: 1, coordinator_keys: ids(), ..Default::default() })
+            .await;
+        self.check(&[53], init(1000)).await;
+        self.check(&[53], producer.add(&[0])).await;
+        self.check(&[53], producer.add_offsets()).await;
+        self.check(&[53], producer.offset(1)).await;
+        self.check(&[53], producer.end(true)).await;
+        self.check(&[53], describe_transactions::Request { transactional_ids: ids() }).await;
+        self.check(&[], list_transactions::Request::default()).await;
+        self.check(&[29], producers()).await;
     }
 
     async fn groups(&mut self) {
@@ -191,6 +206,7 @@ async fn every_api_needs_a_login_and_its_permission() {
     matrix.topics().await;
     matrix.cluster().await;
     matrix.groups().await;
+    matrix.transactions().await;
     APIS.iter().for_each(|api| assert!(matrix.checked.contains(&api.name), "{api:?}"));
     let creations = vec![create_acls::AclCreation { principal: "User:*".to_owned(), ..acl("t", 3) }];
     assert_eq!(errors(&admin.call(create_acls::Request { creations }).await), [0; 0]);

@@ -103,6 +103,22 @@ async fn acls_are_the_rules_of_users() {
     broker.stop().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_on_a_transactional_id_grants_no_reads_of_a_group_and_can_be_withdrawn() {
+    let (broker, _dir) = start(&[]).await;
+    let (mut client, security) = (Client::of(&broker).await, broker.node().metadata().security());
+    let rules =
+        || Vec::from_iter(security.borrow().common_rules.iter().map(|it| format!("{} {}", it.operation, it.resource)));
+    let all =
+        create_acls::AclCreation { resource_type: 5, operation: 2, principal: "User:*".to_owned(), ..acl("x", 4) };
+    client.call(create_acls::Request { creations: vec![all] }).await;
+    assert_eq!(rules(), ["write group:x*"]);
+    let filters = vec![delete_acls::DeleteAclsFilter { resource_type_filter: 5, operation: 2, ..filter(Some("x"), 4) }];
+    let deleted = client.call(delete_acls::Request { filters }).await.filter_results.remove(0).matching_acls;
+    assert_eq!((deleted[0].resource_type, rules().len()), (5, 0));
+    broker.stop().await.unwrap();
+}
+
 fn assigned(name: &str, partitions: &[(i32, &[i32])]) -> create_topics::Request {
     let mut request = create(name, -1);
     request.topics[0].assignments = Vec::from_iter(partitions.iter().map(|(partition_index, brokers)| {

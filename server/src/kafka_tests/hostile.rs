@@ -175,8 +175,8 @@ impl Table<'_> {
         self.answers(&[25], commit("unknown", 1, "")).await;
         self.answers(&[12], commit("", -1, &"x".repeat(4097))).await;
         self.answers(&[25], heartbeat::Request { group_id: "g".to_owned(), ..Default::default() }).await;
-        let coordinator_keys = vec!["transaction".to_owned()];
-        self.answers(&[42], find_coordinator::Request { key_type: 1, coordinator_keys, ..Default::default() }).await;
+        let coordinator_keys = vec!["share".to_owned()];
+        self.answers(&[42], find_coordinator::Request { key_type: 2, coordinator_keys, ..Default::default() }).await;
         self.answers(&[34], sasl_authenticate::Request { auth_bytes: "early".into() }).await;
         self.answers(&[33], sasl_handshake::Request { mechanism: "GSSAPI".to_owned() }).await;
     }
@@ -219,7 +219,8 @@ async fn every_row_has_its_expected_result() {
         alter_partition_reassignments list_partition_reassignments describe_log_dirs
         create_acls describe_acls delete_acls elect_leaders
         describe_user_scram_credentials alter_user_scram_credentials describe_client_quotas alter_client_quotas
-        consumer_group_heartbeat consumer_group_describe
+        consumer_group_heartbeat consumer_group_describe add_partitions_to_txn add_offsets_to_txn txn_offset_commit
+        end_txn describe_transactions list_transactions describe_producers
     }
     let response = client.call(produce("t", 0, batch("a", 1))).await;
     assert_eq!(response.responses[0].partition_responses[0].base_offset, 0, "no row has stored a record");

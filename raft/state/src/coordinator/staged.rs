@@ -47,7 +47,7 @@ impl CoordinatorState {
     }
 
     fn staged_of(&self, group_id: &GroupId) -> impl Iterator<Item = &StagedOffsets> {
-        self.staged.get(group_id).into_iter().flat_map(|staged| staged.values())
+        self.staged.get(group_id).into_iter().flat_map(SortedMap::values)
     }
 
     /// Rejects a change by an operator that the commit of a transaction would undo.

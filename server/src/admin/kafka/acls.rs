@@ -1,5 +1,7 @@
 //! `CreateAcls`, `DescribeAcls` and `DeleteAcls`. An ACL is a rule of a user, of all users, or of a role that is not
 //! built in.
+//!
+//! A transactional id has the rules of the group with its name: `write` concerns only the id, and `describe` both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +23,7 @@ const ANY: i8 = 1;
 const TOPIC: i8 = 2;
 const GROUP: i8 = 3;
 const CLUSTER: i8 = 4;
+const TRANSACTIONAL_ID: i8 = 5;
 
 /// In a filter, the pattern type that selects all patterns that apply to a name.
 const MATCH: i8 = 2;
@@ -56,14 +59,20 @@ impl Acl {
         let parsed = |text: String| text.parse().map_err(|error| invalid(&format!("{error}")));
         let resource = match (sent.resource_type, pattern.as_str()) {
             (TOPIC, _) => parsed(format!("topic:{pattern}"))?,
-            (GROUP, _) => parsed(format!("group:{pattern}"))?,
+            (GROUP | TRANSACTIONAL_ID, _) => parsed(format!("group:{pattern}"))?,
             (CLUSTER, "kafka-cluster") => ResourcePattern::Cluster,
             (CLUSTER, "security") => ResourcePattern::Security,
-            _ => return Err(invalid("the resource must be a topic, a group or the cluster")),
+            _ => return Err(invalid("the resource must be a topic, a group, a transactional id or the cluster")),
         };
         let operation = Operation::ALL.into_iter().find(|known| operation_code(*known) == sent.operation);
         let operation = operation
             .ok_or_else(|| invalid("there is no rule for this operation; idempotent producers need only Write"))?;
+        let operation = match (sent.resource_type, operation) {
+            (TRANSACTIONAL_ID, Operation::All) => Operation::Write,
+            (TRANSACTIONAL_ID, Operation::Write | Operation::Describe) => operation,
+            (TRANSACTIONAL_ID, _) => return Err(invalid("a transactional id has the operations Write and Describe")),
+            _ => operation,
+        };
         let effect = match sent.permission_type {
             DENY => Effect::Deny,
             ALLOW => Effect::Allow,
@@ -111,14 +120,33 @@ impl<'a> Filter<'a> {
 
     fn selects(&self, stored: &Stored) -> bool {
         let is_holder = self.sent.principal_filter.is_none() || self.holder.as_ref() == Some(&stored.acl.principal);
-        is_holder && matches(self.sent, &stored.described)
+        is_holder && matches(self.sent, self.of_transactional_id(stored).as_ref().unwrap_or(&stored.described))
+    }
+
+    /// Describes the rule of a group as the ACL of a transactional id, if it is one for this filter.
+    fn of_transactional_id(&self, stored: &Stored) -> Option<delete_acls::DeleteAclsMatchingAcl> {
+        let all = operation_code(Operation::All);
+        let operation =
+            match (stored.described.resource_type, self.sent.resource_type_filter, stored.acl.rule.operation) {
+                (GROUP, TRANSACTIONAL_ID, Operation::Write) if self.sent.operation == all => all,
+                (GROUP, ANY | TRANSACTIONAL_ID, Operation::Write) | (GROUP, TRANSACTIONAL_ID, Operation::Describe) => {
+                    stored.described.operation
+                }
+                _ => return None,
+            };
+        Some(delete_acls::DeleteAclsMatchingAcl {
+            resource_type: TRANSACTIONAL_ID,
+            operation,
+            ..stored.described.clone()
+        })
     }
 
     /// Describes a selected ACL. A user can have several principals, and a client expects the one that it asked for.
     fn described(&self, stored: &Stored) -> delete_acls::DeleteAclsMatchingAcl {
         let asked = self.sent.principal_filter.as_ref();
         let principal = asked.unwrap_or(&stored.described.principal).clone();
-        delete_acls::DeleteAclsMatchingAcl { principal, ..stored.described.clone() }
+        let described = self.of_transactional_id(stored).unwrap_or_else(|| stored.described.clone());
+        delete_acls::DeleteAclsMatchingAcl { principal, ..described }
     }
 }
 

@@ -1,0 +1,201 @@
+//! `InitProducerId`, `AddPartitionsToTxn`, `AddOffsetsToTxn`, `TxnOffsetCommit` and `EndTxn`.
+//!
+//! In version 2 of Kafka's transactions (KIP-890), the epoch names a transaction, and its first write adds a partition.
+//! In version 1, the producer adds partitions itself, and keeps its epoch. The version of each request decides.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_broker::access::permission::{ReadGroup, WriteTopic};
+use tidelog_broker::consumer_groups::classic::Refusal;
+use tidelog_broker::consumer_groups::offsets::group_id;
+use tidelog_broker::metadata_calls;
+use tidelog_broker::participation::{Joining, Transaction, writable_id};
+use tidelog_broker::transactions::{coordinator, stage_offsets};
+use tidelog_log::LogIdentity;
+use tidelog_proto::api::v1;
+use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
+use tidelog_proto::ids::{ProducerEpoch, ProducerId};
+use tidelog_raft::coordinator::StagedBy;
+use tidelog_raft::transactions::{Outcome, ProducerIdAndEpoch, TransactionError};
+
+use super::call::{Call, signed};
+use super::codec::{add_offsets_to_txn, add_partitions_to_txn, end_txn, init_producer_id, txn_offset_commit};
+use super::failure::{Failure, OPERATION_NOT_ATTEMPTED, PRODUCER_FENCED, code};
+use super::frames::Closing;
+use super::{groups, offsets};
+
+/// The first version of `EndTxn` and `TxnOffsetCommit` that belongs to version 2 of transactions.
+const SECOND_FROM: i16 = 5;
+
+pub(crate) async fn init_producer_id(call: &Call, request: init_producer_id::Request) -> init_producer_id::Response {
+    match init(call, request).await {
+        Ok((producer_id, producer_epoch)) => {
+            init_producer_id::Response { producer_id, producer_epoch, ..Default::default() }
+        }
+        Err(failure) => {
+            let error_code = sent(&failure, call.version >= 4);
+            init_producer_id::Response { error_code, producer_epoch: -1, ..Default::default() }
+        }
+    }
+}
+
+async fn init(call: &Call, request: init_producer_id::Request) -> Result<(i64, i16), Failure> {
+    let Some(id) = request.transactional_id.filter(|id| !id.is_empty()) else {
+        return match metadata_calls::init_producer_id(&call.node).await.result {
+            Some(v1::init_producer_id_response::Result::Producer(producer)) => Ok((signed(producer.producer_id), 0)),
+            // All clients retry this error.
+            _ => Err(Failure::new(ErrorCode::CoordinatorLoadInProgress, "")),
+        };
+    };
+    let (id, resume) = (writable_id(&id, &call.access)?, identity(request.producer_id, request.producer_epoch));
+    if resume.is_none() && (request.producer_id, request.producer_epoch) != (-1, -1) {
+        return Err(Failure::new(ErrorCode::InvalidRequest, ""));
+    }
+    let timeout_ms = u32::try_from(request.transaction_timeout_ms).unwrap_or(0);
+    let producer = coordinator(&call.node, &id).await?.init(&call.node, &id, timeout_ms, 0, resume).await?;
+    Ok((signed(producer.id.get()), signed(producer.epoch.get())))
+}
+
+pub(crate) async fn add_partitions(
+    call: &Call,
+    request: add_partitions_to_txn::Request,
+) -> add_partitions_to_txn::Response {
+    let transaction = authorized(call, &request.transactional_id, request.producer_id, request.producer_epoch);
+    let mut found = Vec::new();
+    for topic in &request.topics {
+        let find =
+            |number| transaction.clone().and_then(|_| offsets::partition::<WriteTopic>(call, &topic.name, number));
+        found.extend(topic.partitions.iter().map(|number| find(*number).map_err(|failure| failure.code)));
+    }
+    let mut participants = BTreeSet::new();
+    participants.extend(found.iter().flatten());
+    let error_code = match transaction {
+        Ok(transaction) if !found.is_empty() && found.iter().all(Result::is_ok) => {
+            sent(&Failure::of(add(call, transaction, participants).await), call.version >= 2)
+        }
+        _ => OPERATION_NOT_ATTEMPTED,
+    };
+    let mut codes = found.into_iter().map(|found| found.err().unwrap_or(error_code));
+    let topics = request.topics.into_iter().map(|topic| {
+        let results = topic.partitions.into_iter().zip(codes.by_ref()).map(|(partition_index, error_code)| {
+            add_partitions_to_txn::AddPartitionsToTxnPartitionResult { partition_index, error_code }
+        });
+        add_partitions_to_txn::AddPartitionsToTxnTopicResult {
+            name: topic.name,
+            results_by_partition: results.collect(),
+        }
+    });
+    add_partitions_to_txn::Response { results_by_topic: topics.collect(), throttle_time_ms: 0 }
+}
+
+pub(crate) async fn add_offsets(call: &Call, request: add_offsets_to_txn::Request) -> add_offsets_to_txn::Response {
+    let added = async {
+        let transaction = authorized(call, &request.transactional_id, request.producer_id, request.producer_epoch)?;
+        let permit = call.access.permit::<ReadGroup>(group_id(&request.group_id)?)?;
+        let participant = call.node.coordinator_log(permit.target()).ok_or(Refusal::NotCoordinator)?;
+        add(call, transaction, BTreeSet::from([participant])).await
+    };
+    add_offsets_to_txn::Response { error_code: sent(&Failure::of(added.await), call.version >= 2), throttle_time_ms: 0 }
+}
+
+async fn add(call: &Call, transaction: Transaction, participants: BTreeSet<LogIdentity>) -> Result<(), Failure> {
+    match coordinator(&call.node, &transaction.id).await?.add(&call.node, &transaction, participants).await {
+        Ok(number) => {
+            call.added.note(transaction.id, number);
+            Ok(())
+        }
+        // In version 1, a producer cannot learn the epoch that follows a timeout.
+        Err(error)
+            if error.extended_code() == Some(ExtendedErrorCode::TransactionAbortable) && error.limit.is_none() =>
+        {
+            Err(TransactionError::Fenced.to_error().into())
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Stages all offsets or none, so every partition gets the same error.
+pub(crate) async fn commit_offsets(call: &Call, request: txn_offset_commit::Request) -> txn_offset_commit::Response {
+    let error_code = Failure::of(stage(call, &request).await).code;
+    let topics = request.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.iter().map(|asked| txn_offset_commit::TxnOffsetCommitResponsePartition {
+            partition_index: asked.partition_index,
+            error_code,
+        });
+        txn_offset_commit::TxnOffsetCommitResponseTopic { partitions: partitions.collect(), name: topic.name }
+    });
+    txn_offset_commit::Response { topics: topics.collect(), throttle_time_ms: 0 }
+}
+
+async fn stage(call: &Call, request: &txn_offset_commit::Request) -> Result<(), Failure> {
+    let transaction = authorized(call, &request.transactional_id, request.producer_id, request.producer_epoch)?;
+    let (groups, group_id) = groups::coordinator::<ReadGroup>(call, &request.group_id).await?;
+    call.node.check_not_queue(&groups, &group_id)?;
+    let mut staged = BTreeMap::new();
+    for topic in &request.topics {
+        for asked in &topic.partitions {
+            let offset = (asked.committed_offset, asked.committed_leader_epoch, asked.committed_metadata.clone());
+            let (partition, offset) = offsets::checked(call, (&topic.name, asked.partition_index), offset)?;
+            staged.insert(partition, offset.ok_or_else(|| Failure::new(ErrorCode::InvalidRequest, ""))?);
+        }
+    }
+    let claim = groups::claim(&request.member_id, request.group_instance_id.as_deref(), request.generation_id);
+    let by = match claim.member_id.as_ref().and_then(|id| groups.committer(&group_id, id, claim.generation)) {
+        Some(member) => StagedBy::Member(member),
+        // As in Kafka: before version 3, a producer could not name its consumer.
+        None if claim.generation < 0 && request.member_id.is_empty() => StagedBy::Unchecked,
+        None => StagedBy::Generation(offsets::generation(&groups, &group_id, &claim)?),
+    };
+    let joining = if call.version >= SECOND_FROM { Joining::Add } else { Joining::Verify };
+    Ok(stage_offsets(&call.node, &groups, &group_id, &transaction, joining, by, staged).await?)
+}
+
+/// Closes the connection if the request may be meant for an earlier transaction. A live client then repeats it.
+pub(crate) async fn end(call: &Call, request: end_txn::Request) -> Result<end_txn::Response, Closing> {
+    match decide(call, &request).await {
+        Ok(Some(next)) => {
+            let (producer_id, producer_epoch) = (signed(next.id.get()), signed(next.epoch.get()));
+            Ok(end_txn::Response { producer_id, producer_epoch, ..Default::default() })
+        }
+        Ok(None) => Err(Closing::DoubtfulEnd),
+        Err(failure) => Ok(end_txn::Response { error_code: sent(&failure, call.version >= 2), ..Default::default() }),
+    }
+}
+
+/// Returns the identity for the next transaction; `None` if the connection may not end the open one.
+async fn decide(call: &Call, request: &end_txn::Request) -> Result<Option<ProducerIdAndEpoch>, Failure> {
+    let transaction = authorized(call, &request.transactional_id, request.producer_id, request.producer_epoch)?;
+    let (id, coordinator) = (&transaction.id, coordinator(&call.node, &transaction.id).await?);
+    let mut number = None;
+    if call.version < SECOND_FROM {
+        let stored = coordinator.stored(id).filter(|stored| stored.producer == transaction.producer);
+        if let Some((stored, since)) = stored.as_ref().zip(coordinator.open_since(id))
+            && !call.added.may_end(id, stored.number, since)
+        {
+            return Ok(None);
+        }
+        number = Some(stored.map(|stored| stored.number).unwrap_or_default());
+    }
+    Ok(Some(coordinator.end(&call.node, &transaction, Outcome::of(request.committed), number).await?))
+}
+
+/// Returns the transaction that a request names, if the caller may write with its id.
+fn authorized(call: &Call, id: &str, producer_id: i64, epoch: i16) -> Result<Transaction, Failure> {
+    let id = writable_id(id, &call.access)?;
+    Ok(Transaction {
+        id,
+        producer: identity(producer_id, epoch).ok_or_else(|| TransactionError::UnknownId.to_error())?,
+    })
+}
+
+fn identity(id: i64, epoch: i16) -> Option<ProducerIdAndEpoch> {
+    Some(ProducerIdAndEpoch {
+        id: ProducerId::new(id.try_into().ok()?),
+        epoch: ProducerEpoch::new(epoch.try_into().ok()?),
+    })
+}
+
+/// Returns the code of a failure. Old versions of an API do not know PRODUCER_FENCED.
+fn sent(failure: &Failure, knows_fenced: bool) -> i16 {
+    if failure.code == PRODUCER_FENCED && !knows_fenced { code(ErrorCode::InvalidProducerEpoch) } else { failure.code }
+}
