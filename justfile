@@ -28,10 +28,11 @@ slow:
 long:
     tests/prove/long
 
-# Simulate N clusters with consumer groups, and N with queues
+# Simulate N clusters with consumer groups, N with queues, and N with transactions
 simulate N='100':
     cargo run --release --locked -p tidelog-simulation -- 0 --seeds {{ N }}
     cargo run --release --locked -p tidelog-simulation -- 0 --seeds {{ N }} --queues
+    cargo run --release --locked -p tidelog-simulation -- 0 --seeds {{ N }} --transactions
 
 # Compare N random runs of a log with its model, and print failing seeds
 model-cases N='100000':

@@ -27,7 +27,7 @@ rules! {
     InconsistentOffset = "inconsistent-offset",
     /// A record that was observed at two different offsets.
     Duplicate = "duplicate",
-    /// A record that a consumer read although its send had failed.
+    /// A record that a consumer read although its send had failed, or its transaction is aborted.
     AbortedRead = "aborted-read",
     /// An acknowledged record that no consumer received, although consumers received later records.
     LostWrite = "lost-write",
@@ -103,7 +103,7 @@ rules! {
     UnwantedDelivery = "unwanted-delivery",
     /// An available record that was not delivered in time, although a member had room for it and no fault occurred.
     Stall = "stall",
-    /// A record that stays unsettled after all faults have healed.
+    /// A record that stays unsettled or unprocessed after all faults have healed.
     Unfinished = "unfinished",
     /// A member that held more records than its prefetch.
     ExcessDelivery = "excess-delivery",
@@ -117,6 +117,30 @@ rules! {
     AlteredRecord = "altered-record",
     /// A gap in the offsets of a queue's topic.
     OffsetGap = "offset-gap",
+    /// A record that was read before the commit of its transaction was requested.
+    OpenRead = "open-read",
+    /// A reader of committed records that received other records than the final read, or in another order.
+    DivergentRead = "divergent-read",
+    /// An acknowledged commit of a transaction whose records are all missing.
+    LostTransaction = "lost-transaction",
+    /// A transaction of which only some records are committed.
+    TornTransaction = "torn-transaction",
+    /// A commit that succeeded although another producer had taken over the transactional id.
+    FencedCommit = "fenced-commit",
+    /// Transfers that changed the sum of all accounts.
+    WrongSum = "wrong-sum",
+    /// An input whose offset or accept is committed, but not its output.
+    LostOutput = "lost-output",
+    /// An input whose output is committed, but not its offset or accept.
+    UnconsumedInput = "unconsumed-input",
+    /// An input with several committed outputs in one pipeline.
+    DuplicateOutput = "duplicate-output",
+    /// A last stable offset that moved back.
+    StableDecrease = "stable-decrease",
+    /// A last stable offset beyond the high watermark.
+    StableBeyondEnd = "stable-beyond-end",
+    /// A transaction that stays open after all faults have healed and its timeout has passed.
+    StuckTransaction = "stuck-transaction",
 }
 
 /// For each violated rule, the number of violations and some examples.

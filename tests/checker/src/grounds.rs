@@ -15,10 +15,10 @@ const CALM_SUCCESS_MIN: usize = 95;
 const SETTLING: u64 = 5_000_000_000;
 
 /// Lists the reasons why a history is inconclusive. `has_failover` is true if the members of a queue saw a leader
-/// change after a fault.
+/// change after a fault, or if a transaction ran during one.
 pub(crate) fn doubts(history: &History, logs: &Logs<'_>, has_failover: bool) -> Vec<String> {
     let mut doubts = Vec::new();
-    if logs.is_empty() {
+    if logs.is_empty() && !history.operations.iter().any(|it| matches!(it.action, Action::Transaction(_))) {
         doubts.push("no records were sent or read".to_owned());
     }
     for (partition, log) in logs {
@@ -77,7 +77,8 @@ fn calm(history: &History) -> Option<String> {
                 calm_since = operation.begun_at + SETTLING;
             }
             Action::Fault { name, .. } => _ = broken.insert(name.as_str()),
-            Action::Assign { .. } | Action::Own { .. } | Action::Drained { .. } | Action::Crash | Action::Queue(_) => {}
+            Action::Assign { .. } | Action::Own { .. } | Action::Drained { .. } | Action::Crash => {}
+            Action::Queue(_) | Action::Transaction(_) => {}
             _ => {
                 let next_fault = faults.partition_point(|begun| *begun < operation.begun);
                 let is_disturbed = faults.get(next_fault).is_some_and(|begun| *begun < operation.ended);

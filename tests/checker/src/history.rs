@@ -6,6 +6,7 @@ use std::io::{self, BufRead};
 use serde::Deserialize;
 
 use crate::queue_events::QueueEvent;
+use crate::transaction_events::TransactionEvent;
 
 /// The value of a record, which is unique within its partition.
 pub(crate) type Value = u64;
@@ -68,6 +69,8 @@ pub(crate) enum Action {
     Fault { name: String, state: FaultState },
     /// An event of a queue.
     Queue(Box<QueueEvent>),
+    /// An event of a transaction.
+    Transaction(Box<TransactionEvent>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -85,7 +88,15 @@ impl Action {
         if let Self::Queue(event) = self {
             return event.is_note();
         }
-        matches!(self, Self::Assign { .. } | Self::Own { .. } | Self::Drained { .. } | Self::Crash | Self::Fault { .. })
+        matches!(
+            self,
+            Self::Assign { .. }
+                | Self::Own { .. }
+                | Self::Drained { .. }
+                | Self::Crash
+                | Self::Fault { .. }
+                | Self::Transaction(_)
+        )
     }
 }
 

@@ -5,7 +5,7 @@
 //!
 //! | File | What it does |
 //! |---|---|
-//! | `history`, `queue_events` | reads events and pairs them into operations |
+//! | `history`, `queue_events`, `transaction_events` | reads events and pairs them into operations |
 //! | `logs` | collects what all operations reveal about each partition |
 //! | `contents` | finds records that are lost, corrupt, stored twice, or were never sent |
 //! | `reading` | finds records that a consumer skipped or read twice |
@@ -13,6 +13,7 @@
 //! | `ends` | finds log start and end offsets that move back |
 //! | `groups` | finds partitions with two owners, lost and late commits, skipped records |
 //! | `queues` | finds violations of the guarantees of queues |
+//! | `transactions` | finds violations of the guarantees of transactions |
 //! | `grounds` | decides whether a history holds enough to judge |
 //! | `anomalies` | the rules, and their violations |
 //! | `verdict` | combines all checks |
@@ -32,6 +33,8 @@ mod reading;
 mod sending;
 #[cfg(test)]
 mod tests;
+mod transaction_events;
+mod transactions;
 mod verdict;
 
 use std::io::BufRead;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::anomalies::{Anomalies, Rule};
 use crate::history::{Action, History, Outcome};
 use crate::queues::failovers::Failovers;
-use crate::{contents, ends, grounds, groups, logs, queues, reading, sending};
+use crate::{contents, ends, grounds, groups, logs, queues, reading, sending, transactions};
 
 /// The result of all checks.
 #[derive(Debug)]
@@ -49,7 +49,16 @@ impl Verdict {
             ("faults", history.operations.iter().filter(|it| matches!(it.action, Action::Fault { .. })).count()),
         ]);
         counts.extend(queues.counts);
-        let mut doubts = grounds::doubts(history, &logs, queues.failovers.are_noticed());
+        let transactions = transactions::check(history, &mut anomalies);
+        let is_noticed = queues.failovers.are_noticed() || transactions.as_ref().is_some_and(|it| it.has_met_fault);
+        let mut doubts = grounds::doubts(history, &logs, is_noticed);
+        if let Some(transactions) = transactions {
+            counts.retain(|_, count| *count > 0);
+            for (what, count) in transactions.counts() {
+                *counts.entry(what).or_default() += count;
+            }
+            doubts.extend(transactions.doubts());
+        }
         doubts.extend(queues.doubts);
         Self { anomalies, doubts, counts, failovers: queues.failovers }
     }

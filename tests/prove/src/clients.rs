@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
-use crate::Recorder;
+use crate::{Recorder, until};
 
 /// Opens a connection for calls without the client library. The address is `host:port`.
 pub type Connect = fn(String) -> BoxFuture<'static, Result<Channel, tonic::transport::Error>>;
@@ -165,6 +165,13 @@ impl Clients {
         tasks.extend((0..3).map(|_| tokio::spawn(self.clone().join_and_leave())));
         tasks.extend([tokio::spawn(self.clone().commit()), tokio::spawn(self.clone().look())]);
         tasks
+    }
+
+    /// Waits until a random partition has a leader, and returns that broker.
+    pub(crate) async fn any_leader(&self, partitions: u32) -> BrokerId {
+        let (admin, partition) = (self.client.admin(), fastrand::usize(..partitions as usize));
+        until("a partition has a leader", async || admin.describe_topic(TOPIC).await.ok()?.partitions[partition].leader)
+            .await
     }
 
     pub(crate) fn is_over(&self) -> bool {

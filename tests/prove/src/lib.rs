@@ -6,18 +6,22 @@
 #![forbid(unsafe_code)]
 
 mod clients;
+mod link;
 mod load;
 mod member;
 mod plain;
 mod queues;
 mod recorder;
 mod seeds;
+mod transactions;
 mod until;
 
 pub use clients::{COORDINATOR_COUNT, COORDINATORS, Clients, Connect, PARTITIONS, TOPIC, rack};
+pub use link::{Dial, Socket, dial};
 pub use load::{LOAD_TOPIC, Load};
 pub use plain::connect;
-pub use queues::{Dial, QueueClients, Socket, Workers, Workload, dial, planned_transfer};
+pub use queues::{QueueClients, Workers, Workload, planned_transfer};
 pub use recorder::Recorder;
 pub use seeds::{Simulated, simulate_seeds};
+pub use transactions::{OUTPUTS, TransactionClients, TransactionWorkload};
 pub use until::until;

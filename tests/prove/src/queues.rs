@@ -5,13 +5,11 @@
 //! | `workload` | the load, and the configs of the queues |
 //! | `producer` | sends records with delays, expiry, priorities and message IDs |
 //! | `worker` | members that accept, fail, release, reject, hang, crash and answer late |
-//! | `link` | connections that break when their member crashes |
 //! | `inspection` | records the final state of a queue |
 //! | `events` | writes the events of queues |
 
 mod events;
 mod inspection;
-mod link;
 mod producer;
 mod worker;
 mod workload;
@@ -25,12 +23,10 @@ use tokio::task::JoinHandle;
 
 pub use self::events::planned_transfer;
 use self::events::{content, event};
-pub use self::link::{Dial, Socket, dial};
 use self::worker::Worker;
 use self::workload::Policy;
 pub use self::workload::{Workers, Workload};
 use crate::clients::{Clients, TOPIC, name};
-use crate::until;
 
 /// The running clients that exercise the queues under test.
 #[derive(Debug)]
@@ -71,9 +67,7 @@ impl QueueClients {
 
     /// Waits until a random partition has a leader, and returns that broker.
     pub async fn any_leader(&self) -> BrokerId {
-        let (admin, partition) = (self.clients.client.admin(), fastrand::usize(..self.workload.partitions as usize));
-        until("a partition has a leader", async || admin.describe_topic(TOPIC).await.ok()?.partitions[partition].leader)
-            .await
+        self.clients.any_leader(self.workload.partitions).await
     }
 
     /// Transfers the leadership of a random partition. Returns whether that succeeded.

@@ -10,6 +10,7 @@
 //! | `disk` | runs simulated disks in simulated time |
 //! | `network` | connects brokers and clients through the simulated network |
 //! | `queues` | a short run with members of queues |
+//! | `transactions` | a short run with transactions |
 //! | `replicas` | compares the replicas on all disks at the end |
 
 #![forbid(unsafe_code)]
@@ -20,6 +21,7 @@ mod faults;
 mod network;
 mod queues;
 mod replicas;
+mod transactions;
 
 use std::cell::Cell;
 use std::fs::File;
@@ -58,6 +60,9 @@ struct Arguments {
     /// Tests queues instead of consumer groups, in a shorter run.
     #[arg(long)]
     queues: bool,
+    /// Tests transactions instead of consumer groups, in a shorter run.
+    #[arg(long, conflicts_with = "queues")]
+    transactions: bool,
     /// Runs COUNT consecutive seeds, starting at SEED, in parallel on all cores. Prints the seeds that fail.
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["history", "trace", "log"])]
     seeds: Option<u64>,
@@ -72,7 +77,7 @@ struct Arguments {
 /// Length of the fault-free periods at the start and the end of a run. Operations must succeed during them.
 const CALM: Duration = Duration::from_secs(7);
 
-/// In a run with queues, how long the producers keep sending after the last fault.
+/// In a short run, how long the producers keep sending after the last fault.
 const SHORT_CALM: Duration = Duration::from_millis(300);
 
 /// Timeout of the whole run, in simulated time.
@@ -115,7 +120,11 @@ fn main() -> ExitCode {
 /// process.
 fn simulate_range(arguments: &Arguments) -> Result<Status, AnyError> {
     let (count, dir) = (arguments.seeds.unwrap_or(1), tempfile::tempdir()?);
-    let options: &[&str] = if arguments.queues { &["--queues"] } else { &[] };
+    let options: &[&str] = match (arguments.queues, arguments.transactions) {
+        (true, _) => &["--queues"],
+        (_, true) => &["--transactions"],
+        _ => &[],
+    };
     let seeds = arguments.seed..arguments.seed.saturating_add(count);
     let Simulated { idle, failed } = simulate_seeds(&std::env::current_exe()?, options, dir.path(), seeds)?;
     for (seed, output) in &failed {
@@ -130,10 +139,11 @@ fn simulate_range(arguments: &Arguments) -> Result<Status, AnyError> {
 }
 
 fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
+    let is_short = arguments.queues || arguments.transactions;
     let network_seed = fastrand::u64(..);
     // The tick is the simulation's time step, and so the minimum latency of a message. Shorter ticks cost more CPU
     // time.
-    let tick = Duration::from_millis(fastrand::u64(if arguments.queues { 4..=10 } else { 1..=10 }));
+    let tick = Duration::from_millis(fastrand::u64(if is_short { 4..=10 } else { 1..=10 }));
     let latency = Duration::from_millis(fastrand::u64(1..20));
     let mut sim = turmoil::Builder::new()
         .rng_seed(network_seed)
@@ -143,7 +153,9 @@ fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
         .tcp_capacity(4096)
         .enable_random_order()
         .build();
-    let brokers = if arguments.queues { FOUNDERS } else { fastrand::u32(3..=4) };
+    // A fourth broker allows moves, but makes a run longer.
+    let has_three = arguments.queues || arguments.transactions && fastrand::bool();
+    let brokers = if has_three { FOUNDERS } else { fastrand::u32(3..=4) };
     let cluster = Cluster::start(&mut sim, brokers, arguments.trace.is_some())?;
     let now = Arc::new(AtomicU64::new(0));
     let clock = Arc::clone(&now);
@@ -155,10 +167,14 @@ fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
     let replacements = Replacements::default();
     let clients = connect(of_clients, addresses.clone(), replacements.clone(), until);
     let victim = Rc::new(Cell::new(None));
-    let (mut faults, calm) = if arguments.queues {
+    let (mut faults, calm) = if is_short {
         cluster.align_clocks();
         let victim = Rc::clone(&victim);
-        sim.client(CLIENTS, async move { queues::run(clients.await?, addresses, tick + latency, victim).await });
+        if arguments.queues {
+            sim.client(CLIENTS, async move { queues::run(clients.await?, addresses, tick + latency, victim).await });
+        } else {
+            sim.client(CLIENTS, async move { transactions::run(clients.await?, addresses, brokers, victim).await });
+        }
         (None, SHORT_CALM)
     } else {
         sim.client(CLIENTS, async { use_cluster(clients.await?).await });

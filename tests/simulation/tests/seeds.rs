@@ -70,7 +70,8 @@ fn simulated_queues_keep_all_guarantees_under_faults() {
 fn a_seed_keeps_all_guarantees_and_reproduces_its_history_and_trace() {
     let dir = tempfile::tempdir().unwrap();
     let seeds = 0..number("TIDELOG_CLUSTER_REPEATED").unwrap_or(REPEATED);
-    for (seed, options) in seeds.flat_map(|seed| [(seed, &[][..]), (seed, &["--queues"])]) {
+    for (seed, options) in seeds.flat_map(|seed| [(seed, &[][..]), (seed, &["--queues"]), (seed, &["--transactions"])])
+    {
         simulate(seed, options, dir.path(), "first");
         simulate(seed, options, dir.path(), "second");
         for kind in ["history", "trace"] {

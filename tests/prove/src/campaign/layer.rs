@@ -35,6 +35,10 @@ pub(crate) enum Layer {
     Queues,
     /// Simulates clusters with queues, one per seed.
     QueueSeeds,
+    /// Kills, pauses and isolates brokers, and moves partitions. Meanwhile transactions commit, abort and time out.
+    Transactions,
+    /// Simulates clusters with transactions, one per seed.
+    TransactionSeeds,
     /// Crashes a single log on a simulated disk, with one run per seed.
     StorageSeeds,
     /// Runs coverage-guided fuzzing on all code that parses untrusted bytes.
@@ -83,6 +87,8 @@ impl Layer {
             Self::ClusterSeeds => cluster_seeds(&[], seeds_done),
             Self::Queues => prove(&["--queues", "erratic", "--transfers", "20", "--restarts", "3", "--faults", "20"]),
             Self::QueueSeeds => cluster_seeds(&["--queues"], seeds_done),
+            Self::Transactions => prove(&["--transactions", "--faults", "30"]),
+            Self::TransactionSeeds => cluster_seeds(&["--transactions"], seeds_done),
             Self::StorageSeeds => storage_seeds(seeds_done),
             Self::Fuzz => {
                 let targets = said(&Command::new(FUZZ).arg("targets").output()?);

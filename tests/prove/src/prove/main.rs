@@ -9,7 +9,8 @@
 //! | `audit` | checks that answers wait for their syncs |
 //! | `healing` | checks that the cluster recovers from failed system calls by itself, and that its health is true |
 //! | `queue_run` | a run with members of queues |
-//! | `clients`, `member`, `queues`, `recorder` | the library: clients, and the history that they record |
+//! | `transaction_run` | a run with transactions |
+//! | `clients`, `member`, `queues`, `transactions`, `recorder` | the library: clients, and the history that they record |
 
 #![forbid(unsafe_code)]
 
@@ -20,6 +21,7 @@ mod injection;
 mod nemesis;
 mod process;
 mod queue_run;
+mod transaction_run;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -44,6 +46,7 @@ use crate::injection::Injection;
 use crate::nemesis::{Cluster, Fault};
 use crate::process::Launch;
 use crate::queue_run::QueueRun;
+use crate::transaction_run::TransactionRun;
 
 /// Injects faults into a cluster under load, and checks what its clients observed.
 ///
@@ -58,7 +61,7 @@ struct Arguments {
     /// Number of faults to inject.
     #[arg(long, default_value_t = 20)]
     faults: u32,
-    /// Faults to choose from [default: all; with --queues: kills, pauses and cuts].
+    /// Faults to choose from [default: all; with --queues: kills, pauses and cuts; with --transactions: also moves].
     #[arg(long = "fault", value_delimiter = ',')]
     kinds: Vec<Fault>,
     /// Makes faults and the pauses between them five times shorter. Use it for kills and disk faults; it leaves no time
@@ -75,6 +78,8 @@ struct Arguments {
     audit: bool,
     #[command(flatten)]
     queue_run: QueueRun,
+    #[command(flatten)]
+    transaction_run: TransactionRun,
     #[command(flatten)]
     healing: Healing,
     /// The first of the ports on which brokers listen; each takes two [default: random ports from 20000 to 31999].
@@ -105,6 +110,9 @@ async fn main() -> ExitCode {
     if arguments.queue_run.queues.is_some() && arguments.kinds.is_empty() {
         arguments.kinds = queue_run::FAULTS.to_vec();
     }
+    if arguments.transaction_run.transactions && arguments.kinds.is_empty() {
+        arguments.kinds = transaction_run::FAULTS.to_vec();
+    }
     match prove(&arguments).await {
         Ok(Some(Status::Valid)) => ExitCode::SUCCESS,
         Ok(Some(Status::Invalid)) => ExitCode::FAILURE,
@@ -122,6 +130,9 @@ async fn prove(arguments: &Arguments) -> Result<Option<Status>, Box<dyn Error>> 
     let QueueRun { queues, transfers, restarts } = arguments.queue_run;
     if let Some(fault) = arguments.kinds.iter().find(|kind| queues.is_some() && kind.needs_groups()) {
         return Err(format!("the fault {} is not available with --queues", fault.name()).into());
+    }
+    if arguments.transaction_run.transactions && arguments.kinds.contains(&Fault::LostMajority) {
+        return Err("the fault lost-majority is not available with --transactions".into());
     }
     let temporary = tempfile::tempdir()?;
     let dir = arguments.keep.as_deref().unwrap_or(temporary.path());
@@ -145,7 +156,9 @@ async fn prove(arguments: &Arguments) -> Result<Option<Status>, Box<dyn Error>> 
     if kinds.is_empty() {
         return Ok(None);
     }
-    let patience = PATIENCE + PATIENCE_PER_FAULT * (arguments.faults + transfers + restarts);
+    let patience = PATIENCE
+        + PATIENCE_PER_FAULT * (arguments.faults + transfers + restarts)
+        + arguments.transaction_run.duration();
     let verdict = timeout(patience, run(arguments, dir, disks, &kinds)).await;
     let verdict =
         verdict.unwrap_or_else(|_| Err(format!("the run did not end within {} s", patience.as_secs()).into()));
@@ -180,8 +193,15 @@ async fn run(arguments: &Arguments, dir: &Path, disks: Vec<Disk>, kinds: &[Fault
     let (brokers, client) = launch(arguments)?.start(arguments.brokers, dir, &disks).await?;
     let speedup = if arguments.hurry { 5 } else { 1 };
     let next_id = arguments.brokers + 1;
-    let mut cluster =
-        Cluster { brokers, disks, client: client.clone(), speedup, extra_silence: Duration::ZERO, next_id };
+    let mut cluster = Cluster {
+        brokers,
+        disks,
+        client: client.clone(),
+        speedup,
+        extra_silence: Duration::ZERO,
+        next_id,
+        other_topic: None,
+    };
 
     let (path, begun) = (dir.join(HISTORY), Instant::now());
     let recorder = Arc::new(Recorder::create(&path, move || begun.elapsed())?);
@@ -196,9 +216,12 @@ async fn run(arguments: &Arguments, dir: &Path, disks: Vec<Disk>, kinds: &[Fault
     };
     let finished = watch::Sender::new(false);
     let leaders = tokio::spawn(count_leaders(client, finished.subscribe()));
-    let faults: Vec<Fault> = (0..arguments.faults).filter_map(|_| fastrand::choice(kinds).copied()).collect();
+    let mut faults: Vec<Fault> = (0..arguments.faults).filter_map(|_| fastrand::choice(kinds).copied()).collect();
     match arguments.queue_run.queues {
         Some(workers) => arguments.queue_run.run(workers, &mut cluster, (clients, over), &faults).await?,
+        None if arguments.transaction_run.transactions => {
+            arguments.transaction_run.run(&mut cluster, (clients, over), &mut faults, kinds).await?;
+        }
         None => run_groups(&mut cluster, (clients, over), &faults).await?,
     }
     finished.send_replace(true);

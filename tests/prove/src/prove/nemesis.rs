@@ -137,6 +137,8 @@ pub(crate) struct Cluster {
     pub(crate) extra_silence: Duration,
     /// The id of the next new broker.
     pub(crate) next_id: u32,
+    /// A second topic of the clients, which must have all its replicas before another broker loses its data.
+    pub(crate) other_topic: Option<&'static str>,
 }
 
 impl Cluster {
@@ -206,6 +208,11 @@ impl Cluster {
         }
         sleep(Duration::from_millis(fastrand::u64(PAUSE_MS)) / self.speedup).await;
         Ok(())
+    }
+
+    /// Returns the bootstrap addresses, with the spare ones.
+    pub(crate) fn addresses(&self) -> String {
+        self.brokers.iter().map(|broker| broker.addresses.join(",")).collect::<Vec<_>>().join(",")
     }
 
     /// Starts a broker, which joins its cluster through the others.
@@ -330,7 +337,7 @@ impl Cluster {
     /// Waits until every partition has all its replicas.
     async fn wait_until_whole(&self) -> io::Result<()> {
         let (admin, begun) = (self.client.admin(), Instant::now());
-        for topic in [TOPIC, COORDINATORS] {
+        for topic in [TOPIC, COORDINATORS].into_iter().chain(self.other_topic) {
             let is_whole = async || {
                 let described = timeout(CALL_TIMEOUT, admin.describe_topic(topic)).await;
                 matches!(described, Ok(Ok(topic)) if topic.partitions.iter().all(|partition| !partition.is_moving))

@@ -59,7 +59,7 @@ impl QueueRun {
             lock_ms: if workers == Workers::Steady { 10_000 } else { 3_000 },
             // A busy machine can stall a process or a sync for more than a second.
             latency_max_ms: 2_000,
-            addresses: cluster.brokers.iter().map(|broker| broker.addresses.join(",")).collect::<Vec<_>>().join(","),
+            addresses: cluster.addresses(),
             dial,
         };
         let queues = QueueClients::start(Clients { pause: clients.pause * 3, ..clients.clone() }, workload).await?;

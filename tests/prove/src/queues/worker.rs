@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use tidelog_client::{Client, Job, Queue, QueueConsumer, SettleError};
+use tidelog_client::{Job, Queue, QueueConsumer, SettleError};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::events::{clock_ms, content, event};
-use super::link::Link;
 use super::workload::{BACKOFF_MAX_MS, Workers, Workload};
 use crate::clients::{Clients, POLL, name};
+use crate::link::Link;
 
 /// Shifting a lock ID right by this many bits yields its leader epoch.
 const EPOCH_SHIFT: u32 = 32;
@@ -90,9 +90,7 @@ impl Worker {
 
     /// Opens the queue through a new client, whose connections `link` can cut.
     async fn connect(&self, link: Link) -> Option<Queue> {
-        let dial = self.workload.dial;
-        let client = Client::builder(&self.workload.addresses).connect_by(move |to| link.clone().connect(dial, to));
-        client.connect().await.ok()?.queue(self.queue.name()).open().await.ok()
+        link.client(&self.workload.addresses, self.workload.dial).await?.queue(self.queue.name()).open().await.ok()
     }
 
     fn join(&self, queue: &Queue, prefetch: usize, renews: bool) -> Member {

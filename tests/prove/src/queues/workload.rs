@@ -5,8 +5,8 @@ use serde_json::json;
 use tidelog_client::{Queue, QueueError, QueueStart};
 
 use super::events::event;
-use super::link::Dial;
 use crate::clients::{Clients, TOPIC};
+use crate::link::Dial;
 
 /// The names of the queues.
 pub(super) const QUEUES: [&str; 2] = ["a", "b"];

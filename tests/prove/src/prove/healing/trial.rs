@@ -83,7 +83,8 @@ impl Trial {
             Clients { recorder, client: client.clone(), connect: None, pause: CLIENT_PAUSE, over: over.subscribe() };
         let tasks = timeout(PATIENCE, clients.start(BROKERS, &LOAD_CONFIGS)).await?;
         let (disks, extra_silence) = (Vec::new(), Duration::ZERO);
-        let cluster = Cluster { brokers, disks, client, speedup: 5, extra_silence, next_id: BROKERS + 1 };
+        let cluster =
+            Cluster { brokers, disks, client, speedup: 5, extra_silence, next_id: BROKERS + 1, other_topic: None };
         let mut trial = Self { cluster, load: Load { clients, over, tasks }, probe, health, history, rounds: 0 };
         trial.settle().await?;
         Ok(trial)

@@ -1,5 +1,5 @@
-//! Connections that a test can cut to simulate the crash of a queue member. The client then has no chance to release
-//! its records.
+//! Connections that a test can cut to simulate the crash of a client. It then has no chance to release its records or
+//! to abort its transaction.
 
 use std::io;
 use std::pin::Pin;
@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tidelog_client::Client;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
@@ -33,15 +34,21 @@ pub fn dial(address: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> 
 
 /// A switch that cuts all connections of one client. Clones control the same switch.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Link(Arc<AtomicBool>);
+pub(crate) struct Link(Arc<AtomicBool>);
 
 impl Link {
     /// Fails all further reads, writes and connection attempts.
-    pub(super) fn cut(&self) {
+    pub(crate) fn cut(&self) {
         self.0.store(true, Ordering::SeqCst);
     }
 
-    pub(super) async fn connect(self, dial: Dial, address: String) -> io::Result<impl Socket> {
+    /// Connects a new client through this link.
+    pub(crate) async fn client(&self, addresses: &str, dial: Dial) -> Option<Client> {
+        let link = self.clone();
+        Client::builder(addresses).connect_by(move |to| link.clone().connect(dial, to)).connect().await.ok()
+    }
+
+    async fn connect(self, dial: Dial, address: String) -> io::Result<impl Socket> {
         self.check()?;
         Ok(LinkedSocket { socket: dial(address).await?, link: self })
     }
