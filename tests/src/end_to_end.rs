@@ -9,3 +9,4 @@ mod queues;
 mod records;
 mod restarts;
 mod traces;
+mod transactions;

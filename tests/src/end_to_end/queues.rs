@@ -9,6 +9,6 @@ mod length;
 mod operations;
 mod routing;
 mod schedule;
-mod steps;
+pub(super) mod steps;
 mod storage;
 mod workers;

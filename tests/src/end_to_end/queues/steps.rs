@@ -9,31 +9,31 @@ use tokio::time::{sleep, timeout};
 
 use crate::running::{PATIENCE, Running};
 
-pub(super) const HOUR: Duration = Duration::from_secs(3600);
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
 /// Starts a broker with the queue `emails` on the topic `orders`, which has one partition.
-pub(super) async fn start(configs: &[(&str, &str)]) -> (Running, Client, Queue) {
+pub(crate) async fn start(configs: &[(&str, &str)]) -> (Running, Client, Queue) {
     let (running, client) = Running::with_topic("orders", 1).await;
     let queue = open(&client, "emails", configs).await;
     (running, client, queue)
 }
 
 /// Creates or changes a queue on the topic `orders`.
-pub(super) async fn open(client: &Client, name: &str, configs: &[(&str, &str)]) -> Queue {
+pub(crate) async fn open(client: &Client, name: &str, configs: &[(&str, &str)]) -> Queue {
     let queue = configs.iter().fold(client.queue(name), |queue, (key, value)| queue.config(*key, *value));
     queue.topic("orders").open().await.expect("valid configs")
 }
 
-pub(super) async fn submit(queue: &Queue, record: Record) -> Task {
+pub(crate) async fn submit(queue: &Queue, record: Record) -> Task {
     queue.submit(record).await.expect("the record is stored")
 }
 
-pub(super) async fn next(consumer: &mut QueueConsumer) -> Job {
+pub(crate) async fn next(consumer: &mut QueueConsumer) -> Job {
     timeout(PATIENCE, consumer.next()).await.expect("a record arrives").expect("open").expect("the queue delivers")
 }
 
 /// Accepts the next records, and returns their values.
-pub(super) async fn accept(consumer: &mut QueueConsumer, count: usize) -> Vec<String> {
+pub(crate) async fn accept(consumer: &mut QueueConsumer, count: usize) -> Vec<String> {
     let mut values = Vec::new();
     for _ in 0..count {
         let job = next(consumer).await;
@@ -44,7 +44,7 @@ pub(super) async fn accept(consumer: &mut QueueConsumer, count: usize) -> Vec<St
 }
 
 /// Polls a condition until it holds.
-pub(super) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let polled = async {
         while !holds().await {
             sleep(Duration::from_millis(10)).await;
@@ -53,21 +53,21 @@ pub(super) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     timeout(PATIENCE, polled).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
-pub(super) async fn state(task: &Task) -> RecordState {
+pub(crate) async fn state(task: &Task) -> RecordState {
     task.status().await.expect("the task exists").status.state
 }
 
-pub(super) async fn reaches(task: &Task, wanted: RecordState) {
+pub(crate) async fn reaches(task: &Task, wanted: RecordState) {
     until(&format!("{} is {wanted}", task.id()), async || state(task).await == wanted).await;
 }
 
 /// Sums one of the queue's counters, selected by `count`, over all partitions.
-pub(super) async fn total(queue: &Queue, count: fn(&QueuePartition) -> u64) -> u64 {
+pub(crate) async fn total(queue: &Queue, count: fn(&QueuePartition) -> u64) -> u64 {
     queue.describe().await.expect("the leaders respond").partitions.iter().map(count).sum()
 }
 
 /// Waits until the queue has exactly this many dead letters, and returns them.
-pub(super) async fn letters(queue: &Queue, count: usize) -> Vec<DeadLetter> {
+pub(crate) async fn letters(queue: &Queue, count: usize) -> Vec<DeadLetter> {
     let (dead, mut letters) = (queue.dead_letters().await.expect("the queue keeps dead letters"), Vec::new());
     until(&format!("there are {count} dead letters"), async || {
         letters = dead.list(RecordSelection::default(), usize::MAX).await.expect("the leader responds");
@@ -77,7 +77,7 @@ pub(super) async fn letters(queue: &Queue, count: usize) -> Vec<DeadLetter> {
     letters
 }
 
-pub(super) async fn produce(client: &Client, topic: &str, values: impl Iterator<Item = u32>) {
+pub(crate) async fn produce(client: &Client, topic: &str, values: impl Iterator<Item = u32>) {
     let producer = client.producer().build().await.expect("valid settings");
     let mut deliveries = Vec::new();
     for value in values {
@@ -90,6 +90,6 @@ pub(super) async fn produce(client: &Client, topic: &str, values: impl Iterator<
     producer.close().await.expect("the producer closes");
 }
 
-pub(super) fn number(value: Option<&[u8]>) -> u32 {
+pub(crate) fn number(value: Option<&[u8]>) -> u32 {
     std::str::from_utf8(value.expect("a value")).expect("text").parse().expect("a number")
 }

@@ -1,0 +1,92 @@
+//! Offsets of consumer groups in transactions.
+
+use tidelog_client::{AutoCommit, Client, Consumer, Transaction, TransactionalProducer};
+
+use super::steps::{HOUR, begin, committed, member, producer, progress, record, text, until};
+use crate::running::{Running, create, next, send};
+
+/// Starts a broker whose topic `in` has the records `a` and `b` in each partition.
+async fn start(partitions: u32) -> (Running, Client, TransactionalProducer) {
+    let (running, client) = Running::with_topic("in", partitions).await;
+    create(&client, "out", partitions).await;
+    send(&client, (0..partitions).flat_map(|number| ["a", "b"].map(|value| record("in", number, value)))).await;
+    let producer = producer(&client, "p").await;
+    (running, client, producer)
+}
+
+/// Begins a transaction with copies of the next records.
+async fn copy<'a>(from: &mut Consumer, count: usize, producer: &'a mut TransactionalProducer) -> Transaction<'a> {
+    let mut copies = Vec::new();
+    for _ in 0..count {
+        let read = next(from).await;
+        copies.push(record("out", read.partition.get(), &text(read.value.as_deref())));
+    }
+    begin(producer, copies).await
+}
+
+async fn copy_and_commit(from: &mut Consumer, count: usize, producer: &mut TransactionalProducer) {
+    let transaction = copy(from, count, producer).await;
+    transaction.send_offsets(from).await.unwrap();
+    transaction.commit().await.unwrap();
+}
+
+/// KAFKA-17582: after an abort, a consumer went on behind the records of the aborted transaction.
+#[tokio::test]
+async fn offsets_count_at_the_commit_and_a_rewind_repeats_aborted_input() {
+    let (_running, client, mut producer) = start(1).await;
+    let mut consumer = member(&client, "in").build().await.unwrap();
+    for offset in 0..2 {
+        let transaction = copy(&mut consumer, 1, &mut producer).await;
+        transaction.send_offsets(&consumer).await.unwrap();
+        transaction.abort().await.unwrap();
+        assert_eq!(progress(&client).await, offset);
+        consumer.rewind().await.unwrap();
+        copy_and_commit(&mut consumer, 1, &mut producer).await;
+    }
+    consumer.close().await.unwrap();
+    assert_eq!((committed(&client, "out").await.as_str(), progress(&client).await), ("a b", 2));
+
+    let automatic = member(&client, "in").auto_commit(AutoCommit::Taken, HOUR).build().await.unwrap();
+    let error = begin(&mut producer, []).await.send_offsets(&automatic).await.unwrap_err();
+    assert!(!error.is_retriable() && error.to_string().contains("AutoCommit::Off"), "{error}");
+}
+
+#[tokio::test]
+async fn a_rebalance_aborts_the_output_of_records_that_another_member_reads_again() {
+    let (_running, client, mut first_producer) = start(2).await;
+    let mut first = member(&client, "in").build().await.unwrap();
+    let transaction = copy(&mut first, 4, &mut first_producer).await;
+    let (mut second, mut second_producer) =
+        (member(&client, "in").build().await.unwrap(), producer(&client, "q").await);
+    // A member releases a partition while it waits for more records.
+    tokio::select! {
+        record = first.next() => panic!("{record:?}"),
+        () = copy_and_commit(&mut second, 2, &mut second_producer) => {}
+    }
+    assert!(transaction.send_offsets(&first).await.unwrap_err().is_retriable());
+    assert!(transaction.commit().await.unwrap_err().is_aborted());
+
+    first.rewind().await.unwrap();
+    copy_and_commit(&mut first, 2, &mut first_producer).await;
+    assert_eq!((committed(&client, "out").await.as_str(), progress(&client).await), ("a b a b", 4));
+}
+
+#[tokio::test]
+async fn the_next_owner_of_a_partition_waits_for_the_outcome_of_staged_offsets() {
+    let (_running, client, mut producer) = start(1).await;
+    let join = async |name: &str| member(&client, "in").instance_id("i").client_id(name).build().await.unwrap();
+    let mut owner = join("first").await;
+    for (name, commit) in [("second", true), ("third", false)] {
+        let transaction = copy(&mut owner, 1, &mut producer).await;
+        transaction.send_offsets(&owner).await.unwrap();
+        let successor = join(name).await;
+        until("the successor has replaced the owner", async || {
+            client.admin().describe_group("copiers").await.unwrap().members.iter().any(|it| it.client_id == name)
+        })
+        .await;
+        if commit { transaction.commit().await } else { transaction.abort().await }.unwrap();
+        owner = successor;
+    }
+    copy_and_commit(&mut owner, 1, &mut producer).await;
+    assert_eq!(committed(&client, "out").await, "a b");
+}
