@@ -10,12 +10,16 @@ use tidelog_proto::api::v1::RecordAction::{self, Cancel, DeadLetter, Redrive, Re
 use tidelog_proto::ids::{PartitionId, ProducerId};
 use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::{DeadLetterWriter, FailureCause, PartitionQueues, QueueChange, QueueNumber};
+use tidelog_raft::transactions;
 
 use super::leader::{ACCEPT, Delivery, Leader, REJECT, RETRY, START_MS, at, policy};
 use super::model::{FILTER, Model, Produced};
 use crate::queues::dispatcher::{CleanUp, Outcome};
 
 const STEPS: usize = 300;
+
+/// The producers that accept records in transactions.
+const PRODUCERS: [ProducerId; 2] = [ProducerId::new(1), ProducerId::new(2)];
 
 /// A function that applies one random event to the queue with the given index.
 type Event = fn(&mut History, usize);
@@ -34,7 +38,7 @@ const ROUTINE: [(usize, Event); 9] = [
 ];
 
 /// Each test run enables a random half of these events, because some events would hide bugs that others expose.
-const OPTIONAL: [(usize, Event); 16] = [
+const OPTIONAL: [(usize, Event); 17] = [
     (4, History::work_until_idle),
     (1, History::fail_over),
     (4, History::fail_over),
@@ -51,6 +55,7 @@ const OPTIONAL: [(usize, Event); 16] = [
     (1, History::evict),
     (2, |history, queue| history.queues[queue].clean_up(CleanUp::default())),
     (3, History::end_change),
+    (12, History::transact),
 ];
 
 const CONFIGS: [(&str, &[&str]); 15] = [
@@ -163,6 +168,15 @@ impl History {
         // One time in three, keep the delivery as if the response had been lost, so that the member settles it again.
         if self.rng.u8(..3) > 0 {
             self.deliveries[queue].retain(|known| *known != delivery);
+        }
+    }
+
+    fn transact(&mut self, queue: usize) {
+        let (producer, model) = (pick(&mut self.rng, &PRODUCERS), &mut self.queues[queue]);
+        match (self.rng.u8(..6), self.rng.choice(&self.deliveries[queue])) {
+            (0, _) => model.end_transaction(producer, transactions::Outcome::of(self.rng.bool())),
+            (1 | 2, _) | (_, None) => model.visit(),
+            (_, Some(delivery)) => model.accept_in(producer, *delivery),
         }
     }
 
@@ -312,6 +326,10 @@ impl History {
     /// Accepts all remaining records. Time passes only if the dispatcher has set a timer.
     fn drain(&mut self, queue: usize) {
         let model = &mut self.queues[queue];
+        for producer in PRODUCERS {
+            model.end_transaction(producer, transactions::Outcome::of(self.rng.bool()));
+        }
+        model.visit();
         model.configure(QueuePolicy { is_paused: false, ..QueuePolicy::clone(&model.policy()) });
         for _ in 0..1000 {
             self.work_until_idle(queue);

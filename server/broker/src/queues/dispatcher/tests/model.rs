@@ -18,19 +18,23 @@
 //! | Q10 | Replicas have the same state, which includes all locks that are 50 ms old. |
 //! | Q11 | The state stays within its bounds. |
 //! | Q12 | Queues do not affect each other. |
+//! | Q13 | Only the outcome of its transaction changes a record that is accepted in one, and before the next begins. |
 
 mod checks;
+mod transactions;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_proto::api::v1::{RecordAction, RecordState};
 use tidelog_proto::batch::Record;
+use tidelog_proto::ids::ProducerId;
 use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, MESSAGE_ID, ONLY_FOR_QUEUE, PRIORITY};
 use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::{FailureCause, QueueChange, RecordPhase};
+use tidelog_raft::transactions::Outcome as TransactionOutcome;
 use tokio::time::Instant;
 
 use super::leader::{Delivery, Leader, UNDECODABLE, at, record};
@@ -87,6 +91,8 @@ struct Entry {
     /// Whether a seek has moved the queue past the record.
     is_passed: bool,
     lock: Option<Lock>,
+    /// The committed accept that waits for the outcome of a producer's transaction.
+    transaction: Option<(ProducerId, Delivery)>,
     /// Until this time, a member can still report its lock to a new leader.
     reserved_until: Option<Instant>,
     last_lock: u64,
@@ -111,6 +117,7 @@ enum Effect {
     Become(Fate),
     Fail { lock_id: u64, fate: Fate, backoff_ms: RangeInclusive<i64> },
     Release { lock_id: u64 },
+    Join(ProducerId, Delivery),
     CancelHeld,
     Reset,
     Copied { blocks: bool },
@@ -124,6 +131,10 @@ pub(super) struct Model {
     pub(super) knows_all_ids: bool,
     entries: Vec<Entry>,
     pending: VecDeque<(Ticket, u64, Effect)>,
+    /// The transactions that have ended in the ledger, until the coordinator has its answer.
+    outcomes: BTreeMap<ProducerId, TransactionOutcome>,
+    /// The answers to the coordinator that wait for a commit.
+    visits: BTreeMap<ProducerId, Ticket>,
     /// The dead letters in commit order. The first `written` of them are in the dead-letter topic.
     deaths: Vec<(u64, FailureCause)>,
     written: usize,
@@ -147,6 +158,8 @@ impl Model {
             knows_all_ids: true,
             entries: Vec::new(),
             pending: VecDeque::new(),
+            outcomes: BTreeMap::new(),
+            visits: BTreeMap::new(),
             deaths: Vec::new(),
             written: 0,
             accepted: 0,
@@ -353,6 +366,8 @@ impl Model {
                 _ => {}
             }
         }
+        self.visits.clear();
+        self.follow_ledger();
     }
 
     pub(super) fn commit(&mut self) -> Option<QueueChange> {
@@ -370,10 +385,14 @@ impl Model {
             self.apply(offset, effect);
         }
         self.check_stored(&change);
+        self.follow_ledger();
+        self.answer_visits();
         Some(change)
     }
 
     fn seek(&mut self, target: u64) {
+        assert!(self.entries.iter().all(|entry| entry.transaction.is_none()), "Q13: a seek during a transaction");
+        self.visits.clear();
         self.pending.clear();
         self.knows_all_ids = false;
         for entry in &mut self.entries {
@@ -392,7 +411,9 @@ impl Model {
 
     fn apply(&mut self, offset: u64, effect: Effect) {
         let entry = &mut self.entries[place(offset)];
+        entry.transaction = None;
         match effect {
+            Effect::Join(producer, delivery) => entry.transaction = Some((producer, delivery)),
             Effect::Become(fate) => {
                 self.accepted += u64::from(fate == Fate::Accepted);
                 entry.fate = fate;

@@ -13,6 +13,7 @@ impl Model {
     pub(super) fn check_delivery(&self, delivery: Delivery) {
         let (entry, now, policy) = (&self.entries[place(delivery.offset)], self.leader.now, self.policy());
         assert!(entry.fate == Fate::Open && !entry.is_cancelled && !self.is_pending(entry), "Q1: {entry:?}");
+        assert!(entry.transaction.is_none(), "Q13: delivered: {entry:?}");
         assert!(entry.lock.is_none() && entry.reserved_until <= Some(now.instant), "Q3: still held: {entry:?}");
         assert!(delivery.lock_id > self.last_lock && !policy.is_paused, "Q3: {delivery:?}");
         assert_eq!(delivery.attempt, entry.attempts + 1, "Q4: {entry:?}");
@@ -29,7 +30,7 @@ impl Model {
             // a new leader had read the other and learned its key.
             let is_reset = entry.is_reset || other.is_reset;
             let may_overlap = is_reset && self.same_key(entry).any(|any| any.was_adopted_unread);
-            assert!(other.lock.is_none() || may_overlap, "Q5: {entry:?} together with {other:?}");
+            assert!(!is_held(other) || may_overlap, "Q5: {entry:?} together with {other:?}");
             let is_blocking = other.is_blocking && other.offset >= self.evicted_below;
             let is_ahead = other.offset < entry.offset && (other.fate == Fate::Open || is_blocking);
             assert!(!is_ahead || is_reset, "Q5: {entry:?} before {other:?}");
@@ -42,6 +43,7 @@ impl Model {
         let current = entry.lock.map_or(0, |lock| lock.delivery.lock_id);
         let has_ended = delivery.lock_id <= entry.ended_lock.max(entry.fenced_lock) || self.is_pending(entry);
         if is_valid {
+            assert!(entry.transaction.is_none(), "Q13: still locked: {entry:?}");
             assert!(
                 entry.fate == Fate::Open && !has_ended && delivery.lock_id >= current,
                 "Q3: stale {delivery:?} of {entry:?}"
@@ -58,11 +60,12 @@ impl Model {
         let is_accept = matches!(outcome, Outcome::Accept { .. });
         let is_latest = delivery.lock_id == entry.last_lock && delivery.lock_id > entry.fenced_lock;
         let is_right = match settled {
+            Settled::Later => !dispatcher.is_committed(dispatcher.ticket()),
+            _ if entry.transaction.is_some() => settled == Settled::Refused,
             Settled::Pending { held_ms: Some(_) } => true,
             Settled::Pending { held_ms: None } => {
                 entry.fate == Fate::Open && entry.lock.is_none() && delivery.lock_id > entry.fenced_lock
             }
-            Settled::Later => !dispatcher.is_committed(dispatcher.ticket()),
             Settled::Already => !is_accept || entry.fate != Fate::Open || self.may_be_skipped(entry),
             Settled::Refused if is_accept && is_latest && entry.fate == Fate::Open => {
                 dispatcher.is_parked(at(entry.offset)) || dispatcher.room() == 0
@@ -76,6 +79,7 @@ impl Model {
         let entry = &self.entries[place(offset)];
         let is_right = match (action, changed) {
             (_, Changed::Later) => true,
+            _ if entry.transaction.is_some() => changed == Changed::No,
             (_, Changed::Full) => false,
             (_, Changed::Missing) => self.may_be_skipped(entry) || offset < self.evicted_below,
             (RecordAction::Redrive, Changed::Yes) => entry.fate != Fate::Open || self.may_be_skipped(entry),
@@ -98,6 +102,11 @@ impl Model {
             let ending = change.endings.get(offset).and_then(Ending::from_bits).or(stored.summary.ending(offset));
             let fate = stored_fate(&stored, entry, ending);
             assert!(fate == entry.fate || self.has_reason(entry, fate, ending), "Q2: stored as {fate:?}: {entry:?}");
+            let producer = record.and_then(|record| match record.phase {
+                RecordPhase::InTransaction { producer_id, .. } => Some(producer_id),
+                _ => None,
+            });
+            assert_eq!(producer, entry.transaction.map(|(producer, _)| producer), "Q13: {entry:?}");
             if fate == Fate::Open || record.is_some() {
                 assert_eq!(record.map_or(0, |record| record.attempts), entry.attempts, "Q4: {entry:?}");
             }
@@ -173,7 +182,7 @@ impl Model {
             return;
         }
         let phase = |entry: &Entry| stored.unsettled.get(&at(entry.offset)).map(|record| record.phase);
-        for entry in wanted().filter(|entry| entry.lock.is_none() && !(entry.is_suspect && self.holds_suspect())) {
+        for entry in wanted().filter(|entry| !is_held(entry) && !(entry.is_suspect && self.holds_suspect())) {
             let holds_key =
                 |other: &Entry| other.offset != entry.offset && (other.lock.is_some() || phase(other).is_some());
             if matches!(phase(entry), Some(RecordPhase::Locked { .. })) || self.same_key(entry).any(holds_key) {
@@ -195,7 +204,7 @@ impl Model {
         assert_eq!(format!("{:?}", dispatcher.keys), "Keys({})", "Q11");
     }
 
-    fn is_pending(&self, entry: &Entry) -> bool {
+    pub(super) fn is_pending(&self, entry: &Entry) -> bool {
         self.pending.iter().any(|(_, offset, effect)| *offset == entry.offset && !matches!(effect, Effect::CancelHeld))
     }
 
@@ -212,6 +221,10 @@ impl Model {
         let key = entry.record.key;
         self.entries.iter().filter(move |other| key.is_some() && other.record.key == key)
     }
+}
+
+fn is_held(entry: &Entry) -> bool {
+    entry.lock.is_some() || entry.transaction.is_some()
 }
 
 fn has_expired(entry: &Entry, now_ms: i64) -> bool {
