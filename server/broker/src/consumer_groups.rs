@@ -314,7 +314,9 @@ impl Groups {
     /// caller must still commit the transfers of the returned plan.
     fn plan(&self, group_id: &GroupId, now: Instant) -> Plan {
         let metadata = self.metadata.borrow().clone();
-        let (group, withheld) = self.coordinator.look(|groups| (groups.snapshot(group_id), groups.withheld(group_id)));
+        let (group, mut withheld, unstable) = self
+            .coordinator
+            .look(|groups| (groups.snapshot(group_id), groups.withheld(group_id), groups.unstable(group_id)));
         let (given_up, callers) = {
             let mut sessions = self.sessions.lock();
             let Some(sessions) = sessions.as_mut() else { return Plan::default() };
@@ -337,8 +339,14 @@ impl Groups {
             None => assigned.contains(topic),
         };
         let mut plan = rebalance::plan(&group, &metadata, &mut patterns, &given_up, &may_read);
-        plan.withhold(&withheld);
         if let Some(sessions) = self.sessions.lock().as_mut() {
+            // An assignment carries the offset at which reading starts, so it waits for the owner's own transaction too.
+            withheld.extend(unstable.into_iter().filter(|partition| {
+                group
+                    .owner(*partition)
+                    .is_some_and(|owner| sessions.needs_offset(group_id, &owner.member_id, *partition))
+            }));
+            plan.withhold(&withheld);
             sessions.send_assignments(group_id, group.epoch(), std::mem::take(&mut plan.reading), &plan.asked, now);
         }
         plan

@@ -22,10 +22,12 @@ pub(crate) struct Member {
     pub(crate) settings: GroupSettings,
     pub(crate) commands: mpsc::Receiver<Command>,
     pub(crate) membership: Membership,
-    /// The member's id. A new one is chosen only after the group has removed the member.
+    /// The member's id. A new one is chosen after the group has removed the member, and in [`Member::lose`].
     pub(crate) id: String,
     /// Whether the member has joined the group.
     pub(crate) is_member: bool,
+    /// Whether the application commits offsets in transactions.
+    pub(crate) has_staged: bool,
     /// When the session expires; `None` without a session.
     pub(crate) alive_until: Option<Instant>,
     /// The deadline for leaving the group; `None` until the consumer is closed or dropped.
@@ -89,7 +91,8 @@ impl Member {
     ///
     /// The member has held each of these partitions since it read the records. So the newest epoch is that of the read
     /// for all of them, and the coordinator refuses the offsets if one partition has had another owner since.
-    fn stage(&self) -> Option<StagedOffsets> {
+    fn stage(&mut self) -> Option<StagedOffsets> {
+        self.has_staged = true;
         let _leases_need_the_lock = self.fetching.state.lock();
         let lease = |progress| PartitionLease::new(Arc::clone(progress), &self.fetching.member_wake);
         let offsets = self.membership.taken()?.into_iter().map(|(key, progress, next)| (key, lease(progress), next));
@@ -142,6 +145,11 @@ impl Member {
         let uncommitted = self.membership.lose(&mut state.fetcher);
         drop(state);
         self.fetching.set_alive(None);
+        // Offsets of a transaction may be in flight. Under the same id, the group would still take them after it has
+        // assigned their partitions again, at the old offsets.
+        if self.has_staged && !uncommitted.is_empty() {
+            (self.is_member, self.id) = (false, new_member_id());
+        }
         // Store these only now: while the session seems alive, the consumer would clear them.
         if !self.has_committed_last {
             self.fetching.state.lock().lost.extend(uncommitted);
@@ -186,4 +194,8 @@ impl Member {
         self.alive_until = self.alive_until.max(Some(until));
         self.fetching.set_alive(self.alive_until);
     }
+}
+
+pub(super) fn new_member_id() -> String {
+    format!("{:032x}", fastrand::u128(..))
 }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
 
 use super::commands::{Command, Commits};
-use super::member::Member;
+use super::member::{Member, new_member_id};
 use super::membership::{AutoCommit, GroupSettings, Membership};
 use super::rebalance_events::Rebalances;
 use super::session::{Session, request};
@@ -71,6 +71,7 @@ impl MemberHandle {
                 membership: Membership::default(),
                 id: new_member_id(),
                 is_member: false,
+                has_staged: false,
                 alive_until: None,
                 leave_until: None,
                 waiting: VecDeque::new(),
@@ -240,8 +241,4 @@ async fn check_subscribed(cluster: Arc<Cluster>, subscription: v1::MemberSubscri
     for (topic, error) in topics.iter().filter_map(|topic| Some((topic, errors.get(topic)?))) {
         events::subscribed_topic_unavailable(&subscription.group_id, topic, error);
     }
-}
-
-fn new_member_id() -> String {
-    format!("{:032x}", fastrand::u128(..))
 }

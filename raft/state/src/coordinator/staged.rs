@@ -36,6 +36,12 @@ impl CoordinatorState {
         self.staged_of(group_id).any(|staged| staged.offsets.contains_key(&partition))
     }
 
+    /// Lists the partitions for which open transactions have an offset of the group.
+    #[must_use]
+    pub fn unstable(&self, group_id: &GroupId) -> Vec<LogIdentity> {
+        self.staged_of(group_id).flat_map(|staged| staged.offsets.keys().copied()).collect()
+    }
+
     /// Lists the partitions whose owner must not read yet, because an earlier owner's offset may still be committed.
     #[must_use]
     pub fn withheld(&self, group_id: &GroupId) -> Vec<LogIdentity> {

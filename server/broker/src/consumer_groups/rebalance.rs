@@ -38,7 +38,7 @@ pub(crate) struct Plan {
     pub(crate) reading: SortedMap<MemberId, BTreeSet<LogIdentity>>,
     /// The members that have yet to release a revoked partition.
     pub(crate) asked: SortedSet<MemberId>,
-    /// Whether an owner waits for the end of an earlier owner's transaction.
+    /// Whether an owner waits for the end of a transaction.
     pub(crate) is_withholding: bool,
 }
 

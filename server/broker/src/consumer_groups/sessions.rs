@@ -186,6 +186,15 @@ impl Sessions {
         self.groups.get(group_id)?.get(member_id)?.assignment.borrow().clone()
     }
 
+    /// Checks whether a partition would be new in the assignment of a member's stream. A Kafka client fetches its
+    /// offsets itself.
+    pub(crate) fn needs_offset(&self, group_id: &GroupId, member_id: &MemberId, partition: LogIdentity) -> bool {
+        self.groups.get(group_id).and_then(|members| members.get(member_id)).is_some_and(|session| {
+            session.handover.is_none()
+                && session.assignment.borrow().as_ref().is_none_or(|sent| !sent.partitions.contains(&partition))
+        })
+    }
+
     /// Returns the revoked partitions that their members have released.
     pub(crate) fn given_up<'a>(
         &self,
