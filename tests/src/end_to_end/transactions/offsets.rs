@@ -1,17 +1,25 @@
 //! Offsets of consumer groups in transactions.
 
-use tidelog_client::{AutoCommit, Client, Consumer, Transaction, TransactionalProducer};
+use std::time::Duration;
+
+use tidelog_client::{AutoCommit, Client, Consumer, Rebalance, Transaction, TransactionalProducer};
+use tidelog_server::TestCluster;
+use tokio::time::timeout;
 
 use super::steps::{HOUR, begin, committed, member, producer, progress, record, text, until};
-use crate::running::{Running, create, next, send};
+use crate::running::{PATIENCE, Running, create, next, send};
 
 /// Starts a broker whose topic `in` has the records `a` and `b` in each partition.
 async fn start(partitions: u32) -> (Running, Client, TransactionalProducer) {
     let (running, client) = Running::with_topic("in", partitions).await;
-    create(&client, "out", partitions).await;
-    send(&client, (0..partitions).flat_map(|number| ["a", "b"].map(|value| record("in", number, value)))).await;
-    let producer = producer(&client, "p").await;
+    let producer = prepare(&client, partitions).await;
     (running, client, producer)
+}
+
+async fn prepare(client: &Client, partitions: u32) -> TransactionalProducer {
+    create(client, "out", partitions).await;
+    send(client, (0..partitions).flat_map(|number| ["a", "b"].map(|value| record("in", number, value)))).await;
+    producer(client, "p").await
 }
 
 /// Begins a transaction with copies of the next records.
@@ -89,4 +97,27 @@ async fn the_next_owner_of_a_partition_waits_for_the_outcome_of_staged_offsets()
     }
     copy_and_commit(&mut owner, 1, &mut producer).await;
     assert_eq!(committed(&client, "out").await, "a b");
+}
+
+/// A member that had lost its session was assigned the offset before its own open transaction, and copied records twice.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_rejoins_waits_for_the_outcome_of_its_own_offsets() {
+    let mut cluster = TestCluster::start(1).await.unwrap();
+    let client = Client::connect(cluster.bootstrap()).await.unwrap();
+    create(&client, "in", 2).await;
+    let mut producer = prepare(&client, 2).await;
+    let mut consumer = member(&client, "in").session_timeout(Duration::from_secs(3)).build().await.unwrap();
+    let transaction = copy(&mut consumer, 1, &mut producer).await;
+    transaction.send_offsets(&consumer).await.unwrap();
+    let mut rebalances = consumer.rebalances().await.unwrap();
+    let mut rebalance = async || timeout(PATIENCE, rebalances.next()).await.unwrap().unwrap();
+    cluster.kill(1).unwrap();
+    while !matches!(rebalance().await, Rebalance::Lost(_)) {}
+    cluster.restart(1).await.unwrap();
+    assert!(matches!(rebalance().await, Rebalance::Assigned { partitions, .. } if partitions.len() == 1));
+
+    transaction.commit().await.unwrap();
+    consumer.rewind().await.unwrap();
+    copy_and_commit(&mut consumer, 3, &mut producer).await;
+    assert_eq!((committed(&client, "out").await.as_str(), progress(&client).await), ("a b a b", 4));
 }
