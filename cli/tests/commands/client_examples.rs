@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use tidelog_testkit::{Process, not_run, poll};
 
 use crate::broker::Broker;
+use crate::shell::Run;
 
 /// Returns a command that runs an example program, or `None` if the example is not built. Cargo builds the examples
 /// when it tests the whole workspace, but not when it runs a single test binary.
@@ -72,4 +73,62 @@ fn every_example_of_queues_runs_to_its_end() {
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && expected.iter().all(|text| stdout.contains(text)), "{name}: {output:?}");
     }
+}
+
+#[test]
+fn the_example_of_a_transfer_changes_both_balances_or_neither() {
+    let broker = Broker::start();
+    for (amount, expected) in [
+        ("30", r#"committed: {"ada": 70, "bob": 130}"#),
+        ("80", "aborted: ada lacks 10"),
+        ("70", r#"committed: {"ada": 0, "bob": 200}"#),
+    ] {
+        let Some(mut command) = example("transfer", &["bank", "ada", "bob", amount, &broker.address]) else { return };
+        let run = Run::of(&mut command);
+        assert_eq!(run.stdout.trim(), expected, "{}", run.stderr);
+    }
+}
+
+#[test]
+fn the_example_of_a_pipeline_copies_each_record_once_although_it_is_killed() {
+    let broker = Broker::start();
+    let Some(mut command) = example("exactly_once", &["words", "loud", "copier-0", &broker.address]) else { return };
+    broker.done("topic create words");
+    broker.done("topic create loud");
+    let words: String = (0..600).map(|number| format!("word {number}\n")).collect();
+    broker.produce("words --batch-bytes 256", &words);
+    for _ in 0..4 {
+        let mut copier = Process::spawn(&mut command);
+        // The next transaction has begun by the time that a commit is printed and read.
+        assert!(copier.lines().next().is_some());
+        copier.0.kill().unwrap();
+    }
+    let _copier = Process::spawn(command.stdout(Stdio::null()));
+    let copied = poll("all is copied", || Some(broker.done("consume loud -o :end")).filter(|it| it.contains("599")));
+    assert_eq!(copied, words.to_uppercase());
+}
+
+#[test]
+fn the_example_with_a_database_announces_exactly_the_committed_orders() {
+    if Command::new("sqlite3").arg("-version").output().is_err() {
+        return not_run("the example database_commit needs sqlite3");
+    }
+    let broker = Broker::start();
+    let database = broker.path("shop.db");
+    for (action, number, expected) in [
+        ("place", "1", "order 1: stored"),
+        ("crash", "2", "order 2: ended before the commit"),
+        ("crash", "3", "order 3: ended before the commit"),
+        ("place", "3", "order 3: stored"),
+        ("check", "4", "order 1: announced\norder 2: skipped\norder 3: skipped\norder 3: announced"),
+        // A commit that comes after the check must fail.
+        ("place", "2", "UNIQUE constraint failed: verdicts.id"),
+    ] {
+        let arguments = ["orders", &database, action, number, &broker.address];
+        let Some(mut command) = example("database_commit", &arguments) else { return };
+        let Run { stdout, stderr, .. } = Run::of(&mut command);
+        assert!(stdout.contains(expected) || stderr.contains(expected), "{action} {number}: {stdout}{stderr}");
+    }
+    let stored = Run::of(Command::new("sqlite3").args([&database, "SELECT 'order ' || id FROM orders"])).stdout;
+    assert_eq!([stored, broker.done("consume orders -o :end")], ["order 1\norder 3\n"; 2]);
 }
