@@ -130,3 +130,8 @@ struct Guide;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/QUEUES.md")]
 struct Queues;
+
+/// Compiles the examples of the manual for transactions.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/TRANSACTIONS.md")]
+struct Transactions;

@@ -214,6 +214,15 @@ fn every_command_of_the_queue_manual_works() {
 }
 
 #[test]
+fn the_manual_of_transactions_prints_what_it_shows() {
+    let broker = Broker::start();
+    let mut user = User::new(broker.dir.path(), Vec::new());
+    user.follow(&format!("tidelog context add manual {} && tidelog context use manual", broker.address));
+    assert!(user.failures.is_empty(), "{:?}", user.failures);
+    tutorial::follow(&user, "docs/TRANSACTIONS.md");
+}
+
+#[test]
 #[ignore = "slow; `just slow` runs it"]
 fn every_procedure_of_the_operations_manual_works() {
     let home = TempDir::new().unwrap();
