@@ -41,5 +41,6 @@ mod security;
 mod serving;
 mod shell;
 mod topics;
+mod transactions;
 mod usage;
 mod verify;

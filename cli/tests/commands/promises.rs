@@ -8,6 +8,7 @@ use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
 use crate::http::get;
 use crate::sample_log::files;
+use crate::transactions;
 
 #[path = "../../../tests/compat/promised.rs"]
 mod promised;
@@ -103,6 +104,16 @@ const COMMANDS: [(&str, &str); 85] = [
     ("cluster replace", "3"),
 ];
 
+/// Commands that need an open transaction.
+const IN_TRANSACTION: [(&str, &str); 6] = [
+    ("topic describe", "t"),
+    ("transaction list", ""),
+    ("transaction describe", "import"),
+    ("transaction abort", "import"),
+    ("transaction describe", "import"),
+    ("transaction delete", "import"),
+];
+
 /// Commands that run after the brokers are stopped. `LOG` is the directory of a partition, and `FIRST` its first
 /// segment.
 const OFFLINE: [(&str, &str); 8] = [
@@ -150,7 +161,10 @@ fn every_released_json_field_exists() {
             fields(&format!("{command}: {}", object["type"].as_str().unwrap_or("record")), &object, &mut found);
         }
     };
-    COMMANDS.into_iter().for_each(|command| run(command, ""));
+    let (create, others) = COMMANDS.split_at(2);
+    create.iter().for_each(|command| run(*command, ""));
+    drop(transactions::open(&cluster, "undecided"));
+    IN_TRANSACTION.iter().chain(others).for_each(|command| run(*command, ""));
     let id = cluster.json("topic describe restored", "topic")[0]["id"].as_str().unwrap().to_owned();
     run(("dev down", ""), "");
     let log = cluster.data_dir().join("broker-1").join(id).join("0");
@@ -194,6 +208,7 @@ fn every_released_http_route_exists() {
         "/queues/q",
         "/queues/q/dlq",
         "/queues/q/tasks/0/0",
+        "/transactions",
         "/brokers",
         "/alerts",
         "/users",
