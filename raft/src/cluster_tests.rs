@@ -8,6 +8,7 @@ mod late_replicas;
 pub(crate) mod machines;
 mod metadata_voters;
 mod quiet_partitions;
+mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
+use openraft::raft::AppendEntriesRequest;
 use tidelog_log::{LogIdentity, LogPart, LogSource, ReadError, RepairError, SegmentName};
 use tidelog_proto::api::peer;
 use tidelog_proto::frame::{Frame, FrameSeed};
@@ -14,8 +15,9 @@ use tonic::Status;
 use super::{PEER_MESSAGE_BYTES_MAX, Peers, wire};
 use crate::consensus::replica_log::ReplicaLog;
 use crate::consensus::storage_requests::ask_writer;
-use crate::consensus::type_config::LogId;
+use crate::consensus::type_config::{LogId, Vote};
 use crate::snapshot::format::DataContent;
+use crate::state_machine::RaftHandle;
 
 /// Segments are transferred in parts of about this many bytes.
 const PART_BYTES: u64 = 1024 * 1024;
@@ -50,11 +52,7 @@ impl Peers {
         state: &DataContent,
     ) -> Result<(), SegmentRepairError> {
         if log.has(applied).await {
-            // The log stays, so it may have aborted batches whose ranges the leader dropped after its own compaction.
-            // The leader finds the matching entries when it tries again, and this replica applies them itself.
-            let lacks_ranges = state.ledger.aborted.compacted_to() > log.reader.log_start_offset()
-                && log.reader.committed_end().get() <= applied.index();
-            return if lacks_ranges { Err(SegmentRepairError::HasEntries) } else { Ok(()) };
+            return Ok(());
         }
         let behind = RaftIndex::new(applied.index() + 1);
         let log_start_offset = state.log_start_offset;
@@ -96,6 +94,25 @@ impl Peers {
             }
         });
         Ok(parts.boxed())
+    }
+}
+
+/// Commits the entries of a snapshot in a log that has them, so that Raft applies them and ignores the snapshot.
+///
+/// Such a log stays as it is. It may have records that the leader has deleted, and aborted batches whose ranges the
+/// leader has dropped. Refusing the snapshot would not help, because the leader sends nothing else until it is taken.
+pub(super) async fn prefer_own_entries(
+    raft: &RaftHandle,
+    log: &ReplicaLog,
+    vote: Vote,
+    applied: LogId,
+    state: &DataContent,
+) {
+    let removed_to = state.log_start_offset.max(state.ledger.aborted.compacted_to());
+    if removed_to > log.reader.log_start_offset() && log.has(applied).await {
+        let (prev_log_id, leader_commit) = (Some(applied), Some(applied));
+        // If the group has stopped or has a later leader, it rejects the snapshot too.
+        drop(raft.append_entries(AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit }).await);
     }
 }
 
@@ -144,9 +161,6 @@ pub(crate) enum SegmentRepairError {
     /// No reachable replica has all the missing entries.
     #[error("no reachable replica has the missing entries")]
     Unavailable,
-    /// The replica has the entries of a snapshot, and needs to apply them.
-    #[error("the replica has the entries of the snapshot already")]
-    HasEntries,
     /// The local log rejected the repair.
     #[error("{0}")]
     Repair(#[from] RepairError),

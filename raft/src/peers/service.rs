@@ -26,6 +26,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{Open, PEER_MESSAGE_BYTES_MAX, Peers, wire};
 use crate::consensus::type_config::TypeConfig;
 use crate::peers::rpc_stream::bytes_of;
+use crate::peers::segment_transfer::prefer_own_entries;
 use crate::snapshot::format::{StateContent, StoredState};
 use crate::state_machine::StateSnapshot;
 use crate::tasks::spawn;
@@ -167,6 +168,7 @@ impl Peer for PeerService {
                 .take_over(&log, caller, applied, content)
                 .await
                 .map_err(|error| Status::unavailable(error.to_string()))?;
+            prefer_own_entries(&raft, &log, vote, applied, content).await;
         }
         let meta = SnapshotMetaOf::<TypeConfig> { last_log_id: Some(state.applied), last_membership: state.membership };
         let snapshot = SnapshotOf::<TypeConfig, _> { meta, snapshot: StateSnapshot(bytes) };

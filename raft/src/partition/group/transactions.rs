@@ -76,10 +76,20 @@ impl Group {
         limit: Offset,
         max_bytes: u64,
     ) -> Result<(ReadBatches, bool), ReadError> {
-        let (from, limit) = (place.offset(), limit.min(*self.partition.last_stable_offset.borrow()));
+        let limit = limit.min(*self.partition.last_stable_offset.borrow());
+        self.without_aborted(place, |place| self.replica.log.reader.read_on(place, limit, max_bytes))
+    }
+
+    /// Removes the aborted batches from a read. Repeats the read if ranges were dropped meanwhile.
+    pub(crate) fn without_aborted(
+        &self,
+        place: &mut ReadPlace,
+        read_on: impl Fn(&mut ReadPlace) -> Result<ReadBatches, ReadError>,
+    ) -> Result<(ReadBatches, bool), ReadError> {
+        let from = place.offset();
         loop {
             let drops = self.partition.range_drops.load(Ordering::Acquire);
-            let mut read = self.replica.log.reader.read_on(place, limit, max_bytes)?;
+            let mut read = read_on(place)?;
             if !read.batches.iter().any(|batch| batch.header().is_transactional()) {
                 return Ok((read, false));
             }
