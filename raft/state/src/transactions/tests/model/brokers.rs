@@ -101,8 +101,8 @@ impl World {
         let begin = Begin { transactional_id: work.id.clone(), producer: work.producer, number };
         let has_ended = self.ledger(write.to).has_ended(work.producer.id, number);
         let is_forgotten = !has_ended && self.applied.contains(&(write.to, number));
-        // Version 1 and committed offsets rely on the ledger's memory: a leader must not hold their entry back for a day,
-        // or while thousands of other producers end transactions.
+        // Version 1 and committed offsets rely on the ledger's memory: a leader must not hold their entry back for a
+        // day, or while thousands of other producers end transactions.
         if is_forgotten && (work.is_v1 || (write.to == OFFSETS && self.outcome(write.work) == Some(Outcome::Commit))) {
             return;
         }
