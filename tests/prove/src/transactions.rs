@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tidelog_client::{BrokerId, NewTopic, Queue, QueueStart};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -70,6 +71,8 @@ struct Run {
     clients: Clients,
     workload: TransactionWorkload,
     queue: Queue,
+    /// The number of acknowledged commits in each role.
+    commits: watch::Sender<[u32; 3]>,
 }
 
 impl TransactionClients {
@@ -91,7 +94,7 @@ impl TransactionClients {
         until("a coordinator answers", async || clients.client.producer().transactional("idle").build().await.ok())
             .await;
 
-        let run = Arc::new(Run { clients, workload, queue });
+        let run = Arc::new(Run { clients, workload, queue, commits: watch::Sender::default() });
         let (mut tasks, mut finishers) = (JoinSet::new(), JoinSet::new());
         for rack in [None, Some(rack(fastrand::u32(1..=replicas)))] {
             tasks.spawn(Arc::clone(&run).produce(Role::Transfer));
@@ -114,6 +117,12 @@ impl TransactionClients {
                 sleep(up_to(2 * interval)).await;
             }
         });
+    }
+
+    /// Waits until each role has committed `count` more transactions.
+    pub async fn progress(&self, count: u32) {
+        let (before, mut commits) = (*self.run.commits.borrow(), self.run.commits.subscribe());
+        drop(commits.wait_for(|now| now.iter().zip(before).all(|(now, before)| now - before >= count)).await);
     }
 
     /// Waits until an account has a leader, and returns that broker.

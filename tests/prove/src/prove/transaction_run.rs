@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use tidelog_prove::{Clients, OUTPUTS, PARTITIONS, TransactionClients, TransactionWorkload, dial};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 
 use crate::nemesis::{Cluster, Fault};
 
@@ -14,8 +14,11 @@ use crate::nemesis::{Cluster, Fault};
 pub(crate) const FAULTS: [Fault; 7] =
     [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Cut, Fault::OneWayCut, Fault::Reassign, Fault::Exchange];
 
-/// Length of the fault-free periods at the start and the end of a run.
-const CALM: Duration = Duration::from_secs(2);
+/// Before and after each fault, each role gets time for this many commits, so that a busy machine makes progress too.
+const CALM_COMMITS: u32 = 3;
+
+/// The longest wait for those commits. The checker reports a lasting lack of progress.
+const CALM_MAX: Duration = Duration::from_secs(20);
 
 /// Lengthens pauses and cuts, so that many of them outlast the election of a new leader.
 const EXTRA_SILENCE: Duration = Duration::from_secs(1);
@@ -55,7 +58,7 @@ impl TransactionRun {
             partitions: PARTITIONS,
             replicas: u32::try_from(cluster.brokers.len().min(3))?,
             configs: &[("segment_ms", "10000"), ("cleanup_policy", "compact"), ("min_cleanable_dirty_ratio", "0.02")],
-            timeout: Duration::from_secs(3),
+            timeout: Duration::from_secs(4),
             failure_interval: 50,
             addresses: cluster.addresses(),
             dial,
@@ -64,14 +67,15 @@ impl TransactionRun {
         running.administer(TRANSFER_INTERVAL, false);
         cluster.extra_silence = EXTRA_SILENCE;
         cluster.other_topic = Some(OUTPUTS);
-        sleep(CALM).await;
+        let calm = async || timeout(CALM_MAX, running.progress(CALM_COMMITS)).await.ok();
+        calm().await;
         let end = Instant::now() + self.duration();
         let further = std::iter::from_fn(|| fastrand::choice(kinds).copied().filter(|_| Instant::now() < end));
         for fault in std::mem::take(faults).into_iter().chain(further) {
             cluster.inject(fault, fastrand::usize(..cluster.brokers.len()), &clients.recorder).await?;
             faults.push(fault);
+            calm().await;
         }
-        sleep(CALM).await;
         over.send_replace(true);
         running.finish().await
     }

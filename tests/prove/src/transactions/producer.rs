@@ -77,7 +77,9 @@ impl Instance<'_> {
         let mut producer = self.init().await?;
         let mut input = Input::open(role, &self.client, self.run.workload.timeout).await?;
         while self.run.needs(role) {
-            if !self.transact(&mut producer, &mut input).await? {
+            if self.transact(&mut producer, &mut input).await? {
+                self.run.commits.send_modify(|commits| commits[role as usize] += 1);
+            } else {
                 input.rewind().await;
             }
             // Without a pause, the next transaction races with the end of this one.
