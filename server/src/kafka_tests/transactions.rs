@@ -1,5 +1,7 @@
 //! Both versions of transactions, and committed reads.
 
+use std::time::{Duration, Instant};
+
 use bytes::Buf as _;
 use tempfile::TempDir;
 use tidelog_kafka::codec::*;
@@ -8,6 +10,7 @@ use tidelog_proto::ids::{ProducerEpoch, ProducerId, Sequence};
 use tokio::io::AsyncWriteExt as _;
 
 use super::client::{Client, batch, create, encoded, errors, fetch, framed, produce, start};
+use super::configs::alter;
 use super::groups::{find, join};
 use crate::Broker;
 
@@ -59,7 +62,7 @@ impl Producer {
         let (id, epoch) = (ProducerId::new(self.0.cast_unsigned()), ProducerEpoch::new(self.1.cast_unsigned()));
         let stamp = ProducerStamp { id, epoch, base_sequence: Some(Sequence::new(sequence)) };
         let mut builder = BatchBuilder::new(Compression::None).producer(stamp).transactional();
-        builder.push(&NewRecord::default()).unwrap();
+        builder.push(&NewRecord { key: Some(b"k"), value: Some(b""), ..NewRecord::default() }).unwrap();
         let transactional_id = Some("x".to_owned());
         produce::Request { transactional_id, ..produce("t", 0, builder.finish().unwrap().into_bytes()) }
     }
@@ -73,7 +76,7 @@ impl Producer {
 }
 
 async fn started(timeout_ms: i32) -> (Broker, TempDir, Client, Producer) {
-    let (broker, dir) = start(&[]).await;
+    let (broker, dir) = start(&[("cleanup_interval_ms", "100")]).await;
     let mut client = Client::of(&broker).await;
     client.call(create("t", 1)).await;
     find(&mut client).await;
@@ -127,6 +130,28 @@ async fn a_committed_read_passes_aborted_records_and_skips_no_other_at_any_limit
         let topics = vec![list_offsets::ListOffsetsTopic { name: "t".to_owned(), partitions }];
         let listed = client.call(list_offsets::Request { topics, isolation_level, ..Default::default() }).await;
         assert_eq!(listed.topics[0].partitions[0].offset, end);
+    }
+    broker.stop().await.unwrap();
+}
+
+/// Streams never finished restoring a changelog whose last records were aborted and then removed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_reaches_the_end_after_compaction_has_removed_the_last_records() {
+    let (broker, _dir, mut client, mut producer) = started(60_000).await;
+    for commits in [true, false] {
+        assert_eq!(errors(&client.call(producer.send(0)).await), NONE);
+        producer = producer.next(&mut client, commits).await;
+    }
+    let mut last = async || client.call(fetch("t", 0, 1)).await.responses.remove(0).partitions.remove(0).records.0;
+    let (aborted, started_at) = (last().await, Instant::now());
+    let configs = [("cleanup.policy", Some("compact")), ("max.compaction.lag.ms", Some("1"))];
+    Client::of(&broker).await.call(alter("t", &configs)).await;
+    while last().await == aborted {
+        assert!(started_at.elapsed() < Duration::from_secs(60), "the aborted record is still stored");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    for max_bytes in [1, 1000] {
+        assert_eq!(read(&mut client, max_bytes).await, (vec![0], 2));
     }
     broker.stop().await.unwrap();
 }

@@ -22,12 +22,15 @@ pub fn read_batches(
     isolation: IsolationLevel,
     filter: Option<&Filter>,
 ) -> Result<Found, Box<v1::Error>> {
-    let started_at = Instant::now();
+    let (started_at, from) = (Instant::now(), place.offset());
     let found = partition.read_isolated(isolation, place, limit, max_bytes);
     let bounds = Bounds::of(partition, isolation);
     let (found, has_aborted) =
         found.map_err(|error| locate::read_error(plane, partition, bounds.high_watermark, &error))?;
     let read_count = found.batches.len();
+    // Compaction may have removed the last batches of the log, and then no batch takes the client to the end.
+    let reached = found.batches.last().map_or(from.get(), |last| last.header().last_offset().get() + 1);
+    let ends_in_gap = reached < found.next_offset.get() && found.next_offset >= limit;
     let limits = partition.decode_limits();
     let is_wanted = |batch: &RecordBatch| filter.is_none_or(|filter| has_match(batch, filter, limits));
     let mut records = 0;
@@ -38,7 +41,7 @@ pub fn read_batches(
     plane.metrics.batches_filtered((read_count - batches.len()) as u64);
     plane.metrics.read_seconds.observe(started_at.elapsed().as_secs_f64());
     Ok(Found {
-        is_filtered: has_aborted || batches.len() < read_count,
+        is_filtered: has_aborted || ends_in_gap || batches.len() < read_count,
         batches,
         next_offset: found.next_offset,
         bounds,

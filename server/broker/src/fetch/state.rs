@@ -138,7 +138,7 @@ pub struct Found {
     pub batches: Vec<Bytes>,
     /// The offset where the next read starts.
     pub next_offset: Offset,
-    /// Whether batches were skipped, because they are aborted or do not match the filter.
+    /// Whether batches were skipped: they are aborted, do not match the filter, or were compacted away at the end.
     pub is_filtered: bool,
     pub(super) bounds: Bounds,
 }
