@@ -70,6 +70,13 @@ groups:
         annotations:
           summary: "records were deleted before queue {{ $labels.queue }} had settled them"
           action: "check the free disk space, and retention_hold_ms of the queue"
+      - alert: TidelogOrphanedTransaction
+        expr: sum(tidelog_transactions_orphaned) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "a transaction that its coordinator has lost holds back committed readers"
+          action: "tidelog transaction list prints the commands that end it"
       - alert: TidelogSlowDisk
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(tidelog_storage_sync_seconds_bucket[5m]))) > 0.5
         for: 5m

@@ -136,6 +136,9 @@ fn an_operator_finds_and_ends_a_transaction_that_its_coordinator_has_lost() {
     }
 
     poll("the alert fires", || cluster.run("alert list").stdout.contains("transaction-stuck").then_some(()));
+    let bundle = cluster.home.path().join("bundle.tar.gz");
+    cluster.run(&format!("cluster bundle --to {}", bundle.display()));
+    assert!(crate::bundles::unpack(&bundle)["metrics-1.txt"].contains("tidelog_transactions_orphaned 1\n"));
     let listed = cluster.run("transaction list").stdout;
     let remedy = listed.lines().find_map(|line| line.strip_prefix("  tidelog ")).unwrap_or_else(|| panic!("{listed}"));
     assert_eq!(cluster.done("consume t -o :end"), "before\n");

@@ -42,6 +42,12 @@ pub const CHECKS: &[fn(Bytes)] = checks! {
         SecurityChanged;
     peer: ChallengeRequest ChallengeResponse ProveRequest ProveResponse RedeemRequest RedeemResponse ConfirmRequest
         ConfirmResponse;
+    v1: InitTransactionsRequest InitTransactionsResponse SendOffsetsRequest EndTransactionRequest
+        EndTransactionResponse ListTransactionsRequest ListTransactionsResponse AbortTransactionRequest
+        AbortTransactionResponse DeleteTransactionalIdRequest ListOpenTransactionsRequest ListOpenTransactionsResponse
+        EndOrphanedTransactionRequest SendOffsetsResponse DeleteTransactionalIdResponse EndOrphanedTransactionResponse;
+    peer: JoinTransactionRequest JoinTransactionResponse ApplyOutcomeRequest ApplyOutcomeResponse
+        CheckTransactionRequest CheckTransactionResponse;
 };
 
 /// Checks that a decoded message stays the same when it is encoded and decoded again.

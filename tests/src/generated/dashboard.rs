@@ -16,7 +16,7 @@ const PANEL_HEIGHT: usize = 8;
 
 /// The rows of the dashboard: a title, and the name prefixes of the metrics in that row. The last row takes all
 /// remaining metrics.
-const ROWS: [(&str, &[&str]); 7] = [
+const ROWS: [(&str, &[&str]); 8] = [
     (
         "Is all well?",
         &["alerts_", "partitions", "replica_", "replicas_", "elections_", "metadata_", "group_lag", "disk_"],
@@ -24,6 +24,7 @@ const ROWS: [(&str, &[&str]); 7] = [
     ("Producers", &["produce_"]),
     ("Consumers", &["fetch_", "group"]),
     ("Queues", &["queue_"]),
+    ("Transactions", &["transaction"]),
     ("Replication", &["replication_"]),
     ("Disk", &["storage_", "log_", "cleaned_", "cleanups_", "damaged_", "deleted_"]),
     ("The process and its connections", &[""]),

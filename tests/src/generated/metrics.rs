@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_client::{Client, NewTopic, Position, Producer, QueueConsumer, Record};
+use tidelog_client::{Client, NewTopic, Position, Producer, QueueConsumer, Record, Transaction, TransactionalProducer};
 use tidelog_server::TestCluster;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -18,7 +18,7 @@ use super::{cell, check, dashboard};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Metrics that this test does not change reliably. They have their own tests.
-const BY_CHANCE: [&str; 20] = [
+const BY_CHANCE: [&str; 21] = [
     "tidelog_access_refused",
     "tidelog_alerts_delivered",
     "tidelog_alerts_left_out",
@@ -39,6 +39,7 @@ const BY_CHANCE: [&str; 20] = [
     "tidelog_spans_exported",
     "tidelog_tail_cache_bytes",
     "tidelog_throttled_seconds",
+    "tidelog_transactions_orphaned",
 ];
 
 /// Metrics that the test changes by killing a broker.
@@ -131,6 +132,15 @@ async fn use_a_queue(client: &Client) -> QueueConsumer {
     member
 }
 
+/// Returns a transaction that has stored a record.
+async fn begin(producer: &mut TransactionalProducer) -> Transaction<'_> {
+    let transaction = producer.begin().await.expect("the previous one has ended");
+    let delivery =
+        transaction.send_with_delivery(Record::to("tasks").value("imported")).await.expect("the buffer has room");
+    delivery.await.expect("the record is stored");
+    transaction
+}
+
 /// Uses every feature that has metrics. Returns a producer that is still open.
 async fn use_everything(client: &Client) -> Producer {
     let topic = NewTopic::new("orders").partitions(3).config("segment_bytes", "4096").config("retention_bytes", "8192");
@@ -167,6 +177,10 @@ async fn every_documented_metric_is_exported_and_changes() {
     // The first request for a group creates the topic of the coordinators.
     drop(client.admin().describe_group("none").await);
     let _member = use_a_queue(&client).await;
+    let mut importer = client.producer().transactional("import").build().await.expect("a producer");
+    begin(&mut importer).await.commit().await.expect("it is committed");
+    begin(&mut importer).await.abort().await.expect("it is aborted");
+    let _open = begin(&mut importer).await;
     let producer = use_everything(&client).await;
 
     let (mut moved, mut has_killed) = (BTreeSet::new(), false);

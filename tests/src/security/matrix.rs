@@ -24,9 +24,10 @@ const ANONYMOUS: &str = "(anonymous)";
 const OPEN: [&str; 7] = ["Login", "Describe", "Challenge", "Prove", "Redeem", "Check", "Watch"];
 
 /// The calls that only brokers may make.
-const INTERNAL: [&str; 5] = ["Link", "InstallState", "ReadLog", "Propose", "Confirm"];
+const INTERNAL: [&str; 8] =
+    ["Link", "InstallState", "ReadLog", "Propose", "Confirm", "JoinTransaction", "ApplyOutcome", "CheckTransaction"];
 
-/// A broker with a topic, a group, a queue, a user and a role.
+/// A broker with a topic, a group, a queue, an open transaction, a user and a role.
 struct Matrix {
     secured: Secured,
     mode: AccessMode,
@@ -51,7 +52,14 @@ impl Matrix {
         let admin =
             if mode == AccessMode::Login { anonymous.with(&secured.token("admin").await) } else { anonymous.clone() };
         let (topic_id, token_id, users, audited, wrong) = Default::default();
-        let names = Names { topic: "orders", group: "billing", queue: "emails", topic_id, token_id };
+        let names = Names {
+            topic: "orders",
+            group: "billing",
+            queue: "emails",
+            transactional_id: "copier",
+            topic_id,
+            token_id,
+        };
         let mut matrix = Self { secured, mode, anonymous, admin, names, users, audited, wrong };
         matrix.restore().await;
         matrix
@@ -82,6 +90,13 @@ impl Matrix {
         let commit =
             OffsetCommit { topic: "orders".to_owned(), partition: 0, offset: Offset::new(1), metadata: String::new() };
         admin.commit_group_offsets("billing", &[commit]).await.unwrap();
+        let transactional_id = "copier".to_owned();
+        client.producer().transactional(&transactional_id).timeout(Duration::from_secs(3600)).build().await.unwrap();
+        let idle = admin.describe_transaction(&transactional_id).await.unwrap();
+        let first =
+            v1::TransactionRef { transactional_id, producer_id: idle.producer_id, producer_epoch: idle.producer_epoch };
+        let begun = self.admin.call(&rows::produce_in("orders", first)).await;
+        assert!(matches!(begun, Outcome::Served(_)), "{begun:?}");
     }
 
     /// Describes everything that a row can change.
@@ -96,6 +111,7 @@ impl Matrix {
         let topic = v1::DescribeTopicsRequest { topics: Vec::from_iter(named("orders")) };
         let schedules = v1::ListSchedulesRequest { queue: "emails".to_owned() };
         let described = [
+            self.admin.call(&sent::<v1::ListTransactionsResponse>("Transactions/ListTransactions", &())).await,
             self.admin.call(&sent::<v1::ListSchedulesResponse>("Queues/ListSchedules", &schedules)).await,
             self.admin.call(&sent::<v1::ListRecordsResponse>("Queues/ListRecords", &records)).await,
             self.admin.call(&sent::<v1::DescribeGroupResponse>("Groups/DescribeGroup", &group)).await,
@@ -228,7 +244,7 @@ fn lacking(row: &Row) -> Vec<(String, Vec<String>)> {
 #[test]
 fn every_call_has_a_row() {
     let (topic_id, token_id) = Default::default();
-    let rows = rows(&Names { topic: "a", group: "b", queue: "c", topic_id, token_id });
+    let rows = rows(&Names { topic: "a", group: "b", queue: "c", transactional_id: "d", topic_id, token_id });
     for call in CALLS {
         assert!(rows.iter().any(|row| row.sent.call == call), "{call:?}");
         assert_eq!(
@@ -343,7 +359,14 @@ async fn a_refusal_does_not_reveal_what_exists() {
     let mut matrix = Matrix::start(AccessMode::Login).await;
     let caller = matrix.user("nothing", []).await;
     let token_id = "0123456789abcdef".to_owned();
-    let absent = Names { topic: "ORDERS", group: "BILLING", queue: "EMAILS", token_id, ..matrix.names.clone() };
+    let absent = Names {
+        topic: "ORDERS",
+        group: "BILLING",
+        queue: "EMAILS",
+        transactional_id: "COPIER",
+        token_id,
+        ..matrix.names.clone()
+    };
     for (row, other) in rows(&matrix.names).iter().zip(rows(&absent)).filter(|(row, _)| !row.needs.is_empty()) {
         let [present, absent] = [caller.call(&row.sent).await, caller.call(&other.sent).await];
         let is_same = format!("{present:?}").eq_ignore_ascii_case(&format!("{absent:?}"));

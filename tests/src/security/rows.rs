@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 use tidelog_proto::api::{peer, v1};
-use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord};
+use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, ProducerStamp};
+use tidelog_proto::ids::{ProducerEpoch, ProducerId, Sequence};
 use tonic_health::pb as health;
 use tonic_reflection::pb::v1 as reflection;
 
@@ -15,6 +16,7 @@ pub(super) struct Names {
     pub(super) topic: &'static str,
     pub(super) group: &'static str,
     pub(super) queue: &'static str,
+    pub(super) transactional_id: &'static str,
     /// The ID of the topic `orders`.
     pub(super) topic_id: Bytes,
     /// The ID of a token of the user `ana`.
@@ -71,6 +73,19 @@ pub(super) fn produce(topic: Option<v1::TopicRef>) -> v1::ProduceRequest {
     v1::ProduceRequest { batches: vec![batch], ..Default::default() }
 }
 
+/// Sends the first batch of a transaction.
+pub(super) fn produce_in(topic: &str, transaction: v1::TransactionRef) -> Sent {
+    let epoch = ProducerEpoch::new(transaction.producer_epoch.try_into().unwrap());
+    let stamp =
+        ProducerStamp { id: ProducerId::new(transaction.producer_id), epoch, base_sequence: Some(Sequence::new(0)) };
+    let mut builder = BatchBuilder::new(Compression::None).producer(stamp).transactional();
+    builder.push(&NewRecord { timestamp: 1_700_000_000_000, ..NewRecord::default() }).unwrap();
+    let mut request = produce(named(topic));
+    request.batches[0].record_batch = builder.finish().unwrap().into_bytes();
+    request.batches[0].transactional_id = Some(transaction.transactional_id);
+    sent::<v1::ProduceResponse>("Broker/Produce", &request)
+}
+
 pub(super) fn fetch(topic: Option<v1::TopicRef>) -> Sent {
     let open = v1::FetchOpen { topic, position: Some(v1::fetch_open::Position::Offset(0)), ..Default::default() };
     let commands = vec![v1::FetchCommand { fetch_id: 1, command: Some(v1::fetch_command::Command::Open(open)) }];
@@ -105,7 +120,16 @@ pub(super) fn join(group: &str, topic: &str) -> Sent {
 
 /// Returns all rows. `Join` is the last, because its members stay until their sessions expire.
 pub(super) fn rows(names: &Names) -> Vec<Row> {
-    let all = [records(names), topics(names), cluster(names), security(names), others(), queues(names), groups(names)];
+    let all = [
+        records(names),
+        topics(names),
+        cluster(names),
+        security(names),
+        others(),
+        transactions(names),
+        queues(names),
+        groups(names),
+    ];
     all.into_iter().flatten().collect()
 }
 
@@ -240,6 +264,9 @@ fn others() -> Vec<Row> {
         empty("Peer/InstallState", "header"),
         empty("Peer/ReadLog", "handshake"),
         empty("Peer/Propose", "handshake"),
+        empty("Participation/JoinTransaction", "transactional_id"),
+        empty("Participation/ApplyOutcome", "transactional_id"),
+        empty("Participation/CheckTransaction", "transactional_id"),
         empty("Trust/Prove", "secret"),
         empty("Trust/Redeem", "token"),
     ];
@@ -254,6 +281,43 @@ fn others() -> Vec<Row> {
     ];
     rows.extend(served.map(|sent| Row::new(sent, &[])));
     rows
+}
+
+/// The id `copier` has an open transaction in the topic. A permitted call with the id `absent` reaches the coordinator.
+fn transactions(names: &Names) -> Vec<Row> {
+    let (id, absent) = (|| names.transactional_id.to_owned(), || "absent".to_owned());
+    let unknown = || Some(v1::TransactionRef { transactional_id: absent(), ..Default::default() });
+    let offsets = vec![v1::GroupOffset { topic: named(names.topic), ..Default::default() }];
+    vec![
+        Row::new(produce_in(names.topic, unknown().unwrap()), &["write group:absent", "write topic:orders"])
+            .fails("unknown"),
+        row!("Transactions/InitTransactions", InitTransactionsRequest { transactional_id: id() }
+            -> InitTransactionsResponse, "write group:copier"),
+        row!("Transactions/SendOffsets",
+            SendOffsetsRequest { transaction: unknown(), group_id: names.group.to_owned(), offsets: offsets }
+            -> SendOffsetsResponse, "write group:absent", "read group:billing", "read topic:orders")
+        .fails("unknown"),
+        row!("Transactions/EndTransaction", EndTransactionRequest { transaction: unknown() }
+            -> EndTransactionResponse, "write group:absent")
+        .fails("unknown"),
+        row!("Transactions/ListTransactions", ListTransactionsRequest {}
+            -> ListTransactionsResponse, "describe group:copier")
+        .shows("copier"),
+        row!("Transactions/ListTransactions", ListTransactionsRequest { transactional_id: Some(id()) }
+            -> ListTransactionsResponse, "describe group:copier"),
+        row!("Transactions/ListOpenTransactions", ListOpenTransactionsRequest {}
+            -> ListOpenTransactionsResponse, "describe group:copier", "describe topic:orders")
+        .shows("copier"),
+        row!("Transactions/AbortTransaction", AbortTransactionRequest { transactional_id: id() }
+            -> AbortTransactionResponse, "write group:copier"),
+        row!("Transactions/DeleteTransactionalId", DeleteTransactionalIdRequest { transactional_id: id() }
+            -> DeleteTransactionalIdResponse, "write group:copier")
+        .fails("has not ended"),
+        row!("Transactions/EndOrphanedTransaction",
+            EndOrphanedTransactionRequest { topic: named(names.topic), producer_id: 1 << 40 }
+            -> EndOrphanedTransactionResponse, "alter cluster", "describe topic:orders")
+        .fails("no open transaction"),
+    ]
 }
 
 fn queues(names: &Names) -> Vec<Row> {
