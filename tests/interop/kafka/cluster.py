@@ -14,6 +14,7 @@ HERE = Path(__file__).resolve().parent
 # Downloads stay here between runs.
 CACHE = Path(os.environ.get("KAFKA_INTEROP_CLIENTS", HERE / "../../../target/kafka-clients")).resolve()
 KAFKA = "4.1.2"
+LOGGER = "org.slf4j:slf4j-simple:1.7.36"
 
 
 class Skipped(Exception):
@@ -75,9 +76,17 @@ def jars(name, *artifacts):
 def java(main, *artifacts):
     """Returns the command for a main class of Kafka, such as `tools.TopicCommand`, with further Maven artifacts."""
     own = (f"org.apache.kafka:{it}:{KAFKA}" for it in ("kafka-tools", "kafka_2.13", "connect-file", "kafka-streams"))
-    path = [jars("java", *own, "org.slf4j:slf4j-simple:1.7.36"), *(jars(it.split(":")[1], it) for it in artifacts)]
+    path = [jars("java", *own, LOGGER), *(jars(it.split(":")[1], it) for it in artifacts)]
     main = main if main.startswith("kafka.") else f"org.apache.kafka.{main}"
     return ["java", "-Xmx1g", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", ":".join(path), main]
+
+
+def compiled(main, class_path=None):
+    """Returns the command for a Java program of this folder. The default class path is Kafka's."""
+    *command, own, _ = java("")
+    source, class_path = f"{main}.java", class_path or own
+    folder = installed(main, {source: (HERE / source).read_text()}, ["javac", "-proc:none", "-cp", class_path, source])
+    return [*command, f"{folder}:{class_path}", main]
 
 
 class Cluster:
@@ -130,14 +139,15 @@ class Cluster:
 
 
 class Brokers(Cluster):
-    """Processes of `tidelog serve`, on the ports from KAFKA_INTEROP_PORT on."""
+    """Processes of `tidelog serve`, on the ports from KAFKA_INTEROP_PORT on. `configs` apply to each."""
 
-    def __init__(self, program, brokers):
+    def __init__(self, program, brokers, **configs):
         self.program, self.home, self.started, self.brokers = Path(program).resolve(), Path(tempfile.mkdtemp()), [], {}
         first = int(os.environ.get("KAFKA_INTEROP_PORT", 17420))
         self.ports = {broker: first + 2 * (broker - 1) for broker in range(1, brokers + 1)}
         self.bootstrap = ",".join(f"127.0.0.1:{port}" for port in self.ports.values())
         self.environment = {"HOME": str(self.home), "TIDELOG_BOOTSTRAP": self.bootstrap}
+        self.configs = [f"TIDELOG_{key.upper()}={value}" for key, value in {"disk_reserve_bytes": 0, **configs}.items()]
 
     def __enter__(self):
         try:
@@ -155,7 +165,7 @@ class Brokers(Cluster):
     def serve(self, broker):
         port, join = self.ports[broker], ["--join", f"127.0.0.1:{self.ports[1]}"] if broker > 1 else []
         flags = ["--node-id", broker, "--listen", f"127.0.0.1:{port}", "--http", f"127.0.0.1:{port + 1}", *join]
-        program = "env", f"HOME={self.home}", "TIDELOG_DISK_RESERVE_BYTES=0", self.program
+        program = "env", f"HOME={self.home}", *self.configs, self.program
         self.brokers[broker] = self.start(
             f"broker-{broker}", *program, "serve", "--data-dir", self.home / f"{broker}", *flags
         )

@@ -1,6 +1,7 @@
 """The driver of clients.py for the clients in Python: driver.py CLIENT produce|consume BOOTSTRAP TOPIC
 
 For transactions.py, confluent-kafka also has `copy`, and `read`, which prints the committed records without a group.
+For tools.py, it has `hold`, which leaves a transaction open.
 """
 
 import asyncio
@@ -42,7 +43,7 @@ def kafka_python():
         sent.add_callback(lambda _, number=number: show(number)).add_errback(fail)
 
 
-def confluent_member(**more):
+def confluent_member(callbacks=None, **more):
     from confluent_kafka import Consumer
 
     settings = {**GROUP, "partition_assignment_strategy": "cooperative-sticky"}
@@ -50,31 +51,56 @@ def confluent_member(**more):
         settings = {key: value for key, value in GROUP.items() if key not in SESSION} | {"group_protocol": "consumer"}
     settings |= {"bootstrap_servers": bootstrap, **more}
     consumer = Consumer({key.replace("_", "."): value for key, value in settings.items()})
-    consumer.subscribe([topic])
+    consumer.subscribe([topic], **callbacks or {})
     return consumer
 
 
 def confluent_copier():
-    from confluent_kafka import OFFSET_BEGINNING, Producer
+    from confluent_kafka import KafkaException, Producer, TopicPartition
 
-    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": os.environ["DRIVER_ID"]})
-    producer.init_transactions()
-    consumer = confluent_member(enable_auto_commit=False)
+    def retried(call, *arguments):
+        while True:
+            try:
+                return call(*arguments)
+            except KafkaException as failure:
+                if not failure.args[0].retriable():
+                    raise
+
+    def commits(records):
+        for record in records:
+            producer.produce("out", record.value(), partition=record.partition())
+        positions = consumer.position(consumer.assignment())
+        try:
+            retried(producer.send_offsets_to_transaction, positions, consumer.consumer_group_metadata())
+            producer.flush()
+            if wanted := random.random() < 0.7:
+                retried(producer.commit_transaction)
+            return wanted
+        except KafkaException as failure:
+            if not failure.args[0].txn_requires_abort():
+                raise
+            return False
+
+    def drop(_, revoked):
+        records[:] = [record for record in records if all(record.partition() != it.partition for it in revoked)]
+
+    # If the group's coordinator goes offline, librdkafka looks for the new one only when another connection opens or
+    # closes: https://github.com/confluentinc/librdkafka/issues/5511
+    reconnects = {"connections.max.idle.ms": 2000, "topic.metadata.refresh.interval.ms": 4000}
+    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": os.environ["DRIVER_ID"], **reconnects})
+    retried(producer.init_transactions)
+    consumer = confluent_member({"on_revoke": drop}, enable_auto_commit=False)
     while True:
-        if not (records := [record for record in consumer.consume(20, 0.1) if not record.error()]):
+        records = []
+        while len(records) < 100 and (record := consumer.poll(0 if records else 1)) is not None:
+            fail(record.error()) if record.error() else records.append(record)
+        if not records:
             continue
         producer.begin_transaction()
-        for record in records:
-            producer.produce("out", record.value())
-        producer.send_offsets_to_transaction(consumer.position(consumer.assignment()), consumer.consumer_group_metadata())
-        producer.flush()
-        if random.random() < 0.7:
-            producer.commit_transaction()
-            continue
-        producer.abort_transaction()
-        for partition in consumer.committed(consumer.assignment()):
-            partition.offset = partition.offset if partition.offset >= 0 else OFFSET_BEGINNING
-            consumer.seek(partition)
+        if not commits(records):
+            retried(producer.abort_transaction)
+            for partition, offset in {record.partition(): record.offset() for record in reversed(records)}.items():
+                consumer.seek(TopicPartition(topic, partition, offset))
 
 
 def confluent_kafka():
@@ -85,6 +111,14 @@ def confluent_kafka():
 
     if command == "copy":
         confluent_copier()
+    if command == "hold":
+        settings = {"transactional.id": "held", "transaction.timeout.ms": 900_000}
+        producer = Producer({"bootstrap.servers": bootstrap, **settings})
+        producer.init_transactions()
+        producer.begin_transaction()
+        producer.produce(topic, b"held")
+        while True:
+            producer.poll(1)
     if command == "read":
         consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "unused", "enable.auto.commit": False})
         consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in range(3)])

@@ -5,12 +5,12 @@ import json
 import os
 import shutil
 import socket
-import subprocess
 import sys
 import tempfile
 import urllib.request
 from pathlib import Path
 
+from clients import CLIENTS
 from cluster import HERE, Cluster, Skipped, each, java, run, until
 
 LINES = "".join(f"line {number} {'text ' * (number % 50)}\n" for number in range(2000))
@@ -132,7 +132,7 @@ def properties(path, settings):
     return path
 
 
-def connect_worker(cluster, converter, *libraries):
+def connect_worker(cluster, converter, *libraries, **more):
     """Returns the command of a distributed worker, and a function that tries to create a connector."""
     rest = f"http://127.0.0.1:{free_port()}"
     settings = {
@@ -145,6 +145,7 @@ def connect_worker(cluster, converter, *libraries):
         **{f"{part}.converter": f"org.apache.kafka.connect.{converter}" for part in ("key", "value")},
         **{f"{part}.converter.schemas.enable": "false" for part in ("key", "value")},
         **{f"{kind}.storage.topic": f"connect-{kind}" for kind in ("config", "offset", "status")},
+        **{key.replace("_", "."): value for key, value in more.items()},
     }
 
     def put(name, connector):
@@ -245,16 +246,34 @@ def streams():
 
 
 def transactions():
-    with Cluster(sys.argv[1], brokers=1) as cluster:
-        cluster.tidelog("topic", "create", "t")
-        load = "--topic t --num-records 1 --record-size 1 --throughput -1 --transactional-id a --producer-props"
-        commands = [[*java("tools.ProducerPerformance"), *load.split(), f"bootstrap.servers={cluster.bootstrap}"]]
-        commands += [["kcat", "-b", cluster.bootstrap, "-P", "-t", "t", "-X", "transactional.id=a"]] * bool(
-            shutil.which("kcat")
-        )
-        for command in commands:
-            done = subprocess.run(command, input="a\n", capture_output=True, text=True, timeout=25)
-            assert done.returncode != 0 and "does not support transactions" in done.stderr, done
+    """kafka-transactions.sh shows a committed and an open transaction, and ends the open one."""
+    with Cluster(sys.argv[1]) as cluster:
+
+        def tool(line):
+            text = run(*java("tools.TransactionsCommand"), "--bootstrap-server", cluster.bootstrap, *line.split())
+            heading, *rows = [row.split() for row in text.splitlines()] or [[]]
+            return [dict(zip(heading, row)) for row in rows]
+
+        def stored(*flags):
+            return len(cluster.tidelog("consume", "t", "-o", ":end", *flags).split())
+
+        cluster.tidelog("topic", "create", "t", "-p", 1)
+        cluster.start("open", *CLIENTS["confluent-kafka"][0](), "hold", cluster.bootstrap, "t")
+        until("a transaction is open", lambda: stored("--read-uncommitted") == 1)
+        load = "--topic t --num-records 5 --record-size 1 --throughput -1 --transactional-id done --producer-props"
+        run(*java("tools.ProducerPerformance"), *load.split(), f"bootstrap.servers={cluster.bootstrap}")
+        states = {it["TransactionalId"]: it["TransactionState"] for it in tool("list")}
+        assert states == {"held": "Ongoing", "done": "CompleteCommit"}, states
+        (held,) = tool("describe --transactional-id held")
+        assert (held["TransactionTimeoutMs"], held["TopicPartitions"]) == ("900000", "t-0"), held
+        producers = tool("describe-producers --topic t --partition 0")
+        starts = {it["ProducerId"]: it["CurrentTransactionStartOffset"] for it in producers}
+        assert starts.pop(held["ProducerId"]) == "0" and list(starts.values()) == ["None"], producers
+        # With this timeout the tool suspects the open transaction, and then finds it at its coordinator.
+        assert tool("find-hanging --topic t --max-transaction-timeout 0") == []
+        assert stored() == 0
+        tool("forceTerminateTransaction --transactionalId held")
+        until("the committed records are visible", lambda: stored() == 5)
 
 
 def logins():
@@ -303,4 +322,5 @@ CHECKS = {"kcat": with_kcat} | {
     check.__name__: check
     for check in (console, administration, users_and_leaders, connect, debezium, streams, transactions, logins)
 }
-each(CHECKS, sys.argv[2:])
+if __name__ == "__main__":
+    each(CHECKS, sys.argv[2:])

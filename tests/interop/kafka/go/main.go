@@ -5,12 +5,14 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"math/rand"
 	"os"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -54,21 +56,28 @@ func franzMember() []kgo.Opt {
 	return options
 }
 
+// Returns if the outcome of a transaction is unknown: franz-go gives up when it has asked an offline broker for the
+// coordinator twice in a row.
 func franzCopier() {
 	session := must(kgo.NewGroupTransactSession(append(franzMember(), kgo.TransactionalID(os.Getenv("DRIVER_ID")))...))
+	defer session.Close()
 	for background := context.Background(); ; {
 		var copies []*kgo.Record
-		for _, record := range session.PollRecords(background, 20).Records() {
+		for _, record := range session.PollRecords(background, 100).Records() {
 			copies = append(copies, &kgo.Record{Topic: "out", Key: record.Value, Value: record.Value})
 		}
 		must(0, session.Begin())
 		err := session.ProduceSync(background, copies...).FirstErr()
-		must(session.End(background, kgo.TransactionEndTry(err == nil && rand.Float32() < 0.7)))
+		_, err = session.End(background, kgo.TransactionEndTry(err == nil && rand.Float32() < 0.7))
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			return
+		}
+		must(0, err)
 	}
 }
 
 func franz() {
-	if os.Args[2] == "copy" {
+	for os.Args[2] == "copy" {
 		franzCopier()
 	}
 	if consumes {
