@@ -14,7 +14,7 @@ mod secret;
 mod settings;
 
 pub use name::{Grantee, JWT_PREFIX, Name, ParseError, is_jwt_subject};
-pub use rule::{Effect, Operation, Pattern, Resource, ResourcePattern, Rule};
+pub use rule::{Effect, Operation, Pattern, Resource, ResourcePattern, Rule, TRANSACTION_PREFIX};
 pub use secret::{Secret, SecretFile, SecretFileError};
 pub use settings::{AccessMode, Quota};
 

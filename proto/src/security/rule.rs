@@ -11,6 +11,10 @@ use crate::ids::TopicName;
 /// The beginning of the names of internal topics.
 const INTERNAL: &str = "__";
 
+/// `transaction:NAME` is stored and sent as the group with this prefix and NAME, because released clients know no other
+/// kinds of resources. Only a rule that has the whole prefix applies to such a name.
+pub const TRANSACTION_PREFIX: &str = "__transaction:";
+
 /// An operation that a rule allows or denies. Names and meanings are Kafka's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
@@ -39,7 +43,7 @@ pub enum Operation {
 pub enum Resource<'a> {
     /// A topic.
     Topic(&'a str),
-    /// A consumer group or a queue.
+    /// A consumer group or a queue, or a transactional id after `__transaction:`.
     Group(&'a str),
     /// The brokers and the placement of replicas.
     Cluster,
@@ -57,12 +61,13 @@ pub enum Pattern {
     Prefix(String),
 }
 
-/// The resources that a rule applies to: `topic:orders`, `topic:team-a.*`, `group:*`, `cluster` or `security`.
+/// The resources that a rule applies to: `topic:orders`, `topic:team-a.*`, `group:*`, `transaction:*`,
+/// `cluster` or `security`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ResourcePattern {
     /// Topics.
     Topic(Pattern),
-    /// Consumer groups and queues.
+    /// Consumer groups and queues, or transactional ids after `__transaction:`.
     Group(Pattern),
     /// [`Resource::Cluster`].
     Cluster,
@@ -144,7 +149,10 @@ impl Rule {
                     allows && RESERVED_TOPICS.contains(&name) && !matches!(operation, Describe | DescribeConfigs);
                 pattern.matches(name) && (!is_guarded || pattern.text().starts_with(INTERNAL))
             }
-            (ResourcePattern::Group(pattern), Resource::Group(name)) => pattern.matches(name),
+            (ResourcePattern::Group(pattern), Resource::Group(name)) => {
+                pattern.matches(name)
+                    && name.starts_with(TRANSACTION_PREFIX) == pattern.text().starts_with(TRANSACTION_PREFIX)
+            }
             (ResourcePattern::Cluster, Resource::Cluster) | (ResourcePattern::Security, Resource::Security) => true,
             _ => false,
         }
@@ -216,11 +224,13 @@ impl FromStr for ResourcePattern {
         let parsed = match (kind.to_ascii_lowercase().as_str(), name) {
             ("topic", Some(name)) => Pattern::parse(name, |name| TopicName::new(name).is_ok()).map(Self::Topic),
             ("group" | "queue", Some(name)) => Pattern::parse(name, |name| GroupId::new(name).is_ok()).map(Self::Group),
+            ("transaction", Some(name)) if !name.is_empty() => format!("group:{TRANSACTION_PREFIX}{name}").parse().ok(),
             ("cluster", None) => Some(Self::Cluster),
             ("security", None) => Some(Self::Security),
             _ => None,
         };
-        let expected = "a resource: topic:NAME, group:NAME, cluster or security; a name that ends in * is a prefix";
+        let expected = "a resource: topic:NAME, group:NAME, transaction:NAME, cluster or security; a name that ends \
+                        in * is a prefix";
         parsed.ok_or_else(|| ParseError::new(text, expected))
     }
 }
@@ -235,7 +245,10 @@ impl fmt::Display for Resource<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Topic(name) => write!(f, "topic:{name}"),
-            Self::Group(name) => write!(f, "group:{name}"),
+            Self::Group(name) => match name.strip_prefix(TRANSACTION_PREFIX) {
+                Some(id) => write!(f, "transaction:{id}"),
+                None => write!(f, "group:{name}"),
+            },
             Self::Cluster => f.write_str("cluster"),
             Self::Security => f.write_str("security"),
         }
@@ -247,7 +260,7 @@ impl fmt::Display for ResourcePattern {
         let star = if self.exact().is_some() { "" } else { "*" };
         match self {
             Self::Topic(pattern) => write!(f, "topic:{}{star}", pattern.text()),
-            Self::Group(pattern) => write!(f, "group:{}{star}", pattern.text()),
+            Self::Group(pattern) => write!(f, "{}{star}", Resource::Group(pattern.text())),
             Self::Cluster => Resource::Cluster.fmt(f),
             Self::Security => Resource::Security.fmt(f),
         }
@@ -269,6 +282,8 @@ impl fmt::Display for Rule {
 impl From<&Rule> for v1::Rule {
     fn from(rule: &Rule) -> Self {
         let (operation, resource) = (rule.operation.to_string(), rule.resource.to_string());
+        let as_group = resource.strip_prefix("transaction:").map(|id| format!("group:{TRANSACTION_PREFIX}{id}"));
+        let resource = as_group.unwrap_or(resource);
         Self { deny: rule.effect == Effect::Deny, operation, resource }
     }
 }
@@ -301,6 +316,18 @@ mod tests {
             assert!(text.parse::<ResourcePattern>().is_err(), "{text}");
         }
         assert_eq!("DESCRIBE_CONFIGS".parse(), Ok(Operation::DescribeConfigs));
+    }
+
+    /// `all group:*` let a consumer fence every producer.
+    #[test]
+    fn groups_and_transactional_ids_share_no_rules() {
+        let (id, all_ids) = (Resource::Group("__transaction:a"), rule(Allow, "all", "transaction:*"));
+        assert!(all_ids.applies(Write, id) && !all_ids.applies(Describe, Resource::Group("a")));
+        for (effect, groups) in [(Allow, "group:*"), (Deny, "group:*"), (Allow, "group:a"), (Allow, "group:__*")] {
+            assert!(!rule(effect, "all", groups).applies(Write, id), "{groups}");
+        }
+        assert_eq!(all_ids.resource.to_string(), "transaction:*");
+        assert_eq!(v1::Rule::from(&all_ids).resource, "group:__transaction:*", "released clients must parse it");
     }
 
     #[test]

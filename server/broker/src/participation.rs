@@ -52,7 +52,7 @@ pub fn transactional_id(text: &str) -> Result<TransactionalId, v1::Error> {
 
 /// Validates a transactional id, and checks that the caller may write with it.
 pub fn writable_id(text: &str, access: &Access) -> Result<TransactionalId, v1::Error> {
-    Ok(access.transaction::<WriteTransaction>(transactional_id(text)?)?.target().clone())
+    Ok(access.transaction::<WriteTransaction>(transactional_id(text)?)?)
 }
 
 fn invalid(field: &str, reason: impl fmt::Display) -> v1::Error {
@@ -94,7 +94,7 @@ pub(crate) async fn number(
     joining: Joining,
 ) -> Result<TransactionNumber, v1::Error> {
     plane.check_third_version("a transaction")?;
-    let mut reason = "it did not answer".to_owned();
+    let mut reason = "its coordinator did not answer".to_owned();
     let asked = async {
         loop {
             if let Some(coordinators) = plane.coordinators.get() {
@@ -116,7 +116,7 @@ pub(crate) async fn number(
             _ => error,
         }),
         Err(_) => {
-            let message = format!("the coordinator of transactional id {} is not available: {reason}", transaction.id);
+            let message = format!("the partition cannot join a transaction of {}: {reason}", transaction.id);
             Err(v1::Error::new(ErrorCode::NotEnoughReplicas, message))
         }
     }

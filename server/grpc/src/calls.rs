@@ -51,7 +51,7 @@ macro_rules! calls {
 
 calls! {
     "tidelog.v1.Broker" {
-        Produce: Users, Produce, "`write` on the topic of each batch, and on the group with its transactional id";
+        Produce: Users, Produce, "`write` on the topic of each batch, and on its transactional id";
         ProduceRecords: Users, Produce, "`write` on the topic";
         Fetch: Users, Fetch, "`read` on each topic";
         FetchRecords: Users, Fetch, "`read` on the topic";
@@ -90,7 +90,7 @@ calls! {
         DeleteGroup: Users, Request, "`delete` on the group";
     }
     "tidelog.v1.Queues" {
-        Consume: Users, Fetch, "`read` on the queue and on its topic; to accept in a transaction, `write` on the group with its id";
+        Consume: Users, Fetch, "`read` on the queue and on its topic; to accept in a transaction, `write` on its id";
         PutQueue: Users, Request,
             "`alter` on the queue and `read` on its topic; for a new dead-letter topic also `write` on that, and \
              `create` if it is missing. To make the queue refuse records, `alter-configs` on the topic. \
@@ -111,11 +111,11 @@ calls! {
         ListSchedules: Users, Request, "`describe` on the queue; to see the tasks, `read` on its topic";
     }
     "tidelog.v1.Transactions" {
-        InitTransactions: Users, Request, "`write` on the group that has the name of the transactional id";
+        InitTransactions: Users, Request, "`write` on the transactional id";
         SendOffsets: Users, Essential, "as `InitTransactions`, and `read` on the consumer group and on each topic";
         EndTransaction: Users, Essential, "as `InitTransactions`";
         ListTransactions: Users, Request,
-            "lists the ids with `describe` on the group of their name; names only the topics with `describe`";
+            "lists the ids with `describe`; names only the topics with `describe`";
         AbortTransaction: Users, Request, "as `InitTransactions`";
         DeleteTransactionalId: Users, Request, "as `InitTransactions`";
         ListOpenTransactions: Users, Request, "lists the topics with `describe`; names the ids as `ListTransactions`";

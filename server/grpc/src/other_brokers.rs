@@ -39,8 +39,11 @@ pub struct Forwarder {
     /// The address of each broker, and the connection to it. A broken connection reopens by itself.
     channels: Mutex<SortedMap<u32, (String, Channel)>>,
     /// The connections for transactions. One that fails is replaced, because only a new one is authenticated.
-    lanes: Mutex<SortedMap<(BrokerId, Lane), Arc<OnceCell<Channel>>>>,
+    lanes: Mutex<SortedMap<(BrokerId, Lane), LazyChannel>>,
 }
+
+/// A connection that its first caller opens.
+type LazyChannel = Arc<OnceCell<Channel>>;
 
 /// Calls to coordinators may wait for calls to participants, so they must not take all streams of their connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -69,7 +69,7 @@ apis! {
     describe_cluster: Request, metadata::describe_cluster, => "a login";
     produce: Produce, => "`write` on each topic, and on the transactional id if there is one";
     init_producer_id: Essential, transactions::init_producer_id,
-        => "a login; `write` on the transactional id, which has the rules of the group with its name";
+        => "a login; `write` on the transactional id if there is one";
     add_partitions_to_txn: Essential, transactions::add_partitions, => "`write` on the transactional id and on each topic";
     add_offsets_to_txn: Essential, transactions::add_offsets, => "`write` on the transactional id, and `read` on the group";
     txn_offset_commit: Essential, transactions::commit_offsets,

@@ -58,7 +58,7 @@ fn coordinated(call: &Call, key_type: i8, key: &str) -> Result<GroupId, Failure>
                 if call.version < 3 { TRANSACTIONAL_ID_AUTHORIZATION_FAILED } else { code(ErrorCode::InvalidRequest) };
             let id = call.node.plane.check_third_version("a transaction").and_then(|()| transactional_id(key));
             let id = id.map_err(|error| Failure { code, message: Some(error.message) })?;
-            Ok(call.access.transaction::<DescribeTransaction>(id)?.target().as_group())
+            Ok(call.access.transaction::<DescribeTransaction>(id)?.as_group())
         }
         _ => Err(Failure::new(ErrorCode::InvalidRequest, "only groups and transactional ids have a coordinator")),
     }
@@ -203,18 +203,31 @@ pub(crate) async fn leave(call: &Call, request: leave_group::Request) -> leave_g
         Ok(found) => found,
         Err(failure) => return leave_group::Response { error_code: failure.code, ..Default::default() },
     };
-    let leave = |member_id: &str, instance_id: Option<&str>| {
-        let claim = claim(member_id, instance_id, -1);
-        Failure::of(groups.with_classic(true, |classic| classic.existing(&group_id)?.leave(&claim, Instant::now())))
-            .code
-    };
-    let members = request.members.into_iter().map(|leave_group::MemberIdentity { member_id, group_instance_id }| {
-        let error_code = leave(&member_id, group_instance_id.as_deref());
-        leave_group::MemberResponse { member_id, group_instance_id, error_code }
-    });
-    let error_code = if call.version < 3 { leave(&request.member_id, None) } else { 0 };
-    let response = leave_group::Response { error_code, members: members.collect(), throttle_time_ms: 0 };
+    let mut response = leave_group::Response::default();
+    if call.version < 3 {
+        response.error_code = Failure::of(remove(&groups, &group_id, claim(&request.member_id, None, -1)).await).code;
+    }
+    for leave_group::MemberIdentity { member_id, group_instance_id } in request.members {
+        let removed = remove(&groups, &group_id, claim(&member_id, group_instance_id.as_deref(), -1)).await;
+        response.members.push(leave_group::MemberResponse {
+            member_id,
+            group_instance_id,
+            error_code: Failure::of(removed).code,
+        });
+    }
     // A tool that deletes the group or sets its offsets right after this must find it empty.
     groups.settled(&group_id).await;
     response
+}
+
+/// Removes a member of either protocol. An operator names a static member by its instance ID alone.
+async fn remove(groups: &Groups, group_id: &GroupId, claim: Claim) -> Result<(), Refusal> {
+    let assigned = groups.stored(group_id).and_then(|group| {
+        let named = claim.member_id.as_ref().or_else(|| group.instance(claim.instance_id.as_ref()?));
+        named.filter(|member_id| group.member(member_id).is_some()).cloned()
+    });
+    match assigned {
+        Some(member_id) => groups.remove_member(group_id, &member_id).await.map_err(|_| Refusal::NotCoordinator),
+        None => groups.with_classic(true, |classic| classic.existing(group_id)?.leave(&claim, Instant::now())),
+    }
 }

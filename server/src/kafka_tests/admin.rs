@@ -67,7 +67,7 @@ async fn acls_are_the_rules_of_users() {
         acl("orders", 2),
         edited(|it| it.host = "10.0.0.1".to_owned()),
         edited(|it| it.principal = "Role:*".to_owned()),
-        edited(|it| it.resource_type = 5),
+        edited(|it| it.resource_type = 6),
         edited(|it| it.operation = 12),
         edited(|it| it.permission_type = 1),
     ];
@@ -104,18 +104,22 @@ async fn acls_are_the_rules_of_users() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_on_a_transactional_id_grants_no_reads_of_a_group_and_can_be_withdrawn() {
+async fn the_acls_of_a_transactional_id_leave_those_of_a_group_alone() {
     let (broker, _dir) = start(&[]).await;
     let (mut client, security) = (Client::of(&broker).await, broker.node().metadata().security());
     let rules =
         || Vec::from_iter(security.borrow().common_rules.iter().map(|it| format!("{} {}", it.operation, it.resource)));
     let all =
         create_acls::AclCreation { resource_type: 5, operation: 2, principal: "User:*".to_owned(), ..acl("x", 4) };
-    client.call(create_acls::Request { creations: vec![all] }).await;
-    assert_eq!(rules(), ["write group:x*"]);
+    client
+        .call(create_acls::Request {
+            creations: vec![create_acls::AclCreation { resource_type: 3, ..all.clone() }, all],
+        })
+        .await;
+    assert_eq!(rules(), ["all transaction:x*", "all group:x*"]);
     let filters = vec![delete_acls::DeleteAclsFilter { resource_type_filter: 5, operation: 2, ..filter(Some("x"), 4) }];
     let deleted = client.call(delete_acls::Request { filters }).await.filter_results.remove(0).matching_acls;
-    assert_eq!((deleted[0].resource_type, rules().len()), (5, 0));
+    assert_eq!((deleted[0].resource_type, rules()), (5, vec!["all group:x*".to_owned()]));
     broker.stop().await.unwrap();
 }
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tidelog_kafka::codec::consumer_group_heartbeat::{Request, TopicPartitions};
-use tidelog_kafka::codec::{Uuid, api_versions, consumer_group_describe, list_groups};
+use tidelog_kafka::codec::{Uuid, api_versions, consumer_group_describe, leave_group, list_groups};
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::groups_client::GroupsClient;
 use tokio::sync::mpsc;
@@ -215,5 +215,10 @@ async fn static_late_and_invalid_members_get_the_errors_of_kafka() {
         .receive(&mut client, 1)
         .await;
     c.receive(&mut client, 1).await;
+
+    let members = vec![leave_group::MemberIdentity { member_id: String::new(), group_instance_id: instance_id() }];
+    let removed = client.call(leave_group::Request { group_id: "g".to_owned(), members, ..Default::default() }).await;
+    assert_eq!(errors(&removed), [0; 0]);
+    c.receive(&mut client, 2).await;
     broker.stop().await.unwrap();
 }

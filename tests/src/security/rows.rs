@@ -289,29 +289,29 @@ fn transactions(names: &Names) -> Vec<Row> {
     let unknown = || Some(v1::TransactionRef { transactional_id: absent(), ..Default::default() });
     let offsets = vec![v1::GroupOffset { topic: named(names.topic), ..Default::default() }];
     vec![
-        Row::new(produce_in(names.topic, unknown().unwrap()), &["write group:absent", "write topic:orders"])
+        Row::new(produce_in(names.topic, unknown().unwrap()), &["write transaction:absent", "write topic:orders"])
             .fails("unknown"),
         row!("Transactions/InitTransactions", InitTransactionsRequest { transactional_id: id() }
-            -> InitTransactionsResponse, "write group:copier"),
+            -> InitTransactionsResponse, "write transaction:copier"),
         row!("Transactions/SendOffsets",
             SendOffsetsRequest { transaction: unknown(), group_id: names.group.to_owned(), offsets: offsets }
-            -> SendOffsetsResponse, "write group:absent", "read group:billing", "read topic:orders")
+            -> SendOffsetsResponse, "write transaction:absent", "read group:billing", "read topic:orders")
         .fails("unknown"),
         row!("Transactions/EndTransaction", EndTransactionRequest { transaction: unknown() }
-            -> EndTransactionResponse, "write group:absent")
+            -> EndTransactionResponse, "write transaction:absent")
         .fails("unknown"),
         row!("Transactions/ListTransactions", ListTransactionsRequest {}
-            -> ListTransactionsResponse, "describe group:copier")
+            -> ListTransactionsResponse, "describe transaction:copier")
         .shows("copier"),
         row!("Transactions/ListTransactions", ListTransactionsRequest { transactional_id: Some(id()) }
-            -> ListTransactionsResponse, "describe group:copier"),
+            -> ListTransactionsResponse, "describe transaction:copier"),
         row!("Transactions/ListOpenTransactions", ListOpenTransactionsRequest {}
-            -> ListOpenTransactionsResponse, "describe group:copier", "describe topic:orders")
+            -> ListOpenTransactionsResponse, "describe transaction:copier", "describe topic:orders")
         .shows("copier"),
         row!("Transactions/AbortTransaction", AbortTransactionRequest { transactional_id: id() }
-            -> AbortTransactionResponse, "write group:copier"),
+            -> AbortTransactionResponse, "write transaction:copier"),
         row!("Transactions/DeleteTransactionalId", DeleteTransactionalIdRequest { transactional_id: id() }
-            -> DeleteTransactionalIdResponse, "write group:copier")
+            -> DeleteTransactionalIdResponse, "write transaction:copier")
         .fails("has not ended"),
         row!("Transactions/EndOrphanedTransaction",
             EndOrphanedTransactionRequest { topic: named(names.topic), producer_id: 1 << 40 }

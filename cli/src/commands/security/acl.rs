@@ -50,7 +50,7 @@ pub(crate) enum AclCommand {
         user: Name,
         /// The operation.
         operation: Operation,
-        /// topic:NAME, group:NAME, cluster or security.
+        /// topic:NAME, group:NAME, transaction:NAME, cluster or security.
         resource: ResourcePattern,
         #[command(flatten)]
         connection: Connection,
@@ -82,7 +82,8 @@ pub(crate) struct Rules {
     /// by commas.
     #[arg(value_parser = operations)]
     operations: std::vec::Vec<Operation>,
-    /// topic:NAME, group:NAME, cluster or security. A name that ends in * is a prefix. Queues count as groups.
+    /// topic:NAME, group:NAME, transaction:NAME, cluster or security. A name that ends in * is a prefix.
+    /// Queues count as groups.
     #[arg(required = true)]
     resources: Vec<ResourcePattern>,
     #[command(flatten)]

@@ -3,7 +3,7 @@
 use tidelog_proto::api::TopicSelector;
 use tidelog_proto::group::{GroupId, TransactionalId};
 use tidelog_proto::ids::TopicName;
-use tidelog_proto::security::{Operation, Resource};
+use tidelog_proto::security::{Operation, Resource, TRANSACTION_PREFIX};
 
 use super::audit::Kind;
 
@@ -23,6 +23,16 @@ pub trait Permission: Copy + Send + Sync + 'static {
 pub struct NamedTopic {
     pub(crate) selector: TopicSelector,
     pub name: TopicName,
+}
+
+/// A transactional id as rules name it.
+#[derive(Clone, Debug)]
+pub struct NamedTransaction(String);
+
+impl NamedTransaction {
+    pub(crate) fn of(id: &TransactionalId) -> Self {
+        Self([TRANSACTION_PREFIX, id.as_str()].concat())
+    }
 }
 
 macro_rules! permissions {
@@ -66,7 +76,7 @@ permissions! {
         AlterGroup = Alter, CHANGE;
         DeleteGroup = Delete, CHANGE;
     }
-    TransactionalId, |id| Resource::Group(id.as_str()); {
+    NamedTransaction, |id| Resource::Group(&id.0); {
         WriteTransaction = Write, None;
         /// Aborts a transaction or deletes its id, without being its producer.
         EndTransaction = Write, CHANGE;

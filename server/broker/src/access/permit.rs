@@ -20,7 +20,9 @@ use super::audit::{Event, Kind};
 use super::changes::{Outcome, PermittedChange, beginning};
 use super::gate::{Authenticated, Gate};
 use super::identity::{Credential, Identity};
-use super::permission::{AlterSecurity, DescribeSecurity, NamedTopic, Permission};
+use super::permission::{
+    AlterSecurity, DescribeSecurity, DescribeTransaction, NamedTopic, NamedTransaction, Permission,
+};
 use crate::clock::{after, now_ms};
 use crate::connections::extra_listener::ExtraListener;
 use crate::connections::origin::Origin;
@@ -159,6 +161,10 @@ impl Access {
         self.may(Operation::Describe, Resource::Group(name))
     }
 
+    pub fn sees_transaction(&self, id: &TransactionalId) -> bool {
+        self.may(Operation::Describe, DescribeTransaction::resource(&NamedTransaction::of(id)))
+    }
+
     /// Checks that the credentials are still valid. A handler may run long after the layer has checked them.
     pub fn authenticated(&self) -> Result<(), Denied> {
         let (mode, security) = self.gate.settings();
@@ -176,12 +182,12 @@ impl Access {
         Ok(self.granted(target, version))
     }
 
-    /// Authorizes an operation on a transactional id, to which the rules of the group with its name apply.
-    pub fn transaction<P: Permission<Target = TransactionalId>>(
+    /// Authorizes an operation on a transactional id, and returns the id.
+    pub fn transaction<P: Permission<Target = NamedTransaction>>(
         &self,
         id: TransactionalId,
-    ) -> Result<Permit<P>, Denied> {
-        self.permit(id).map_err(|mut denied| {
+    ) -> Result<TransactionalId, Denied> {
+        self.permit::<P>(NamedTransaction::of(&id)).map(|_| id).map_err(|mut denied| {
             if denied.0.known_code() == Some(ErrorCode::GroupAuthorizationFailed) {
                 denied.0.code = ExtendedErrorCode::TransactionalIdAuthorizationFailed.number().into();
             }
@@ -365,6 +371,8 @@ impl Denied {
             let _ = write!(message, "; an admin can allow it: tidelog acl allow {user} {operation} {quoted}");
             if operation == Operation::Describe && matches!(resource, Resource::Topic(_)) {
                 message += " (read and write include describe)";
+            } else if operation == Operation::Describe && quoted.contains("transaction:") {
+                message += " (a producer needs write)";
             }
         }
         if *identity == Identity::Anonymous {

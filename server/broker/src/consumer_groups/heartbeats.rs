@@ -134,9 +134,7 @@ impl Groups {
                 return Ok(None);
             }
             (Step::Leave | Step::Stop, _) => {
-                let leave = GroupChange::Leave { member_ids: vec![member_id.clone()], time_ms: now_ms() };
-                self.change(group_id, leave).await?;
-                self.led(|sessions| sessions.schedule_rebalance(filled([group_id.clone()])))?;
+                self.remove_member(group_id, member_id).await?;
                 return Ok(None);
             }
         }
@@ -163,6 +161,12 @@ impl Groups {
         let is_calm = answer.is_settled && !is_changed && last_asked.is_none_or(|at| now >= at + SHORT_INTERVAL_FOR);
         let interval = if is_calm { INTERVAL } else { SHORT_INTERVAL };
         Ok(Some(Alive { epoch: short_epoch(answer.epoch), interval, assignment: answer.assignment }))
+    }
+
+    /// Removes a member that is not classic, and reassigns its partitions.
+    pub async fn remove_member(&self, group_id: &GroupId, member_id: &MemberId) -> Result<(), HeartbeatError> {
+        self.change(group_id, GroupChange::Leave { member_ids: vec![member_id.clone()], time_ms: now_ms() }).await?;
+        self.led(|sessions| sessions.schedule_rebalance(filled([group_id.clone()])))
     }
 
     /// Returns a member as the author of a commit; `None` if the group has no such member, or a classic one.

@@ -110,7 +110,7 @@ impl Plan {
     /// Keeps their owners from reading `partitions`, whose committed offsets are not final.
     pub(crate) fn withhold(&mut self, partitions: &[LogIdentity]) {
         self.is_withholding = !partitions.is_empty();
-        for (_, reading) in self.reading.iter_mut() {
+        for (_, reading) in &mut self.reading {
             for partition in partitions {
                 reading.remove(partition);
             }

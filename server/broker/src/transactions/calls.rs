@@ -85,8 +85,8 @@ pub async fn list_transactions(
     request: v1::ListTransactionsRequest,
 ) -> Result<v1::ListTransactionsResponse, CallError> {
     if let Some(id) = request.transactional_id {
-        let permit = access.transaction::<DescribeTransaction>(transactional_id(&id)?)?;
-        let (_, stored) = existing(node, permit.target()).await?;
+        let id = access.transaction::<DescribeTransaction>(transactional_id(&id)?)?;
+        let (_, stored) = existing(node, &id).await?;
         let mut by_topic: SortedMap<String, Vec<u32>> = SortedMap::new();
         for partition in stored.active.iter().flat_map(|active| &active.participants) {
             if let Some(topic) = topic_name(node, *partition).filter(|topic| access.sees_topic(topic)) {
@@ -95,8 +95,7 @@ pub async fn list_transactions(
         }
         let partitions =
             by_topic.into_iter().map(|(topic, partitions)| v1::TransactionPartitions { topic, partitions });
-        let described =
-            v1::TransactionDescription { partitions: partitions.collect(), ..describe(node, permit.target(), &stored) };
+        let described = v1::TransactionDescription { partitions: partitions.collect(), ..describe(node, &id, &stored) };
         return Ok(v1::ListTransactionsResponse { transactions: vec![described] });
     }
     node.joined().await;
@@ -114,7 +113,7 @@ pub async fn list_transactions(
         let message = "a coordinator has no leader now, so its transactional ids would be missing from the list";
         return Err(v1::Error::new(ErrorCode::CoordinatorLoadInProgress, message).into());
     }
-    all.retain(|(id, _)| access.sees_group(id.as_str()));
+    all.retain(|(id, _)| access.sees_transaction(id));
     all.sort_by(|one, other| one.0.cmp(&other.0));
     Ok(v1::ListTransactionsResponse {
         transactions: all.iter().map(|(id, stored)| describe(node, id, stored)).collect(),
@@ -126,10 +125,10 @@ pub async fn abort_transaction(
     access: Access,
     request: v1::AbortTransactionRequest,
 ) -> Result<v1::AbortTransactionResponse, CallError> {
-    let permit = access.about(&request).transaction::<EndTransaction>(transactional_id(&request.transactional_id)?)?;
-    let (coordinator, stored) = existing(node, permit.target()).await?;
+    let id = access.about(&request).transaction::<EndTransaction>(transactional_id(&request.transactional_id)?)?;
+    let (coordinator, stored) = existing(node, &id).await?;
     let abort = TransactionStep::Abort { number: stored.number, cause: EndCause::Operator };
-    match coordinator.decide(node, permit.target(), abort).await {
+    match coordinator.decide(node, &id, abort).await {
         Err(error) if error.known_code() != Some(ErrorCode::InvalidTxnState) => Err(error.into()),
         decided => Ok(v1::AbortTransactionResponse { aborted: decided.is_ok() }),
     }
@@ -140,9 +139,9 @@ pub async fn delete_transactional_id(
     access: Access,
     request: v1::DeleteTransactionalIdRequest,
 ) -> Result<v1::DeleteTransactionalIdResponse, CallError> {
-    let permit = access.about(&request).transaction::<EndTransaction>(transactional_id(&request.transactional_id)?)?;
-    let (coordinator, _) = existing(node, permit.target()).await?;
-    coordinator.change(node, permit.target(), TransactionStep::Remove { idle_since_ms: None }).await?;
+    let id = access.about(&request).transaction::<EndTransaction>(transactional_id(&request.transactional_id)?)?;
+    let (coordinator, _) = existing(node, &id).await?;
+    coordinator.change(node, &id, TransactionStep::Remove { idle_since_ms: None }).await?;
     Ok(v1::DeleteTransactionalIdResponse {})
 }
 
@@ -168,8 +167,9 @@ pub async fn list_open_transactions(
     let listed = all.into_iter().filter_map(|(partition, producer_id, open)| {
         let topic = topic_name(node, partition).filter(|topic| access.sees_topic(topic))?;
         let producer = ProducerIdAndEpoch { id: producer_id, epoch: open.epoch };
+        let is_named = access.sees_transaction(&open.transactional_id);
         let mut transaction = Transaction { id: open.transactional_id, producer }.to_field();
-        if !access.sees_group(&transaction.transactional_id) {
+        if !is_named {
             transaction.transactional_id.clear();
         }
         Some(v1::OpenTransaction {

@@ -1,7 +1,5 @@
 //! `CreateAcls`, `DescribeAcls` and `DeleteAcls`. An ACL is a rule of a user, of all users, or of a role that is not
 //! built in.
-//!
-//! A transactional id has the rules of the group with its name: `write` concerns only the id, and `describe` both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +10,7 @@ use tidelog_kafka::codec::{create_acls, delete_acls, describe_acls};
 use tidelog_kafka::failure::Failure;
 use tidelog_kafka::operations::operation_code;
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::security::{Effect, Grantee, Operation, Pattern, ResourcePattern, Rule};
+use tidelog_proto::security::{Effect, Grantee, Operation, Pattern, ResourcePattern, Rule, TRANSACTION_PREFIX};
 use tidelog_raft::metadata::security::{Security, SecurityCommand};
 
 use super::principals::{self, Principal};
@@ -59,7 +57,8 @@ impl Acl {
         let parsed = |text: String| text.parse().map_err(|error| invalid(&format!("{error}")));
         let resource = match (sent.resource_type, pattern.as_str()) {
             (TOPIC, _) => parsed(format!("topic:{pattern}"))?,
-            (GROUP | TRANSACTIONAL_ID, _) => parsed(format!("group:{pattern}"))?,
+            (GROUP, _) => parsed(format!("group:{pattern}"))?,
+            (TRANSACTIONAL_ID, _) => parsed(format!("transaction:{pattern}"))?,
             (CLUSTER, "kafka-cluster") => ResourcePattern::Cluster,
             (CLUSTER, "security") => ResourcePattern::Security,
             _ => return Err(invalid("the resource must be a topic, a group, a transactional id or the cluster")),
@@ -67,12 +66,6 @@ impl Acl {
         let operation = Operation::ALL.into_iter().find(|known| operation_code(*known) == sent.operation);
         let operation = operation
             .ok_or_else(|| invalid("there is no rule for this operation; idempotent producers need only Write"))?;
-        let operation = match (sent.resource_type, operation) {
-            (TRANSACTIONAL_ID, Operation::All) => Operation::Write,
-            (TRANSACTIONAL_ID, Operation::Write | Operation::Describe) => operation,
-            (TRANSACTIONAL_ID, _) => return Err(invalid("a transactional id has the operations Write and Describe")),
-            _ => operation,
-        };
         let effect = match sent.permission_type {
             DENY => Effect::Deny,
             ALLOW => Effect::Allow,
@@ -83,14 +76,17 @@ impl Acl {
 
     /// Returns the ACL in Kafka's terms, without its principal.
     fn described(&self) -> delete_acls::DeleteAclsMatchingAcl {
-        let named = |kind, pattern: &Pattern| match pattern {
-            Pattern::Exact(name) => (kind, LITERAL, name.clone()),
-            Pattern::Prefix(prefix) if prefix.is_empty() => (kind, LITERAL, WILDCARD.to_owned()),
-            Pattern::Prefix(prefix) => (kind, PREFIXED, prefix.clone()),
+        let named = |kind, pattern: &Pattern, name: &str| match pattern {
+            Pattern::Exact(_) => (kind, LITERAL, name.to_owned()),
+            Pattern::Prefix(_) if name.is_empty() => (kind, LITERAL, WILDCARD.to_owned()),
+            Pattern::Prefix(_) => (kind, PREFIXED, name.to_owned()),
         };
         let (resource_type, pattern_type, resource_name) = match &self.rule.resource {
-            ResourcePattern::Topic(pattern) => named(TOPIC, pattern),
-            ResourcePattern::Group(pattern) => named(GROUP, pattern),
+            ResourcePattern::Topic(pattern) => named(TOPIC, pattern, pattern.text()),
+            ResourcePattern::Group(pattern) => match pattern.text().strip_prefix(TRANSACTION_PREFIX) {
+                Some(id) => named(TRANSACTIONAL_ID, pattern, id),
+                None => named(GROUP, pattern, pattern.text()),
+            },
             ResourcePattern::Cluster => (CLUSTER, LITERAL, "kafka-cluster".to_owned()),
             ResourcePattern::Security => (CLUSTER, LITERAL, "security".to_owned()),
         };
@@ -120,33 +116,14 @@ impl<'a> Filter<'a> {
 
     fn selects(&self, stored: &Stored) -> bool {
         let is_holder = self.sent.principal_filter.is_none() || self.holder.as_ref() == Some(&stored.acl.principal);
-        is_holder && matches(self.sent, self.of_transactional_id(stored).as_ref().unwrap_or(&stored.described))
-    }
-
-    /// Describes the rule of a group as the ACL of a transactional id, if it is one for this filter.
-    fn of_transactional_id(&self, stored: &Stored) -> Option<delete_acls::DeleteAclsMatchingAcl> {
-        let all = operation_code(Operation::All);
-        let operation =
-            match (stored.described.resource_type, self.sent.resource_type_filter, stored.acl.rule.operation) {
-                (GROUP, TRANSACTIONAL_ID, Operation::Write) if self.sent.operation == all => all,
-                (GROUP, ANY | TRANSACTIONAL_ID, Operation::Write) | (GROUP, TRANSACTIONAL_ID, Operation::Describe) => {
-                    stored.described.operation
-                }
-                _ => return None,
-            };
-        Some(delete_acls::DeleteAclsMatchingAcl {
-            resource_type: TRANSACTIONAL_ID,
-            operation,
-            ..stored.described.clone()
-        })
+        is_holder && matches(self.sent, &stored.described)
     }
 
     /// Describes a selected ACL. A user can have several principals, and a client expects the one that it asked for.
     fn described(&self, stored: &Stored) -> delete_acls::DeleteAclsMatchingAcl {
         let asked = self.sent.principal_filter.as_ref();
         let principal = asked.unwrap_or(&stored.described.principal).clone();
-        let described = self.of_transactional_id(stored).unwrap_or_else(|| stored.described.clone());
-        delete_acls::DeleteAclsMatchingAcl { principal, ..described }
+        delete_acls::DeleteAclsMatchingAcl { principal, ..stored.described.clone() }
     }
 }
 

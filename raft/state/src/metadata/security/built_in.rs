@@ -10,12 +10,13 @@ use super::Role;
 
 /// Each role with the operations and resources that it allows.
 const ROLES: [(&str, &str); 5] = [
-    ("admin", "all topic:*, all topic:__*, all group:*, all cluster, all security"),
+    ("admin", "all topic:*, all topic:__*, all group:*, all transaction:*, all cluster, all security"),
     (
         "monitor",
-        "describe topic:*, describe-configs topic:*, describe group:*, describe cluster, describe-configs cluster",
+        "describe topic:*, describe-configs topic:*, describe group:*, describe transaction:*, describe cluster, \
+         describe-configs cluster",
     ),
-    ("operator", "describe topic:*, describe-configs topic:*, describe group:*, all cluster"),
+    ("operator", "describe topic:*, describe-configs topic:*, describe group:*, describe transaction:*, all cluster"),
     ("reader", "read topic:*, read group:*"),
     ("writer", "write topic:*"),
 ];
