@@ -4,6 +4,7 @@
 //! In version 1, the producer adds partitions itself, and keeps its epoch. The version of each request decides.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tidelog_broker::access::permission::{ReadGroup, WriteTopic};
 use tidelog_broker::consumer_groups::classic::Refusal;
@@ -17,6 +18,7 @@ use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::ids::{ProducerEpoch, ProducerId};
 use tidelog_raft::coordinator::StagedBy;
 use tidelog_raft::transactions::{Outcome, ProducerIdAndEpoch, TransactionError};
+use tokio::time::sleep;
 
 use super::call::{Call, signed};
 use super::codec::{add_offsets_to_txn, add_partitions_to_txn, end_txn, init_producer_id, txn_offset_commit};
@@ -26,6 +28,9 @@ use super::{groups, offsets};
 
 /// The first version of `EndTxn` and `TxnOffsetCommit` that belongs to version 2 of transactions.
 const SECOND_FROM: i16 = 5;
+
+/// How long after an abandoned request the end of its connection may arrive: one retransmission.
+const CLOSE_FOLLOWS_WITHIN: Duration = Duration::from_millis(300);
 
 pub(crate) async fn init_producer_id(call: &Call, request: init_producer_id::Request) -> init_producer_id::Response {
     match init(call, request).await {
@@ -169,10 +174,15 @@ async fn decide(call: &Call, request: &end_txn::Request) -> Result<Option<Produc
     let mut number = None;
     if call.version < SECOND_FROM {
         let stored = coordinator.stored(id).filter(|stored| stored.producer == transaction.producer);
-        if let Some((stored, since)) = stored.as_ref().zip(coordinator.open_since(id))
-            && !call.added.may_end(id, stored.number, since)
+        if let Some((stored, seen)) = stored.as_ref().zip(coordinator.seen(id))
+            && !call.added.may_end(id, stored.number, seen.since)
         {
-            return Ok(None);
+            if !seen.is_inherited {
+                return Ok(None);
+            }
+            // No connection has added to it here, and kafkajs would not repeat the request. If the client has given
+            // it up, the end of the connection follows, and cancels this call.
+            sleep(CLOSE_FOLLOWS_WITHIN).await;
         }
         number = Some(stored.map(|stored| stored.number).unwrap_or_default());
     }

@@ -9,7 +9,7 @@ use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, ProducerStamp, 
 use tidelog_proto::ids::{ProducerEpoch, ProducerId, Sequence};
 use tokio::io::AsyncWriteExt as _;
 
-use super::client::{Client, batch, create, encoded, errors, fetch, framed, produce, start};
+use super::client::{Client, PATIENCE, batch, create, encoded, errors, fetch, framed, produce, start};
 use super::configs::alter;
 use super::groups::{find, join};
 use crate::Broker;
@@ -204,6 +204,49 @@ async fn a_fenced_producer_gets_the_error_of_its_version_and_no_offset() {
     assert_eq!(client.call(unknown).await.error_code, 49);
     assert_eq!(read(&mut client, 1000).await, (Vec::new(), 1));
     broker.stop().await.unwrap();
+}
+
+/// The commit passed as a repetition of the previous one, which has the same epoch.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_producer_of_version_1_that_is_fenced_between_transactions_cannot_commit() {
+    let (broker, _dir, mut client, producer) = started(60_000).await;
+    client.call(producer.add(&[0])).await;
+    assert_eq!(client.call_in(4, producer.end(true)).await.error_code, 0);
+    client.call(init(60_000)).await;
+    assert_eq!(client.call_in(4, producer.end(true)).await.error_code, 90);
+    broker.stop().await.unwrap();
+}
+
+/// kafkajs keeps a connection to each broker, and never repeats `EndTxn`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_coordinator_takes_the_end_from_an_old_connection_that_stays_open() {
+    let mut cluster = crate::TestCluster::start(3).await.unwrap();
+    let (mut clients, deadline) = (Vec::new(), Instant::now() + PATIENCE);
+    for id in 1..=3 {
+        let broker = cluster.broker(id).unwrap();
+        clients.push((id, Client::of(broker).await, Client::of(broker).await));
+    }
+    find(&mut clients[0].1).await;
+    let producer = loop {
+        let first = clients[0].1.call(init(600_000)).await;
+        let producer = Producer(first.producer_id, first.producer_epoch);
+        if clients[0].1.call(producer.add_offsets()).await.error_code == 0 {
+            break producer;
+        }
+        clients.rotate_left(1);
+        assert!(Instant::now() < deadline, "no broker coordinates the id");
+    };
+    cluster.kill(clients.remove(0).0).unwrap();
+    let describe = describe_transactions::Request { transactional_ids: vec!["x".to_owned()] };
+    while errors(&clients[0].1.call(describe.clone()).await) != NONE {
+        clients.rotate_left(1);
+        assert!(Instant::now() < deadline, "no broker takes over");
+    }
+    let (_, mut live, mut abandoned) = clients.remove(0);
+    abandoned.0.write_all(&framed(&encoded(4, &producer.end(false)))).await.unwrap();
+    abandoned.0.shutdown().await.unwrap();
+    assert_eq!(abandoned.frame().await, None);
+    assert_eq!(live.call_in(4, producer.end(true)).await.error_code, 0);
 }
 
 /// KIP-588.

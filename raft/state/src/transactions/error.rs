@@ -12,7 +12,7 @@ pub enum TransactionError {
     #[error("the transactional id is unknown: it has expired, was deleted, or was never initialized")]
     UnknownId,
     /// The caller's epoch is outdated.
-    #[error("the producer is fenced: its transactional id has a newer epoch")]
+    #[error("the producer is fenced: its transactional id has another producer or epoch")]
     Fenced,
     /// The timeout or an operator has aborted the caller's transaction.
     #[error("the transaction was aborted by {}", if *.0 == EndCause::Timeout { "its timeout" } else { "an operator" })]

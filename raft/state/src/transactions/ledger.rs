@@ -109,7 +109,7 @@ impl Ledger {
         let Begin { transactional_id, producer, number } = begin.clone();
         match self.open.get(&producer.id).map(|open| open.number) {
             Some(open) if open == number => return Ok(()),
-            // The coordinator begins a transaction only when the previous one has ended everywhere, so it has lost data.
+            // The coordinator begins a transaction only after the previous one has ended, so it has lost data.
             Some(number) => {
                 self.end(End { producer_id: producer.id, number, outcome: Outcome::Abort }, next_offset, time_ms);
             }

@@ -201,7 +201,9 @@ impl TransactionalProducer {
             self.decide(outcome, EndCause::Producer, next);
             return Ok(next);
         }
-        let Some(last) = self.last.filter(|last| last.producer == producer) else {
+        // If the last decision has kept the epoch, a fenced producer may mean a later transaction, which never began.
+        let Some(last) = self.last.filter(|last| last.producer == producer && (is_current || last.next != producer))
+        else {
             return Err(if is_current { TransactionError::NotOpen } else { TransactionError::Fenced });
         };
         match last.cause {

@@ -34,6 +34,9 @@ use crate::reply_error;
 /// How long a request waits until the participants have applied an outcome.
 const DELIVERY_WAIT: Duration = Duration::from_secs(5);
 
+/// How long a transaction waits for the one before it. Its partition must learn the reason before it gives up.
+const PREVIOUS_WAIT: Duration = Duration::from_secs(2);
+
 /// How long the metadata group has to allocate producer ids.
 const ALLOCATION_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -61,11 +64,21 @@ pub struct Transactions {
 #[derive(Debug)]
 struct Led {
     epoch: LeaderEpoch,
-    /// The latest transaction of each id that was active at the last tick or since, and when it was first seen.
-    active: SortedMap<TransactionalId, (TransactionNumber, Instant)>,
+    /// The latest transaction of each id that was active at the last tick or since.
+    active: SortedMap<TransactionalId, Seen>,
     /// How many transactions of an id new producers have aborted in a row, and when the last one did.
     fencings: SortedMap<TransactionalId, (u32, Instant)>,
     expired_at: Instant,
+}
+
+/// What one leader has seen of a transaction.
+#[derive(Clone, Copy, Debug)]
+pub struct Seen {
+    number: TransactionNumber,
+    /// A time at which both the leadership and the transaction had begun.
+    pub since: Instant,
+    /// Whether earlier leaders have added all its partitions.
+    pub is_inherited: bool,
 }
 
 impl Transactions {
@@ -83,10 +96,10 @@ impl Transactions {
         self.replicated.confirm().await.map_err(|error| node.coordination_error(&error))
     }
 
-    /// Returns a time at which both this leadership and the open transaction of an id had begun.
-    pub fn open_since(&self, id: &TransactionalId) -> Option<Instant> {
+    /// Returns what this leader has seen of the open transaction of an id.
+    pub fn seen(&self, id: &TransactionalId) -> Option<Seen> {
         let stored = self.stored(id).filter(|stored| stored.open().is_some())?;
-        Some(self.led().since(id, stored.number))
+        Some(*self.led().see(id, stored.number))
     }
 
     /// Gives an id to a new producer, or a new epoch to the producer `resume`. Aborts the open transaction.
@@ -128,11 +141,11 @@ impl Transactions {
                 "the coordinator does not know the partition yet",
             ));
         }
-        self.delivered(node, id).await;
+        self.delivered(node, id, PREVIOUS_WAIT).await;
         let add =
             TransactionStep::Add { producer: *producer, participants, metadata_version: metadata.metadata_version() };
         let number = self.change(node, id, add).await?.number;
-        self.led().since(id, number);
+        self.led().see(id, number).is_inherited = false;
         Ok(number)
     }
 
@@ -157,7 +170,7 @@ impl Transactions {
         step: TransactionStep,
     ) -> Result<TransactionReply, v1::Error> {
         let reply = self.change(node, id, step).await?;
-        self.delivered(node, id).await;
+        self.delivered(node, id, DELIVERY_WAIT).await;
         Ok(reply)
     }
 
@@ -218,9 +231,9 @@ impl Transactions {
     }
 
     /// If an id has a decided transaction, waits for some time until its participants have applied the outcome.
-    async fn delivered(self: &Arc<Self>, node: &Node, id: &TransactionalId) {
+    async fn delivered(self: &Arc<Self>, node: &Node, id: &TransactionalId, wait: Duration) {
         if let Some(mut delivering) = self.stored(id).and_then(|stored| self.deliver(node, id, &stored)) {
-            drop(timeout(DELIVERY_WAIT, delivering.changed()).await);
+            drop(timeout(wait, delivering.changed()).await);
         }
     }
 
@@ -246,16 +259,20 @@ impl Transactions {
 
     /// Aborts the transactions that have timed out, resumes deliveries, and removes expired ids.
     pub(super) async fn keep_up(self: &Arc<Self>, node: &Node) {
-        let active: SortedMap<_, _> = self
-            .replicated
-            .look(|state| state.transactions().active().map(|(id, stored)| (id.clone(), Arc::clone(stored))).collect());
         let mut steps = Vec::new();
         let is_expiry_due = {
+            // Locked first, so that a transaction that begins meanwhile is not forgotten.
             let mut led = self.led();
+            let active: SortedMap<_, _> = self.replicated.look(|state| {
+                state.transactions().active().map(|(id, stored)| (id.clone(), Arc::clone(stored))).collect()
+            });
             led.active.retain(|id, _| active.contains_key(id));
-            led.fencings.retain(|_, (_, at)| at.elapsed() < FENCING_INTERVAL);
-            for (id, stored) in active.iter() {
-                let is_late = led.since(id, stored.number).elapsed() >= Duration::from_millis(stored.timeout_ms.into());
+            // An id stays contested for long enough to fire its alert.
+            let kept = |count| FENCING_INTERVAL + node.config.alert_after * u32::from(count >= FENCINGS_MIN);
+            led.fencings.retain(|_, (count, at)| at.elapsed() < kept(*count));
+            for (id, stored) in &active {
+                let is_late =
+                    led.see(id, stored.number).since.elapsed() >= Duration::from_millis(stored.timeout_ms.into());
                 if self.deliver(node, id, stored).is_none() && is_late {
                     steps
                         .push((id.clone(), TransactionStep::Abort { number: stored.number, cause: EndCause::Timeout }));
@@ -292,7 +309,7 @@ impl Transactions {
     /// Lists the ids whose transaction has been active for `margin` beyond its timeout.
     pub(super) fn overdue(&self, margin: Duration) -> Vec<TransactionalId> {
         let active = self.led().active.clone();
-        let is_overdue = |id, (number, since): &(TransactionNumber, Instant)| {
+        let is_overdue = |id, Seen { number, since, .. }: &Seen| {
             let stored = self.stored(id).filter(|stored| stored.number == *number && stored.active.is_some());
             stored.is_some_and(|stored| since.elapsed() > Duration::from_millis(stored.timeout_ms.into()) + margin)
         };
@@ -313,12 +330,13 @@ impl Led {
         Self { epoch, active: SortedMap::new(), fencings: SortedMap::new(), expired_at: Instant::now() }
     }
 
-    /// Returns when this leader first saw a transaction, or a later one of its id.
-    fn since(&mut self, id: &TransactionalId, number: TransactionNumber) -> Instant {
-        let seen = self.active.get_or_insert_with(id.clone(), || (number, Instant::now()));
-        if seen.0 < number {
-            *seen = (number, Instant::now());
+    /// Notes a transaction, unless this leader has seen it, or a later one of its id.
+    fn see(&mut self, id: &TransactionalId, number: TransactionNumber) -> &mut Seen {
+        let new = || Seen { number, since: Instant::now(), is_inherited: true };
+        let seen = self.active.get_or_insert_with(id.clone(), new);
+        if seen.number < number {
+            *seen = new();
         }
-        seen.1
+        seen
     }
 }
